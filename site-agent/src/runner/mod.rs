@@ -202,6 +202,17 @@ pub struct RunnerView {
     pub bare: u32,
     /// Why there is no node guard, if so.
     pub no_guard: Option<String>,
+    /// What is wrong in the cluster of the site's nodes.
+    pub concerns: Vec<Concern>,
+}
+
+/// A fault of a site that does not stop a service now. Status shows it at every site.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Concern {
+    /// One short sentence. It must not change while the fault lasts: the ledger records each change.
+    pub what: String,
+    /// The command that helps, typed at that site.
+    pub next: String,
 }
 
 /// One ticket on this node.

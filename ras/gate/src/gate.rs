@@ -187,7 +187,7 @@ impl Gate {
     pub fn look() -> Result<Option<Standing>, GateError> {
         let mut gate = Self::connect(Scope::default())?;
         let sets = gate.sets(Table::Inet)?;
-        let laid_out = |scope: &Scope| sets.iter().any(|name| name == marker(*scope));
+        let laid_out = |scope: &Scope| sets.iter().any(|name| name == marker(Table::Inet, *scope));
         let scope = [Scope::Everything, Scope::HostOnly].into_iter().find(laid_out);
         let Some(scope) = scope else { return Ok(None) };
         gate.scope = scope;
@@ -438,7 +438,7 @@ impl Gate {
     /// Creates a table, or keeps one of the same layout, or replaces one of another.
     fn lay_out(&mut self, table: Table) -> Result<(), GateError> {
         let sets = self.sets(table)?;
-        if sets.iter().any(|name| name == marker(self.scope)) {
+        if sets.iter().any(|name| name == marker(table, self.scope)) {
             return Ok(());
         }
         let mut guarded = Vec::new();
@@ -529,7 +529,8 @@ impl Gate {
     fn rules_stand(&mut self) -> Result<bool, GateError> {
         let mut rules = self.count_rules(Table::Inet)? == rule_count(Table::Inet, self.scope);
         if self.arp {
-            rules &= self.count_rules(Table::Arp)? == rule_count(Table::Arp, self.scope);
+            // The previous layout has one more rule. It stands until a gate is opened.
+            rules &= self.count_rules(Table::Arp)? >= rule_count(Table::Arp, self.scope);
         }
         Ok(rules)
     }

@@ -5,7 +5,7 @@
 //!   set guarded4, guarded6                     set guarded4
 //!   set open4, open6 { flags timeout }         set open4 { flags timeout }
 //!   set refused4, refused6
-//!   chain ... { A @guarded A != @open drop }   chain input, output { likewise }
+//!   chain ... { A @guarded A != @open drop }   chain output { likewise }
 //! }                                          }
 //! ```
 //! A is the destination where packets come in and the source where they go out. Before each drop
@@ -76,10 +76,11 @@ pub(crate) fn refused_set(v6: bool) -> &'static str {
 }
 
 /// The name of the set whose presence says that this layout stands, complete.
-pub(crate) fn marker(scope: Scope) -> &'static str {
-    match scope {
-        Scope::Everything => "layout2-everything",
-        Scope::HostOnly => "layout2-host",
+pub(crate) fn marker(table: Table, scope: Scope) -> &'static str {
+    match (table, scope) {
+        (Table::Inet, Scope::Everything) => "layout2-everything",
+        (Table::Inet, Scope::HostOnly) => "layout2-host",
+        (Table::Arp, _) => "layout3",
     }
 }
 
@@ -145,7 +146,7 @@ impl<'a> Batch<'a> {
                 }
             }
         }
-        self.set(table, marker(scope), id + 2, false, false);
+        self.set(table, marker(table, scope), id + 2, false, false);
     }
 
     fn set(&mut self, table: Table, name: &str, id: u32, v6: bool, timeout: bool) {
@@ -376,9 +377,8 @@ fn chains(table: Table, scope: Scope) -> &'static [Chain] {
         (Table::Inet, Scope::HostOnly) => {
             &[("input", 1, -300, End::Destination), ("output", 3, -300, End::Source)]
         }
-        (Table::Arp, _) => {
-            &[("input", 0, -300, End::Destination), ("output", 1, -300, End::Source)]
-        }
+        // ARP may come in: a standby must hear the gratuitous ARP of the new holder.
+        (Table::Arp, _) => &[("output", 1, -300, End::Source)],
     }
 }
 

@@ -28,6 +28,7 @@ const RTM_GETLINK: u16 = 18;
 const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
 const ARPHRD_ETHER: u16 = 1;
+const IFF_RUNNING: u32 = 0x40;
 /// No duplicate address detection: the ticket says who has the address, and it must work at once.
 const IFA_F_NODAD: u32 = 0x02;
 /// No route to a whole network just because of a service address.
@@ -66,9 +67,15 @@ fn at(step: &'static str) -> impl Fn(Errno) -> VipError {
 pub struct Link {
     index: u32,
     mac: Option<[u8; 6]>,
+    up: bool,
 }
 
 impl Link {
+    /// Whether it is enabled and has a carrier.
+    pub fn is_up(&self) -> bool {
+        self.up
+    }
+
     /// Hardware address; `None` where there is no Ethernet, and nothing to announce.
     pub fn mac(&self) -> Option<[u8; 6]> {
         self.mac
@@ -110,7 +117,8 @@ impl Vip {
             let kind = u16::from_ne_bytes([head[2], head[3]]);
             let index = u32::from_ne_bytes([head[4], head[5], head[6], head[7]]);
             let mac = attr(&message.body[16..], 1).and_then(|mac| mac.try_into().ok());
-            found = Some(Link { index, mac: mac.filter(|_| kind == ARPHRD_ETHER) });
+            let up = u32::from_ne_bytes([head[8], head[9], head[10], head[11]]) & IFF_RUNNING != 0;
+            found = Some(Link { index, mac: mac.filter(|_| kind == ARPHRD_ETHER), up });
         });
         match result {
             Ok(()) => found.ok_or_else(missing),

@@ -283,6 +283,22 @@ fn a_shut_address_does_not_answer_arp_and_an_open_one_does() {
 }
 
 #[test]
+fn a_standby_with_a_shut_gate_hears_where_the_address_went() {
+    if !may_run() {
+        return;
+    }
+    let lab = Lab::new();
+    let (standby, holder) = (&lab.holder, &lab.client);
+    let (moved, old) = ("10.99.0.177", "02:00:00:00:00:99");
+    let _gate = lab.at_holder(|| open(Options::default(), &[moved]));
+    sh(&format!("ip -n {standby} neigh add {moved} lladdr {old} nud reachable dev veth0"));
+    sh(&format!("ip -n {holder} addr add {moved}/32 dev veth0"));
+    sh(&format!("ip netns exec {holder} arping -q -U -c 1 -I veth0 {moved}"));
+    let known = sh(&format!("ip -n {standby} neigh show {moved}"));
+    assert!(known.contains("lladdr") && !known.contains(old), "{known}");
+}
+
+#[test]
 fn a_later_process_adopts_what_is_guarded_and_what_is_open() {
     if !may_run() {
         return;
@@ -331,7 +347,7 @@ fn what_nft_shows_is_what_was_meant() {
         "type filter hook prerouting priority raw; policy accept;",
         "elements = { 10.99.0.100 timeout ",
         "elements = { fd99::100 timeout ",
-        "arp daddr ip @guarded4",
+        "arp saddr ip @guarded4",
         "ip daddr @refused4 ip daddr != @open4 meta l4proto tcp counter packets 0 bytes 0 reject with tcp reset",
     ] {
         assert!(text.contains(rule), "missing: {rule}");

@@ -20,11 +20,13 @@
 //! upgrade changes one member from the one to the other, so that after a while all mixtures were
 //! there, and both directions.
 //!
+//! `--pairs` does two faults in a row and also judges the outage (`pairs`).
 //! `--sites` does the like to sites of several machines (`sites`).
 //!
 //! Reading order: `fault` (what is done) → `round` (one round) → `verdict` → `tally` → here.
 
 mod fault;
+mod pairs;
 mod round;
 mod sites;
 mod store;
@@ -79,6 +81,9 @@ struct Cli {
     /// Rounds and sums as JSON lines go here, too.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Two faults in a row, in all orders of kinds; each outage must keep the predicted bound.
+    #[arg(long, conflicts_with_all = ["sites", "canary"])]
+    pairs: bool,
     /// Sites of three machines each, on BMCs: machines die, freeze and are cut off, and whole sites are.
     #[arg(long, conflicts_with_all = ["only", "previous", "no_guards", "canary"])]
     sites: bool,
@@ -124,6 +129,9 @@ fn nemesis(cli: &Cli) -> anyhow::Result<bool> {
     let kinds = kinds(cli)?;
     let dir = directory("nemesis-")?;
     let rig = rig(cli, dir.path(), seed)?;
+    if cli.pairs {
+        return pairs::run(rig, &kinds, minutes(cli), notes(cli)?);
+    }
     if cli.canary { canary(rig, &kinds, minutes(cli)) } else { run(cli, rig, &kinds, seed) }
 }
 
@@ -142,7 +150,11 @@ fn minutes(cli: &Cli) -> Duration {
 }
 
 fn kinds(cli: &Cli) -> anyhow::Result<Vec<Kind>> {
-    let all = if cli.canary { FOR_GUARDS.to_vec() } else { Kind::value_variants().to_vec() };
+    let all = match (cli.canary, cli.pairs) {
+        (true, _) => FOR_GUARDS.to_vec(),
+        (_, true) => pairs::KINDS.to_vec(),
+        _ => Kind::value_variants().to_vec(),
+    };
     let mut kinds = if cli.only.is_empty() { all } else { cli.only.clone() };
     if !Frozen::possible() && kinds.iter().any(|k| k.freezes_machine()) {
         eprintln!("SKIPPED: freezing machines: this kernel or container has no freezer to use");
@@ -165,6 +177,7 @@ fn rig(cli: &Cli, dir: &Path, seed: u64) -> anyhow::Result<Rig> {
     let options = Options {
         shared: Some(shared.path().to_owned()),
         disks: true,
+        one_move_per: if cli.pairs { "1h" } else { "0s" },
         builds: vec![these.copy_to(dir.join("these"))?, previous],
         guarded: !cli.no_guards && !cli.canary,
         ..Options::one_ticket(TICKET, seed)

@@ -9,7 +9,7 @@ use tierce_rig::{Mono, Random, Shared, WallClock};
 
 use crate::TICKET;
 use crate::fault::{Fault, Kind, Undo};
-use crate::verdict::{Freeze, Verdict, judge};
+use crate::verdict::{Freeze, Verdict, judge, outage};
 
 /// How often and how long it is looked after the daemons when a round has ended.
 const LOOK: Duration = Duration::from_millis(20);
@@ -103,10 +103,11 @@ impl Rig {
         let holder = self.in_order()?;
         let healed_in = healing.elapsed();
         let found = judge(self.cluster.lives(TICKET), &self.shared.since(writes), from, &freezes);
+        let outage = outage(self.cluster.lives(TICKET), from, &freezes);
         for site in [0, 1] {
             self.cluster.witness(site, TICKET).forget(from);
         }
-        Ok(Verdict { fired, found, moved: holder != plan.holder, healed_in })
+        Ok(Verdict { fired, found, outage, moved: holder != plan.holder, healed_in })
     }
 
     /// The network as the faults that are on make it; a machine without power has none.
@@ -124,7 +125,7 @@ impl Rig {
 
     /// Waits for order. A service manager is there as long as it takes: a daemon that a fault has
     /// stopped may need a moment to end, after the fault has.
-    fn in_order(&mut self) -> anyhow::Result<usize> {
+    pub(crate) fn in_order(&mut self) -> anyhow::Result<usize> {
         let begun = Instant::now();
         self.heal()?;
         while begun.elapsed() < PATIENCE && !(0..THIRD).all(|site| self.cluster.in_order_at(site)) {

@@ -128,7 +128,13 @@ mod tests {
 
     fn held(kinds: &[Kind]) -> Verdict {
         let fired = kinds.iter().map(|k| (*k, true)).collect();
-        Verdict { fired, found: Found::default(), moved: false, healed_in: Duration::ZERO }
+        Verdict {
+            fired,
+            found: Found::default(),
+            outage: Duration::ZERO,
+            moved: false,
+            healed_in: Duration::ZERO,
+        }
     }
 
     #[test]

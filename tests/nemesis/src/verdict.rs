@@ -58,6 +58,29 @@ pub(crate) struct Found {
     pub(crate) after_thaw: Option<Duration>,
 }
 
+/// The lives since `from`, without the times in which their machines were frozen.
+fn awake(lives: [Vec<Life>; 2], from: Mono, freezes: &[Freeze]) -> [Vec<Life>; 2] {
+    let [mut one, mut two] =
+        lives.map(|all| all.into_iter().map(|l| Life { from: l.from.max(from), ..l }).collect());
+    for freeze in freezes {
+        let lives: &mut Vec<Life> = if freeze.site == 0 { &mut one } else { &mut two };
+        *lives = lives.iter().flat_map(|l| freeze.cut(*l)).collect();
+    }
+    [one, two]
+}
+
+/// The longest time since `from` in which the witness ran at neither site.
+pub(crate) fn outage(lives: [Vec<Life>; 2], from: Mono, freezes: &[Freeze]) -> Duration {
+    let mut lives = awake(lives, from, freezes).concat();
+    lives.sort_unstable();
+    let (mut served, mut longest) = (from, Duration::ZERO);
+    for life in lives {
+        longest = longest.max(life.from.since(served));
+        served = served.max(life.to);
+    }
+    longest
+}
+
 /// Judges the time since `from`.
 pub(crate) fn judge(
     lives: [Vec<Life>; 2],
@@ -65,12 +88,7 @@ pub(crate) fn judge(
     from: Mono,
     freezes: &[Freeze],
 ) -> Found {
-    let [mut one, mut two] =
-        lives.map(|all| all.into_iter().map(|l| Life { from: l.from.max(from), ..l }).collect());
-    for freeze in freezes {
-        let lives: &mut Vec<Life> = if freeze.site == 0 { &mut one } else { &mut two };
-        *lives = lives.iter().flat_map(|l| freeze.cut(*l)).collect();
-    }
+    let [one, two] = awake(lives, from, freezes);
     let mut found = Found { overlap: both(&one, &two), ..Found::default() };
     for write in writes.iter().filter(|w| !w.accepted) {
         match freezes.iter().find(|f| f.excuses(write)) {
@@ -92,6 +110,9 @@ pub(crate) struct Verdict {
     pub(crate) fired: Vec<(Kind, bool)>,
     #[serde(flatten)]
     pub(crate) found: Found,
+    /// The longest time without the service.
+    #[serde(rename = "outage_ms", serialize_with = "as_ms")]
+    pub(crate) outage: Duration,
     pub(crate) moved: bool,
     /// From the last fault's end until all was in order, ticket held and running.
     #[serde(rename = "healed_in_ms", serialize_with = "as_ms")]
@@ -148,6 +169,14 @@ mod tests {
 
     fn refused(site: usize, ms: u64) -> Write {
         Write { accepted: false, site: NAMES[site].to_owned(), term: 1, number: 1, at: at(ms) }
+    }
+
+    #[test]
+    fn a_frozen_machine_serves_nobody() {
+        let lives = || [vec![life(0, 4_000)], vec![life(2_200, 9_000)]];
+        let freezes = [Freeze { site: 0, frozen: at(1_000), thawed: at(4_000) }];
+        assert_eq!(outage(lives(), at(500), &freezes), Duration::from_millis(1_200));
+        assert_eq!(outage(lives(), at(500), &[]), Duration::ZERO);
     }
 
     #[test]

@@ -49,6 +49,8 @@ pub struct Options {
     pub lease: Lease,
     /// Tickets with a witness under each.
     pub witnessed: Vec<String>,
+    /// Their `one-move-per`.
+    pub one_move_per: &'static str,
     /// So many more tickets with nothing to run: t00000, t00001 and on.
     pub bare: usize,
     /// Whether each site has its guard. Without one a killed agent's resources run on, which shows
@@ -74,6 +76,7 @@ impl Options {
             rule: Rule::delayed(Duration::from_millis(1)),
             lease: Lease::METRO_FAST,
             witnessed: vec![ticket.to_owned()],
+            one_move_per: "0s",
             bare: 0,
             guarded: true,
             shared: None,
@@ -123,10 +126,11 @@ pub(super) fn site(o: &Options, dir: &Path, site: usize, programs: &Programs) ->
     let shared = o.shared.as_ref().map_or(String::new(), |shared| {
         format!(", shared = \"{}\", site = \"{name}\"", shared.display())
     });
+    let window = o.one_move_per;
     for ticket in &o.witnessed {
         let _ = writeln!(
             text,
-            "\n[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"0s\"\n\
+            "\n[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"{window}\"\n\
              [[ticket.resource]]\nid = \"witness\"\nagent = \"ocf:rig:witness\"\n\
              monitor-interval = \"1s\"\nparams = {{ log = \"{dir}/{ticket}-{name}.witness\"{shared} }}"
         );

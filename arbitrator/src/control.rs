@@ -166,7 +166,11 @@ async fn status(shared: &Arc<Shared>) -> StatusView {
         api_version: API_VERSION.to_owned(),
         verdict: if stopped == 0 { "ok" } else { "degraded" }.to_owned(),
         summary: shared.roster.summary(),
-        next: if stopped == 0 { String::new() } else { "tierce-arbitrator tenant list".to_owned() },
+        next: match stopped {
+            0 => "an arbitrator does not see the services; ask at a site: tierce status",
+            _ => "tierce-arbitrator tenant list",
+        }
+        .to_owned(),
         role: "arbitrator".to_owned(),
         alarms,
         ..StatusView::default()

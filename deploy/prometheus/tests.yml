@@ -28,51 +28,37 @@ tests:
       - {expr: *firing, eval_time: 12m, exp_samples: [{labels: '{alertname="TierceNoMajority"}', value: 1}]}
       - {expr: *firing, eval_time: 31m}
 
-  - name: nobody holds a ticket; a revoked one is nobody's fault, and a takeover is over before it counts
+  - name: a service is down for changing reasons; a takeover is over before it counts
     interval: 30s
     input_series:
-      - {series: 'tierce_ticket_unheld{tenant="acme", site="paris", ticket="web"}', values: '0x4 1x1 0x12 1x39 0x40'}
-      - {series: 'tierce_ticket_unheld{tenant="acme", site="rome", ticket="web"}', values: '0x4 1x1 0x12 1x39 0x40'}
-      - {series: 'tierce_ticket_unheld{tenant="acme", site="rome", ticket="revoked"}', values: '0x100'}
-      - {series: 'tierce_tickets_unheld{tenant="acme", site="rome"}', values: '0x4 1x1 0x12 1x39 0x40'}
+      - {series: 'tierce_findings{tenant="acme", site="rome", ticket="web", severity="critical", cause="no-holder"}', values: '_x5 1 stale _x13 1 stale'}
+      - {series: 'tierce_findings{tenant="acme", site="rome", ticket="web", severity="critical", cause="start-failed"}', values: '_x21 1x38 stale'}
     promql_expr_test:
       - {expr: *firing, eval_time: 4m}
-      - {expr: *firing, eval_time: 13m, exp_samples: [{labels: '{alertname="TierceTicketHeldByNobody"}', value: 1}]}
+      - {expr: *firing, eval_time: 11m, exp_samples: [{labels: '{alertname="TierceServiceDown"}', value: 1}]}
       - {expr: *firing, eval_time: 31m}
     alert_rule_test:
-      - alertname: TierceTicketHeldByNobody
+      - alertname: TierceServiceDown
         eval_time: 13m
         exp_alerts:
           - exp_labels: {severity: page, tenant: acme, ticket: web}
             exp_annotations:
-              summary: No site holds ticket web of acme
-              effect: Its service runs nowhere.
-              next: tierce tickets show web
+              summary: The service of ticket web of acme is down
+              effect: Clients get no answer.
+              next: tierce status
 
-  - name: nobody holds a ticket that has no series of its own
+  - name: a revoked ticket and a lost member wake nobody
     interval: 30s
     input_series:
-      - {series: 'tierce_ticket_unheld{tenant="acme", site="paris", ticket="web"}', values: '0x100'}
-      - {series: 'tierce_tickets_unheld{tenant="acme", site="paris"}', values: '0x19 1x39 0x40'}
-    alert_rule_test:
-      - {alertname: TierceTicketHeldByNobody, eval_time: 10m}
-      - alertname: TierceTicketHeldByNobody
-        eval_time: 13m
-        exp_alerts:
-          - exp_labels: {severity: page, tenant: acme}
-            exp_annotations:
-              summary: No site holds some ticket of acme
-              effect: Its service runs nowhere.
-              next: tierce tickets list
-
-  - name: the resources of a ticket do not start
-    interval: 30s
-    input_series:
-      - {series: 'tierce_ticket_state{tenant="acme", site="paris", ticket="web", state="blocked"}', values: '0x19 1x39 0x40'}
-      - {series: 'tierce_ticket_state{tenant="acme", site="paris", ticket="web", state="held"}', values: '1x19 0x39 1x40'}
+      - {series: 'tierce_findings{tenant="acme", site="rome", ticket="web", severity="critical", cause="not-granted"}', values: '_x20 1x39 stale'}
+      - {series: 'tierce_findings{tenant="acme", site="rome", severity="degraded", cause="member-lost"}', values: '_x20 1x39 stale'}
     promql_expr_test:
-      - {expr: *firing, eval_time: 10m}
-      - {expr: *firing, eval_time: 12m, exp_samples: [{labels: '{alertname="TierceTicketBlocked"}', value: 1}]}
+      - {expr: *firing, eval_time: 12m}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="TierceTicketNotGranted"}', value: 1}
+          - {labels: '{alertname="TierceDegraded"}', value: 1}
       - {expr: *firing, eval_time: 31m}
 
   - name: two sites hold one ticket; a move that falls between two scrapes is none of it
@@ -97,7 +83,7 @@ tests:
       - {expr: *firing, eval_time: 14m, exp_samples: [{labels: '{alertname="TierceLeaseShort"}', value: 1}]}
       - {expr: *firing, eval_time: 33m}
 
-  - name: every second renewal is lost on one way; where there is no connection that is said instead
+  - name: every second renewal is lost on one way; a lost connection does not count
     interval: 30s
     input_series:
       - {series: 'tierce_renewals_sent_total{tenant="acme", site="paris", member="rome"}', values: '0+30x100'}
@@ -113,7 +99,6 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="TierceRenewalsFail"}', value: 1}
-          - {labels: '{alertname="TierceMemberLost"}', value: 1}
       - {expr: *firing, eval_time: 34m}
 
   - name: the guard is lost
@@ -125,24 +110,17 @@ tests:
       - {expr: *firing, eval_time: 13m, exp_samples: [{labels: '{alertname="TierceNoGuard"}', value: 1}]}
       - {expr: *firing, eval_time: 31m}
 
-  - name: a service, its route and its name are not there; at the site that does not hold they need not be
+  - name: a name server does not point to the holder
     interval: 30s
     input_series:
       - {series: 'tierce_ticket_held{tenant="acme", site="paris", ticket="web"}', values: '1x100'}
       - {series: 'tierce_ticket_held{tenant="acme", site="rome", ticket="web"}', values: '0x100'}
-      - {series: 'tierce_resource_running{tenant="acme", site="paris", ticket="web", resource="nginx"}', values: '1x19 0x39 1x40'}
-      - {series: 'tierce_resource_running{tenant="acme", site="rome", ticket="web", resource="nginx"}', values: '0x100'}
-      - {series: 'tierce_route_announced{tenant="acme", site="paris", ticket="web", prefix="192.0.2.1/32", router="a"}', values: '1x19 0x39 1x40'}
-      - {series: 'tierce_route_announced{tenant="acme", site="paris", ticket="web", prefix="192.0.2.1/32", router="b"}', values: '0x100'}
-      - {series: 'tierce_route_announced{tenant="acme", site="rome", ticket="web", prefix="192.0.2.1/32", router="a"}', values: '0x100'}
       - {series: 'tierce_dns_answer_match{tenant="acme", site="paris", ticket="web", server="192.0.2.53:53"}', values: '1x19 0x39 1x40'}
     promql_expr_test:
       - {expr: *firing, eval_time: 10m}
       - expr: *firing
         eval_time: 16m
         exp_samples:
-          - {labels: '{alertname="TierceServiceNotRunning"}', value: 1}
-          - {labels: '{alertname="TierceRouteNotAnnounced"}', value: 1}
           - {labels: '{alertname="TierceNamesWrong"}', value: 1}
       - {expr: *firing, eval_time: 31m}
 

@@ -23,28 +23,35 @@ groups:
           effect: "It decides nothing, and what it holds stops with the lease."
           next: "tierce sites list"
 
-      # The second half: tickets beyond those that have series of their own.
-      - alert: TierceTicketHeldByNobody
+      # The next three follow the findings of tierce status: docs/status.md.
+      - alert: TierceServiceDown
         expr: |
-          max by (tenant, ticket) (tierce_ticket_unheld) == 1
-          or
-          (max by (tenant) (tierce_tickets_unheld) > 0
-            unless on (tenant) max by (tenant, ticket) (tierce_ticket_unheld) == 1)
-        for: 2m
-        labels: {severity: page}
-        annotations:
-          summary: "No site holds {{ with $labels.ticket }}ticket {{ . }}{{ else }}some ticket{{ end }} of {{ $labels.tenant }}"
-          effect: "Its service runs nowhere."
-          next: "tierce tickets {{ with $labels.ticket }}show {{ . }}{{ else }}list{{ end }}"
-
-      - alert: TierceTicketBlocked
-        expr: max by (tenant, ticket) (tierce_ticket_state{state="blocked"}) == 1
+          max by (tenant, ticket)
+            (tierce_findings{severity=~"critical|unknown", cause!~"not-granted|no-majority"}) > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Ticket {{ $labels.ticket }} of {{ $labels.tenant }} cannot run where it is"
-          effect: "Its service is down or could not be stopped."
-          next: "tierce tickets show {{ $labels.ticket }}"
+          summary: "The service of ticket {{ $labels.ticket }} of {{ $labels.tenant }} is down"
+          effect: "Clients get no answer."
+          next: "tierce status"
+
+      - alert: TierceTicketNotGranted
+        expr: max by (tenant, ticket) (tierce_findings{cause="not-granted"}) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Ticket {{ $labels.ticket }} of {{ $labels.tenant }} was revoked or never granted"
+          effect: "Its service is down until somebody grants it."
+          next: "tierce status"
+
+      - alert: TierceDegraded
+        expr: max by (tenant, ticket, cause) (tierce_findings{severity="degraded"}) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.tenant }} is degraded: {{ $labels.cause }}{{ with $labels.ticket }} ({{ . }}){{ end }}"
+          effect: "The next fault may stop a service."
+          next: "tierce status"
 
       # Sites are scraped one after the other: during a move both may be seen to hold for one round.
       - alert: TierceTwoHolders
@@ -79,15 +86,6 @@ groups:
           effect: "Nothing yet, while a majority answers; the loss of another member is felt."
           next: "tierce sites show {{ $labels.member }}"
 
-      - alert: TierceMemberLost
-        expr: min by (tenant, site, member) (tierce_member_connected) == 0
-        for: 5m
-        labels: {severity: ticket}
-        annotations:
-          summary: "{{ $labels.site }} has no connection to {{ $labels.member }}"
-          effect: "Another loss may stop decisions and services."
-          next: "tierce sites list"
-
       - alert: TierceNoGuard
         expr: tierce_guard_up == 0
         for: 2m
@@ -96,28 +94,6 @@ groups:
           summary: "The node guard of {{ $labels.site }} does not answer ({{ $labels.instance }})"
           effect: "Nothing new is started there, and a hung agent is stopped by nobody but the kernel."
           next: "tierce status; journalctl -u 'tierce*' -n 50"
-
-      - alert: TierceServiceNotRunning
-        expr: |
-          min by (tenant, site, ticket, resource) (tierce_resource_running) == 0
-          and on (tenant, site, ticket) tierce_ticket_held == 1
-        for: 3m
-        labels: {severity: page}
-        annotations:
-          summary: "{{ $labels.resource }} does not run at {{ $labels.site }}, which holds ticket {{ $labels.ticket }}"
-          effect: "The service is down, or a part of it is."
-          next: "tierce tickets show {{ $labels.ticket }}"
-
-      - alert: TierceRouteNotAnnounced
-        expr: |
-          max by (tenant, site, ticket, prefix) (tierce_route_announced) == 0
-          and on (tenant, site, ticket) tierce_ticket_held == 1
-        for: 1m
-        labels: {severity: page}
-        annotations:
-          summary: "No router is told of {{ $labels.prefix }} by {{ $labels.site }}, which holds ticket {{ $labels.ticket }}"
-          effect: "Clients do not reach the service."
-          next: "tierce route show {{ $labels.ticket }}"
 
       - alert: TierceNamesWrong
         expr: |

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tierce_ticket::configuration::Configuration;
+use tierce_ticket::configuration::{Configuration, Role};
 use tierce_ticket::docket::{Docket, Ticket};
 use tierce_ticket::entry::FenceTarget;
 use tierce_ticket::holder::{Holder, VoterView};
@@ -17,12 +17,14 @@ use tierce_ticket::member::{Member, Standing};
 use tierce_ticket::quorum;
 use tierce_ticket::time::{HolderTime, Now};
 
+use crate::health::CONCERN;
 use crate::limits::MAX_ELIGIBILITY;
+use crate::runner::Concern;
 
 /// For which tickets it is asked what stands against each site.
 #[derive(Clone, Debug)]
 pub(crate) enum Eligibility {
-    /// For all, if they are not too many.
+    /// For the first [`MAX_ELIGIBILITY`].
     All,
     /// For one.
     Of(TicketName),
@@ -63,6 +65,8 @@ pub(crate) struct Facts {
     pub(crate) promises: BTreeMap<SessionId, Duration>,
     /// What stands against a grant, by ticket and site; `Ok`: nothing.
     pub(crate) eligible: BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, String>>>,
+    /// The sites that have a session, with the concerns that each has published.
+    pub(crate) alive: BTreeMap<MemberName, Vec<Concern>>,
     /// Fence votes that this voter has given.
     pub(crate) fence_votes: u64,
 }
@@ -114,6 +118,7 @@ impl Facts {
             suspects: member.steward().map(|s| s.suspects().collect()).unwrap_or_default(),
             promises: promises.collect(),
             eligible: BTreeMap::new(),
+            alive: docket.map(alive).unwrap_or_default(),
             fence_votes: member.promises().map_or(0, |p| p.votes().count() as u64),
             docket: None,
             configuration,
@@ -164,6 +169,12 @@ impl Facts {
             .collect()
     }
 
+    /// The sites that vote.
+    pub(crate) fn sites(&self) -> Vec<MemberName> {
+        let voters = self.configuration.iter().flat_map(|c| c.voters.values());
+        voters.filter(|m| m.role == Role::Site).map(|m| m.name.clone()).collect()
+    }
+
     /// The lease times in force.
     pub(crate) fn timing(&self) -> Option<tierce_ticket::timing::Timing> {
         self.configuration.as_ref().map(|c| c.timing)
@@ -189,7 +200,8 @@ impl Facts {
     }
 }
 
-fn eligibility(
+/// What stands against a grant, by ticket and site.
+pub(crate) fn eligibility(
     member: &Member,
     now: Now,
     which: &Eligibility,
@@ -198,11 +210,8 @@ fn eligibility(
     let tickets: Vec<TicketId> = match which {
         Eligibility::None => Vec::new(),
         Eligibility::Of(name) => docket.ticket_named(name).map(|t| t.id).into_iter().collect(),
-        Eligibility::All => docket.tickets().take(MAX_ELIGIBILITY + 1).map(|t| t.id).collect(),
+        Eligibility::All => docket.tickets().take(MAX_ELIGIBILITY).map(|t| t.id).collect(),
     };
-    if tickets.len() > MAX_ELIGIBILITY {
-        return BTreeMap::new();
-    }
     let sites = docket.site_names();
     let of = |id: TicketId| {
         sites
@@ -211,6 +220,16 @@ fn eligibility(
             .collect::<BTreeMap<_, _>>()
     };
     tickets.into_iter().map(|id| (id, of(id))).collect()
+}
+
+/// The sites that have a session, with their concerns.
+pub(crate) fn alive(docket: &Docket) -> BTreeMap<MemberName, Vec<Concern>> {
+    let concerns = |site: &MemberName| {
+        let all = docket.site(site).into_iter().flat_map(|site| &site.attributes);
+        let ours = all.filter(|(name, _)| name.as_str().starts_with(CONCERN));
+        ours.filter_map(|(_, value)| Concern::read(value)).collect()
+    };
+    docket.open_sessions().map(|(_, s)| (s.site.clone(), concerns(&s.site))).collect()
 }
 
 /// What a waiting client needs to know of one ticket.

@@ -16,6 +16,7 @@
 //! | `facts`, `view` | what the member knows, and what an operator reads of it |
 //! | `control` | the control socket |
 //! | `history` | decisions, kept for questions |
+//! | `health` | what is wrong at this site, in the form in which the other sites read it |
 //! | `told` | how a site tells the others that what was granted runs |
 //! | `metrics` | Prometheus and health |
 //! | [`report`] | what this machine can tell of what happened |
@@ -27,6 +28,7 @@ mod cli;
 pub mod config;
 mod control;
 mod facts;
+mod health;
 mod history;
 pub mod limits;
 mod metrics;

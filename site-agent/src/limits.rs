@@ -72,9 +72,20 @@ pub const LOOK_AROUND: Duration = Duration::from_secs(1);
 pub(crate) const FILES_AGAIN: Duration = Duration::from_secs(5);
 /// A ticket whose resources did not start is offered to another site this often.
 pub const HAND_OVER_AGAIN: Duration = Duration::from_secs(5);
-/// After a failed start this site asks for the ticket again only after this long, so that a ticket
-/// does not go round in circles; `tierce tickets resume` and a reload end it.
-pub const START_FAILED_KEEPS: Duration = Duration::from_mins(10);
+/// After a failed start a site waits this long before it tries again. Each failure doubles the wait.
+pub const RETRY_FIRST: Duration = Duration::from_secs(10);
+/// The longest such wait: a repaired service is back within this time without a command.
+pub const RETRY_LONGEST: Duration = Duration::from_mins(1);
+/// Least time between two rounds of publishing this site's faults.
+pub const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
+/// Faults of a whole site that the other sites show. Each takes one of the site's attributes.
+pub const MAX_CONCERNS: usize = 8;
+/// Findings in one status. The loss of a site can make one for each ticket.
+pub const MAX_FINDINGS: usize = 100;
+/// The fence devices of other sites are asked this often whether they work.
+pub const MONITOR_DEVICES: Duration = Duration::from_mins(1);
+/// Status warns of a certificate that ends within this time. Renewal begins 30 days before the end.
+pub const CERTIFICATE_ENDS: Duration = Duration::from_hours(14 * 24);
 /// Leaving in order takes at most the longest stop budget and this long.
 pub const LEAVE_GRACE: Duration = Duration::from_secs(5);
 /// The member must answer a look within this time, or the service manager's watchdog is not fed.

@@ -7,6 +7,7 @@
 //! `/healthz` says that the process works; `/readyz` that this member reaches a majority and could
 //! hold tickets, so that a deployment waits for it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -18,10 +19,12 @@ use tierce_wire::control::{DRILLED, TicketView};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
-use crate::facts::{Eligibility, Facts};
-use crate::limits::{MAX_LABELLED_TICKETS, SCRAPE_LIFE};
+use crate::facts::{Eligibility, Facts, eligibility};
+use crate::limits::{MAX_FINDINGS, MAX_LABELLED_TICKETS, SCRAPE_LIFE};
 use crate::shared::Shared;
 use crate::view::Scene;
+use crate::view::findings::needs_a_look;
+use crate::view::status::verdict;
 
 /// States of a ticket, for a label each.
 const STATES: [&str; 9] = [
@@ -108,9 +111,11 @@ async fn metrics(served: &Served) -> Answer {
         return Answer::ok(CONTENT_TYPE, &**text);
     }
     let shared = served.shared.clone();
-    let Some((facts, tickets)) =
-        shared.member.read(|m, now| (Facts::beside_tickets(m, now), Tickets::gather(m))).await
-    else {
+    let read = shared.member.read(|m, now| {
+        let eligible = eligibility(m, now, &Eligibility::All);
+        (Facts { eligible, ..Facts::beside_tickets(m, now) }, Tickets::gather(m))
+    });
+    let Some((facts, tickets)) = read.await else {
         return Answer::plain(503, "the member has ended\n");
     };
     let scene = Scene::around(&shared, facts).await;
@@ -130,6 +135,8 @@ async fn metrics(served: &Served) -> Answer {
 struct Tickets {
     /// Those with series of their own.
     own: Vec<Ticket>,
+    /// Those of the rest that may change the verdict.
+    troubled: Vec<Ticket>,
     all: usize,
     unheld: usize,
     applied: u64,
@@ -139,7 +146,9 @@ impl Tickets {
     /// Runs on the member's task.
     fn gather(member: &Member) -> Self {
         let all = || member.docket().into_iter().flat_map(Docket::tickets);
+        let troubled = all().skip(MAX_LABELLED_TICKETS).filter(|t| needs_a_look(t));
         Self {
+            troubled: troubled.take(MAX_LABELLED_TICKETS).cloned().collect(),
             own: all().take(MAX_LABELLED_TICKETS).cloned().collect(),
             all: all().count(),
             unheld: all().filter(|t| t.wants_holder()).count(),
@@ -172,7 +181,16 @@ fn cluster(page: &mut Page, scene: &Scene, tickets: &Tickets) {
         page.add(&list::TICKETS_UNHELD, &[], tickets.unheld as f64);
     }
     let views: Vec<TicketView> = tickets.own.iter().map(|t| scene.ticket_view(t)).collect();
-    page.one_of(&list::VERDICT, &[], &VERDICTS, scene.verdict(tickets.own.iter(), &views).0);
+    let findings = scene.findings(&tickets.own.iter().chain(&tickets.troubled).collect::<Vec<_>>());
+    page.one_of(&list::VERDICT, &[], &VERDICTS, verdict(&findings));
+    let mut counts = BTreeMap::new();
+    for f in findings.iter().take(MAX_FINDINGS) {
+        let labels = [f.severity.word(), f.cause.word(), f.ticket.as_deref().unwrap_or_default()];
+        *counts.entry(labels).or_insert(0.0) += 1.0;
+    }
+    for (labels, count) in counts {
+        page.add(&list::FINDINGS, &labels, count);
+    }
     for (t, view) in tickets.own.iter().zip(&views) {
         ticket(page, scene, t, view);
     }

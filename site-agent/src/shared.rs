@@ -13,12 +13,13 @@ use tierce_ticket::ids::{MemberName, SessionId, Term, TicketId};
 use tierce_ticket::limits::NOTE_BYTES;
 use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_wire::control::AlarmView;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::config::Config;
+use crate::health::{Fault, Missing};
 use crate::history::History;
-use crate::limits::{MAX_ALARMS, START_FAILED_KEEPS};
-use crate::runner::RunnerHandle;
+use crate::limits::MAX_ALARMS;
+use crate::runner::{Concern, RunnerHandle};
 use crate::told::Told;
 use crate::view::words::utc;
 
@@ -41,22 +42,18 @@ pub(crate) enum LoopRequest {
 pub(crate) struct Blocked {
     /// Under which term it happened.
     pub(crate) term: Term,
-    /// In words.
+    /// The reason, without secrets.
     pub(crate) why: String,
-    /// The same without secrets, for the other members.
-    pub(crate) told: String,
-    /// Something may still run.
-    pub(crate) stop_failed: bool,
-    /// Since when.
-    pub(crate) at: Instant,
+    /// When a failed start is tried again; none: a stop has failed.
+    pub(crate) retry_at: Option<Instant>,
     /// When another site was last asked to take it.
     pub(crate) offered: Option<Instant>,
 }
 
 impl Blocked {
-    /// Whether a failed start still speaks against a grant here.
-    pub(crate) fn counts(&self) -> bool {
-        self.stop_failed || self.at.elapsed() < START_FAILED_KEEPS
+    /// Whether something may still run.
+    pub(crate) fn stop_failed(&self) -> bool {
+        self.retry_at.is_none()
     }
 }
 
@@ -65,6 +62,8 @@ impl Blocked {
 pub(crate) struct Measured {
     pub(crate) start: Option<Duration>,
     pub(crate) stop: Option<Duration>,
+    /// Starts that failed since the last one that worked.
+    pub(crate) failed_starts: u32,
 }
 
 /// What changes while the agent runs.
@@ -78,6 +77,10 @@ pub(crate) struct State {
     pub(crate) measured: BTreeMap<TicketId, Measured>,
     /// What became of the newest grant to this site.
     pub(crate) told: BTreeMap<TicketId, Told>,
+    /// What the machine lacks, by ticket.
+    pub(crate) missing: BTreeMap<String, Missing>,
+    /// Fence devices that do not work, by the site that they switch off.
+    pub(crate) devices: BTreeMap<String, Vec<Concern>>,
     pub(crate) readiness: Option<Readiness>,
     pub(crate) session: Option<SessionId>,
     pub(crate) leaving: bool,
@@ -98,6 +101,8 @@ pub(crate) struct Shared {
     pub(crate) history: History,
     pub(crate) requests: mpsc::Sender<LoopRequest>,
     pub(crate) changed: watch::Sender<u64>,
+    /// Wakes the task that publishes this site's faults.
+    pub(crate) health_changed: Notify,
     state: Mutex<State>,
 }
 
@@ -123,6 +128,7 @@ impl Shared {
             history,
             requests,
             changed: watch::Sender::new(0),
+            health_changed: Notify::new(),
             state: Mutex::default(),
         }
     }
@@ -166,11 +172,10 @@ impl Shared {
         self.state().names.get(&id).cloned().unwrap_or_else(|| format!("number {id}"))
     }
 
-    /// Forgets a failed start or stop of the ticket of this name; true when there was one.
-    pub(crate) fn unblock(&self, name: &str) -> bool {
-        let mut state = self.state();
-        let id = state.names.iter().find(|(_, n)| *n == name).map(|(id, _)| *id);
-        id.is_some_and(|id| state.blocked.remove(&id).is_some())
+    /// What is wrong with a ticket on this machine now.
+    pub(crate) async fn fault(&self, ticket: &str) -> Option<Fault> {
+        let run = self.runner.view_of(ticket).await?;
+        Fault::of(&run, self.state().missing.get(ticket))
     }
 
     /// Takes over the names in the docket; true when they changed.
@@ -202,13 +207,13 @@ impl State {
         if self.leaving {
             merged.not_ready = Some("the site's agent is leaving".to_owned());
         }
-        for (id, blocked) in self.blocked.iter().filter(|(_, b)| b.counts()) {
-            let why = if blocked.stop_failed {
-                note("its resources did not stop: ", &blocked.told, "")
+        for (id, blocked) in &self.blocked {
+            let why = if blocked.stop_failed() {
+                note("its resources did not stop: ", &blocked.why, "")
             } else {
                 let name = self.names.get(id).map_or("TICKET", String::as_str);
-                let next = format!("; once repaired, at that site: tierce tickets resume {name}");
-                note("its resources did not start: ", &blocked.told, &next)
+                let next = format!("; once repaired: tierce tickets resume {name}");
+                note("its resources did not start: ", &blocked.why, &next)
             };
             match merged.tickets.iter_mut().find(|(t, _)| t == id) {
                 Some((_, own)) => own.blocked = Some(why),

@@ -8,7 +8,10 @@
 
 use std::time::Duration;
 
-use tierce_ticket::ids::Term;
+use tierce_ticket::docket::Ticket;
+use tierce_ticket::ids::{MemberName, Term};
+
+use crate::health::attribute;
 
 /// The attribute's name.
 pub(crate) const ATTRIBUTE: &str = "tierce.run";
@@ -25,6 +28,11 @@ pub(crate) struct Told {
 }
 
 impl Told {
+    /// What a site has told of its last start.
+    pub(crate) fn by(ticket: &Ticket, site: &MemberName) -> Option<Self> {
+        Self::read(attribute(ticket, site, ATTRIBUTE)?)
+    }
+
     /// As the attribute's value.
     pub(crate) fn write(&self) -> String {
         match &self.result {

@@ -421,7 +421,9 @@ fn a_scraper_hears_all_that_is_listed_of_a_ticket_its_route_and_its_names() {
         assert!(Instant::now() < by, "{missing} is not in\n{scraped}\n{}", cluster.logs());
         std::thread::sleep(Duration::from_millis(200));
     };
-    tierce_tests::scrape::judge(&scraped, tierce_metrics::agent::ALL.iter().map(|m| m.name));
+    assert!(!scraped.contains("tierce_findings"), "all is well: {scraped}");
+    let listed = tierce_metrics::agent::ALL.iter().map(|m| m.name);
+    tierce_tests::scrape::judge(&scraped, listed.filter(|name| *name != "tierce_findings"));
 }
 
 #[test]

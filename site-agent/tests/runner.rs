@@ -292,7 +292,7 @@ fn a_failed_monitor_restarts_and_the_last_failure_gives_the_ticket_up() {
         let event = site.until("giving up", |e| matches!(e, RunnerEvent::StartFailed { .. })).await;
         let RunnerEvent::StartFailed { why, term, .. } = event else { unreachable!("asked for") };
         assert_eq!(term, Term(7));
-        assert!(why.contains("monitor") && why.contains("failure 2"), "{why}");
+        assert_eq!(why, "the monitor of a failed: it is not running");
         site.stop(7, StopReason::Handover);
         site.stopped(7).await;
     });

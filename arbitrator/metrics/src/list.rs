@@ -25,6 +25,7 @@ pub mod agent {
         BUILD = Gauge "tierce_build_info" ["tenant", "site", "version"] "1, with the version of the program";
         ACTING = Gauge "tierce_agent_acting" ["tenant", "site"] "1 if this agent acts for its site, 0 if it stands by for another node's; while it stands by it tells nothing else";
         VERDICT = Gauge "tierce_verdict" ["tenant", "site", "verdict"] "1 for the verdict that tierce status begins with";
+        FINDINGS = Gauge "tierce_findings" ["tenant", "site", "severity", "cause", "ticket"] "Findings of tierce status, the worst 100; absent while all is well";
         QUORUM = Gauge "tierce_quorum" ["tenant", "site"] "1 if this member reaches a majority";
         LEADER = Gauge "tierce_leader" ["tenant", "site"] "1 if this member leads the ledger";
         WORST_RTO = Gauge "tierce_worst_case_rto_seconds" ["tenant", "site"] "Longest takeover after a crash without the start of the resources, from the lease times and measured round trips";

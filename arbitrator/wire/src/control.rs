@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::finding::Finding;
+
 /// The format's name.
 pub const API_VERSION: &str = "tierce/v1";
 /// Attribute of a ticket: when a drill last moved it there and back and passed, Unix time.
@@ -154,6 +156,9 @@ pub struct StatusView {
     pub summary: String,
     /// The next command.
     pub next: String,
+    /// What is wrong, worst first. The first one makes the verdict, the summary and `next`.
+    #[serde(default)]
+    pub findings: Vec<Finding>,
     /// Tenant.
     pub tenant: String,
     /// Member that answers.

@@ -5,6 +5,7 @@
 
 pub mod codec;
 pub mod control;
+pub mod finding;
 pub mod units;
 mod v1;
 

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use clap::Args;
 use tierce_wire::control::{MemberView, StatusView, TicketView};
+use tierce_wire::finding::Finding;
 
 use crate::Ctx;
 use crate::client::Client;
@@ -49,7 +50,8 @@ pub(crate) fn run(ctx: &Ctx, args: &StatusArgs) -> Result<Exit, Failure> {
     Ok(if args.check { check(&status) } else { Exit::Ok })
 }
 
-fn check(status: &StatusView) -> Exit {
+/// The exit code of a verdict.
+pub(crate) fn check(status: &StatusView) -> Exit {
     match status.verdict.as_str() {
         "ok" => Exit::Ok,
         "degraded" => Exit::Unwell(codes::DEGRADED),
@@ -97,6 +99,7 @@ fn text(s: &StatusView, ctx: &Ctx, now: SystemTime) -> String {
             let _ = write!(out, "\n{title}\n{body}");
         }
     };
+    section("ALSO WRONG", &findings(s.findings.get(1..).unwrap_or_default(), colour));
     section("MEMBERS", &members(&s.members, wide).text(colour));
     section("TICKETS", &tickets(&s.tickets, wide, now).text(colour));
     section("PROTECTION HERE", &protection(&s.tickets));
@@ -110,6 +113,15 @@ fn text(s: &StatusView, ctx: &Ctx, now: SystemTime) -> String {
         let _ = write!(out, "\nLEASE TIMES\n{}\n", plain(&times.join(", ")));
     }
     out
+}
+
+fn findings(findings: &[Finding], colour: bool) -> String {
+    findings.iter().fold(String::new(), |mut out, f| {
+        let word = f.severity.word();
+        let word = Paint::of_verdict(word).put(word, colour);
+        let _ = writeln!(out, "{word}: {}\n  next: {}", plain(&f.text), plain(&f.next));
+        out
+    })
 }
 
 fn about(s: &StatusView) -> String {

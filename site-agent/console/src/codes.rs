@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// Something went wrong.
+/// Something went wrong. From `status --check` and `doctor`: a service is down.
 pub const ERROR: u8 = 1;
 /// The command line is wrong.
 pub const USAGE: u8 = 64;
@@ -20,7 +20,7 @@ pub const NO_QUORUM: u8 = 106;
 pub const UNSAFE: u8 = 107;
 /// It is too late for it.
 pub const EXPIRED: u8 = 110;
-/// It may have been done or not.
+/// It may have been done or not. From `status --check` and `doctor`: this site cannot know.
 pub const OUTCOME_UNKNOWN: u8 = 112;
 /// Refused as things stand.
 pub const NOT_NOW: u8 = 113;
@@ -28,7 +28,7 @@ pub const NOT_NOW: u8 = 113;
 pub const TIMEOUT: u8 = 124;
 /// Ended by a signal: what shells expect (128 + SIGINT).
 pub const INTERRUPTED: u8 = 130;
-/// It works, but something is missing, such as a second site (`status --check`).
+/// It works, but something is missing, such as a second site (`status --check`, `doctor`).
 pub const DEGRADED: u8 = 190;
 
 /// How a command ends that needs no error message.

@@ -180,17 +180,23 @@ impl Outcome {
     }
 }
 
+impl Outcome {
+    /// The status and its reason. Without the duration, the same fault always reads the same.
+    pub fn summary(&self) -> String {
+        let lines = || self.stderr.lines().rev();
+        let said = lines().find_map(|line| line.strip_prefix("ocf-exit-reason:"));
+        match (self.signal, said.or_else(|| lines().next())) {
+            _ if !self.reason.is_empty() => format!("{}: {}", self.status, self.reason),
+            (Some(signal), _) => format!("{}: killed by signal {signal}", self.status),
+            (None, Some(said)) => format!("{}: {said}", self.status),
+            (None, None) => self.status.to_string(),
+        }
+    }
+}
+
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.status)?;
-        if !self.reason.is_empty() {
-            write!(f, ": {}", self.reason)?;
-        } else if let Some(signal) = self.signal {
-            write!(f, ": killed by signal {signal}")?;
-        } else if let Some(last) = self.stderr.lines().last() {
-            write!(f, ": {last}")?;
-        }
-        write!(f, " ({:?})", self.duration)
+        write!(f, "{} ({:?})", self.summary(), self.duration)
     }
 }
 

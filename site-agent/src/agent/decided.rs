@@ -1,11 +1,13 @@
 //! What the ledger's entries mean for this site.
 
 use tierce_ticket::docket::Event;
+use tierce_ticket::entry::Scope;
 use tierce_ticket::ids::{LogIndex, TicketId};
 
 use super::Agent;
 use crate::history;
 use crate::limits::LOGGED_EVENTS;
+use crate::told::ATTRIBUTE;
 
 impl Agent {
     /// One entry was applied. After a restart old entries come again; only new ones are reported.
@@ -34,6 +36,7 @@ impl Agent {
         let new = self.shared.history.is_new(index);
         // Of what was decided before this agent began, the one before it has told.
         let news = new && index > self.known;
+        self.follow_failures(event).await;
         match event {
             Event::Granted { ticket, site, term, automatic, .. } => {
                 let name = self.name(*ticket).await;
@@ -101,7 +104,33 @@ impl Agent {
         }
     }
 
+    /// What an event means for tickets that do not start here.
+    async fn follow_failures(&mut self, event: &Event) {
+        let here = &self.shared.name;
+        match event {
+            Event::HandoverBegun { ticket, from, to: Some(to), .. } if to == here => {
+                self.moved_from.insert(*ticket, from.clone());
+            }
+            Event::HandoverBegun { ticket, .. } | Event::HandoverCancelled { ticket, .. } => {
+                self.moved_from.remove(ticket);
+            }
+            // A start that may fail again is better than no service.
+            Event::SessionExpired { site, .. } | Event::SessionClosed { site, .. }
+                if site != here =>
+            {
+                self.retry(|_, _| true);
+            }
+            Event::AttributeSet { scope: Scope::TicketAt(ticket, site), name }
+                if site == here && name.as_str() == ATTRIBUTE =>
+            {
+                self.retry_if_resumed(*ticket).await;
+            }
+            _ => {}
+        }
+    }
+
     fn forget(&mut self, ticket: TicketId) {
+        self.moved_from.remove(&ticket);
         self.owed.remove(&ticket);
         let mut state = self.shared.state();
         state.blocked.remove(&ticket);

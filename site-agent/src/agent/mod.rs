@@ -6,16 +6,20 @@
 //!
 //! Reading order: `start` (parts, in order), this file (the loop), `orders` (holder → runner →
 //! member), `decided` (what the ledger's entries mean here), `tickets` (the file's tickets),
-//! `turn`, `door` and `follow` (one of many nodes), `power` (other sites' machines), `trouble` (failed starts, alarms, dumps), `losses` (many tickets lost at once), `leave` (ends).
+//! `turn`, `door` and `follow` (one of many nodes), `power` (other sites' machines), `failed`
+//! (failed starts), `publish` (faults, for the other sites), `trouble` (alarms, dumps), `losses`
+//! (many tickets lost at once), `leave` (ends).
 
 mod certificate;
 mod decided;
 mod door;
+mod failed;
 mod follow;
 mod leave;
 mod losses;
 mod orders;
 mod power;
+mod publish;
 mod start;
 mod tickets;
 mod trouble;
@@ -33,7 +37,7 @@ use nix::sys::signal::{
     Signal::{SIGHUP, SIGINT, SIGTERM},
 };
 use tierce_member::MemberEvent;
-use tierce_ticket::ids::{LogIndex, Term, TicketId};
+use tierce_ticket::ids::{LogIndex, MemberName, Term, TicketId};
 use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
@@ -48,6 +52,7 @@ use crate::report::redactor;
 use crate::runner::RunnerEvent;
 use crate::shared::{LoopRequest, Shared};
 pub(crate) use certificate::take_up_revocations;
+pub(crate) use publish::set as set_attribute;
 pub(crate) use start::{StartError, lock};
 
 /// An input that found no room is given again after this long.
@@ -88,6 +93,8 @@ struct Agent {
     known: LogIndex,
     /// Grants that people asked for, and whose result is to be told.
     owed: BTreeMap<TicketId, Term>,
+    /// The sites from which tickets were moved here, until they run.
+    moved_from: BTreeMap<TicketId, MemberName>,
     /// When the runner hears of changed tickets and sessions.
     refresh_at: Option<Instant>,
     /// How long the last such look took: the next ones keep their distance.
@@ -234,6 +241,7 @@ impl Agent {
             runner_events,
             requests,
             owed: BTreeMap::new(),
+            moved_from: BTreeMap::new(),
             refresh_at: Some(Instant::now()),
             refresh_cost: Duration::ZERO,
             sync_due: true,
@@ -380,7 +388,9 @@ impl Agent {
         if self.sync_due || self.sync_again.swap(false, Ordering::AcqRel) {
             self.sync_tickets();
         }
+        self.retry_failed();
         self.offer_failed();
+        self.monitor_devices();
         self.look_at_certificate();
         self.look_at_revocations();
         None

@@ -124,7 +124,9 @@ impl Agent {
             RunnerEvent::Started { ticket, term, took } => {
                 let mut state = self.shared.state();
                 state.started += 1;
-                state.measured.entry(ticket).or_default().start = Some(took);
+                let measured = state.measured.entry(ticket).or_default();
+                (measured.start, measured.failed_starts) = (Some(took), 0);
+                self.moved_from.remove(&ticket);
                 let unblocked = state.blocked.remove(&ticket).is_some();
                 drop(state);
                 if unblocked {
@@ -136,7 +138,7 @@ impl Agent {
             RunnerEvent::Stopped { ticket, term, took } => {
                 let mut state = self.shared.state();
                 state.measured.entry(ticket).or_default().stop = Some(took);
-                let freed = state.blocked.get(&ticket).is_some_and(|b| b.stop_failed);
+                let freed = state.blocked.get(&ticket).is_some_and(Blocked::stop_failed);
                 if freed {
                     state.blocked.remove(&ticket);
                 }
@@ -171,6 +173,7 @@ impl Agent {
                 tracing::info!(ticket = name, resource, "{what}");
             }
         }
+        self.shared.health_changed.notify_one();
         self.shared.tell_changed();
     }
 
@@ -183,49 +186,16 @@ impl Agent {
 
     /// What a resource agent has said, as other members may read it: a shared arbitrator is one of
     /// them, and programs repeat passwords in their errors.
-    fn for_others(&self, why: &str) -> String {
+    pub(super) fn for_others(&self, why: &str) -> String {
         self.redactor.clone().text(why)
-    }
-
-    fn start_failed(&mut self, ticket: TicketId, term: Term, why: &str) {
-        let (name, told) = (self.shared.ticket_name(ticket), self.for_others(why));
-        let mut state = self.shared.state();
-        state.start_failures += 1;
-        state.blocked.insert(
-            ticket,
-            Blocked {
-                term,
-                why: why.to_owned(),
-                told: told.clone(),
-                stop_failed: false,
-                at: Instant::now(),
-                offered: None,
-            },
-        );
-        drop(state);
-        self.report_readiness();
-        self.tell_result(ticket, &Told { term, result: Err(told) });
-        let text = format!("resources of {name} did not start here (term {term}): {why}");
-        self.trouble(&format!("start-failed-{name}"), text);
-        self.offer_failed();
     }
 
     fn stop_failed(&mut self, ticket: TicketId, term: Term, why: &str) {
         let (name, told) = (self.shared.ticket_name(ticket), self.for_others(why));
         let mut state = self.shared.state();
         state.stop_failures += 1;
-        let again = state.blocked.get(&ticket).is_some_and(|b| b.stop_failed && b.term == term);
-        state.blocked.insert(
-            ticket,
-            Blocked {
-                term,
-                why: why.to_owned(),
-                told,
-                stop_failed: true,
-                at: Instant::now(),
-                offered: None,
-            },
-        );
+        let again = state.blocked.get(&ticket).is_some_and(|b| b.stop_failed() && b.term == term);
+        state.blocked.insert(ticket, Blocked { term, why: told, retry_at: None, offered: None });
         drop(state);
         if !again {
             self.report_readiness();

@@ -11,11 +11,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tierce_fencing::{Action, Delay, Fencer, Outcome, Proof, Request, Settings, Verdict, Why};
 use tierce_ticket::ids::{MemberName, SessionId};
 use tierce_ticket::member::Input;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Agent;
 use crate::config::FenceConfig;
-use crate::limits::{SETTLED_EVERY, SWITCH_OFF_WITHIN};
+use crate::limits::{MONITOR_DEVICES, SETTLED_EVERY, SWITCH_OFF_WITHIN};
+use crate::runner::Concern;
 use crate::shared::Shared;
 
 /// Fence devices of one site.
@@ -23,6 +24,7 @@ pub(super) struct Devices {
     config: FenceConfig,
     fencer: Fencer,
     busy: Arc<AtomicBool>,
+    monitor_at: Instant,
 }
 
 /// A site that is being switched off.
@@ -49,12 +51,42 @@ impl Agent {
             match fencer {
                 Ok(fencer) => {
                     let (config, busy) = (fence.clone(), Arc::default());
-                    self.devices.push(Devices { config, fencer, busy });
+                    self.devices.push(Devices { config, fencer, busy, monitor_at: Instant::now() });
                 }
                 Err(e) => self.shared.alarm(format!("{} cannot be switched off: {e}", fence.site)),
             }
         }
+        for known in &mut self.devices {
+            known.monitor_at = Instant::now();
+        }
+        self.shared.state().devices.retain(|site, _| config.fences.iter().any(|f| f.site == *site));
         self.give(Input::Switches(config.switches()));
+    }
+
+    /// Asks the devices whether they work. Otherwise a wrong password shows only in a takeover.
+    pub(super) fn monitor_devices(&mut self) {
+        let now = Instant::now();
+        for known in &mut self.devices {
+            if now < known.monitor_at || known.busy.load(Ordering::Acquire) {
+                continue;
+            }
+            known.monitor_at = now + MONITOR_DEVICES;
+            let Ok((devices, _)) = known.config.layout() else { continue };
+            let (shared, fencer) = (self.shared.clone(), known.fencer.clone());
+            let site = known.config.site.clone();
+            tokio::spawn(async move {
+                let mut broken = Vec::new();
+                for name in
+                    devices.iter().map(|device| device.name().to_owned()).collect::<Vec<_>>()
+                {
+                    if !matches!(fencer.monitor(&name).await, Ok(Ok(()))) {
+                        let what = format!("the fence device {name} for {site} does not work");
+                        broken.push(Concern { what, next: "tierce doctor".to_owned() });
+                    }
+                }
+                shared.state().devices.insert(site, broken);
+            });
+        }
     }
 
     /// Begins, unless it is being done.

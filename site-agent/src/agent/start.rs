@@ -205,6 +205,8 @@ pub(super) async fn start(
     let site = config.site.clone();
     let shared = Arc::new(Shared::new(config, path, name, host, member, runner, history, requests));
     tokio::spawn(control::serve(listener, shared.clone()));
+    tokio::spawn(super::publish::publish(shared.clone()));
+    tokio::spawn(super::publish::inspect(shared.clone()));
     let known = Arc::downgrade(&shared);
     shared.host.link().tell_reports(Arc::new(move |_| {
         known.upgrade().map(|shared| report::packed(&shared.config())).unwrap_or_default()

@@ -94,7 +94,7 @@ impl Agent {
         if let Some((name, _)) = runs.iter().find(gone) {
             return Err(format!(
                 "{name} runs here, and the file does not have this ticket any more; stop it first: \
-                 tierce tickets release {name}"
+                 tierce tickets revoke {name}"
             ));
         }
         let told = self.shared.member.input(Input::Digest(new.digest()));
@@ -125,7 +125,7 @@ impl Agent {
             Ok(_) => said.push("the certificate was read again".to_owned()),
             Err(e) => said.push(format!("the certificate in use stays: {e}")),
         }
-        self.shared.state().blocked.retain(|_, b| b.stop_failed);
+        self.retry(|_, _| true);
         if let Err(e) = new.keep() {
             tracing::warn!("the settings in use were not written: {e}");
         }

@@ -1,31 +1,16 @@
-//! What goes wrong: alarms, copies of the flight recorder, and a ticket whose resources do not start
-//! here, which is offered to the best other site when its mode lets it move by itself.
+//! Alarms, copies of the flight recorder, and the results of starts.
 
 use std::path::PathBuf;
-use std::time::Instant;
 
-use tierce_ticket::command::{AttributeScope, Command, Outcome};
-use tierce_ticket::docket::{Hold, Holding};
-use tierce_ticket::entry::Mode;
-use tierce_ticket::ids::{MemberName, Term, TicketId, TicketName};
-use tierce_ticket::member::{Alarm, Member};
-use tierce_ticket::time::Now;
+use tierce_ticket::command::{AttributeScope, Outcome};
+use tierce_ticket::ids::{TicketId, TicketName};
+use tierce_ticket::member::Alarm;
 use tokio::sync::mpsc;
 
-use super::Agent;
-use crate::limits::{DUMPS_WAITING, HAND_OVER_AGAIN, MEMBER_ANSWERS, TELL_ATTEMPTS};
-use crate::shared::note;
+use super::{Agent, set_attribute};
+use crate::health::{FAULT, Fault};
+use crate::limits::{DUMPS_WAITING, MEMBER_ANSWERS, TELL_ATTEMPTS};
 use crate::told::{ATTRIBUTE, Told};
-
-/// Where a ticket that does not start here could go.
-enum Offer {
-    /// It is ours no more, or moves already, or is not to move by itself.
-    None,
-    /// No other site may hold it.
-    Nowhere(TicketName),
-    /// There.
-    To(TicketName, MemberName),
-}
 
 /// Copies the recorder one time after another: troubles come in crowds, and threads of their own
 /// would take more memory than all the rest.
@@ -75,72 +60,31 @@ impl Agent {
 
     /// Remembers what became of a grant, and tells the cluster when somebody may wait for it.
     pub(super) fn tell_result(&mut self, ticket: TicketId, told: &Told) {
-        let before = self.shared.state().told.insert(ticket, told.clone());
-        let failed = |t: &Told| t.term == told.term && t.result.is_err();
-        let waited_for = self.owed.get(&ticket) == Some(&told.term);
-        // A failure is told in any case, and what became of it: other sites show it.
-        if !waited_for && !failed(told) && !before.as_ref().is_some_and(failed) {
+        self.shared.state().told.insert(ticket, told.clone());
+        // A failure is told in any case: other sites show it.
+        if self.owed.get(&ticket) != Some(&told.term) && told.result.is_ok() {
             return;
         }
         self.owed.remove(&ticket);
-        let name: Result<TicketName, _> = self.shared.ticket_name(ticket).parse();
-        let (Ok(name), Ok(attribute)) = (name, ATTRIBUTE.parse()) else { return };
+        let Ok(name) = self.shared.ticket_name(ticket).parse::<TicketName>() else { return };
         let scope = AttributeScope::TicketAt(name.clone(), self.shared.name.clone());
-        let command = Command::SetAttribute { scope, name: attribute, value: Some(told.write()) };
+        let result = set_attribute(scope.clone(), ATTRIBUTE, Some(told.write()));
         let (shared, places) = (self.shared.clone(), self.own_commands.clone());
+        let mut secrets = self.redactor.clone();
         tokio::spawn(async move {
             let Ok(_place) = places.acquire_owned().await else { return };
-            for _ in 0..TELL_ATTEMPTS {
-                match shared.member.command(command.clone()).await {
-                    Outcome::Done { .. } => return,
-                    outcome => tracing::info!(ticket = %name, ?outcome, "the result was not told"),
-                }
-            }
-        });
-    }
-
-    // ----- a ticket that does not start here -----------------------------------------------------
-
-    /// Offers each ticket that does not start here to another site, now and then.
-    pub(super) fn offer_failed(&mut self) {
-        let now = Instant::now();
-        let mut due = Vec::new();
-        for (id, b) in &mut self.shared.state().blocked {
-            let asked = b.offered.is_some_and(|at| now.duration_since(at) < HAND_OVER_AGAIN);
-            if !b.stop_failed && !asked {
-                due.push((*id, b.term, b.told.clone(), b.offered.is_none()));
-                b.offered = Some(now);
-            }
-        }
-        for (ticket, term, why, first) in due {
-            self.offer(ticket, term, why, first);
-        }
-    }
-
-    fn offer(&self, ticket: TicketId, term: Term, why: String, first: bool) {
-        let (shared, me) = (self.shared.clone(), self.shared.name.clone());
-        tokio::spawn(async move {
-            let from = me.clone();
-            let read = shared.member.read(move |m, now| offer_of(m, now, ticket, term, &from));
-            match read.await {
-                Some(Offer::To(name, to)) => {
-                    let note = note(&format!("its resources did not start at {me}: "), &why, "");
-                    let command = Command::Move { name: name.clone(), to: to.clone(), note };
-                    match shared.member.command(command).await {
-                        Outcome::Done { .. } => {
-                            shared.alarm(format!(
-                                "{name} is handed over to {to}: it does not start here"
-                            ));
-                        }
-                        outcome => tracing::info!(ticket = %name, %to, ?outcome, "not handed over"),
+            // A command that waits must not hear "it runs" before it hears "nobody finds it".
+            let hidden = shared.fault(name.as_str()).await.filter(Fault::hides_service);
+            let hidden = hidden.map(|f| Fault { why: secrets.text(&f.why), ..f }.write());
+            let hidden = hidden.and_then(|value| set_attribute(scope, FAULT, Some(value)));
+            for command in hidden.into_iter().chain(result) {
+                for _ in 0..TELL_ATTEMPTS {
+                    let outcome = shared.member.command(command.clone()).await;
+                    if matches!(outcome, Outcome::Done { .. }) {
+                        break;
                     }
+                    tracing::info!(ticket = %name, ?outcome, "the result was not told");
                 }
-                Some(Offer::Nowhere(name)) if first => {
-                    let text =
-                        format!("{name} does not start here, and no other site may hold it now");
-                    shared.alarm(text);
-                }
-                _ => {}
             }
         });
     }
@@ -159,25 +103,5 @@ impl Agent {
                 super::start::notify(&[sd_notify::NotifyState::Watchdog]);
             }
         });
-    }
-}
-
-fn offer_of(m: &Member, now: Now, ticket: TicketId, term: Term, me: &MemberName) -> Offer {
-    let Some(docket) = m.docket() else { return Offer::None };
-    let Some(t) = docket.ticket(ticket) else { return Offer::None };
-    let ours = matches!(
-        &t.holding,
-        Holding::Held { site, term: held, handover: None, taking_back: false, .. }
-            if site == me && *held == term
-    );
-    if !ours || t.policy.mode != Mode::Auto || matches!(t.hold, Some(Hold::Operator(_))) {
-        return Offer::None;
-    }
-    let sites = docket.site_names();
-    let others = t.ranked_sites(&sites).into_iter().filter(|s| *s != me);
-    let mut eligible = others.filter(|s| m.eligibility(now, ticket, s).is_ok());
-    match eligible.next() {
-        Some(to) => Offer::To(t.name.clone(), to.clone()),
-        None => Offer::Nowhere(t.name.clone()),
     }
 }

@@ -18,11 +18,13 @@ use tokio::time::Instant;
 
 use super::answer::{self, Failure, code, error, inspect, not_done, usage};
 use super::wait::{Goal, wait};
+use crate::agent::set_attribute;
 use crate::agent::take_up_revocations;
 use crate::config::{Span, TicketConfig};
 use crate::facts::Eligibility;
 use crate::limits::{MAX_HISTORY, PROGRESS_EVERY};
 use crate::shared::{LoopRequest, Shared};
+use crate::told::{ATTRIBUTE, Told};
 use crate::view::Scene;
 use crate::view::words::ms;
 
@@ -242,20 +244,32 @@ impl Client<'_> {
         wait(self.shared, n, goal, self.begun, wait_ms, &self.progress).await
     }
 
+    /// Ends a hold, and clears the failed starts of all sites.
     async fn resume(&self, n: TicketName) -> Answer {
-        // A ticket that failed to start here gets another chance, whatever the ledger says.
-        let cleared = self.shared.unblock(n.as_str());
-        let text = format!("{n} may move by itself again");
-        if cleared && let Some(report) = self.shared.merged_readiness() {
-            let _ = self.shared.member.input(tierce_ticket::member::Input::Readiness(report));
-        }
-        match self.simple(Command::Resume { name: n.clone() }, Some(n.as_str()), text).await {
-            Err(e) if cleared && e.0.code == code::NOT_NOW => {
-                let text = format!("{n} may be started here again");
-                Ok(self.done(text, LogIndex(0), None))
+        let scene = self.look(Eligibility::None).await?;
+        let Some(t) = scene.facts.ticket(n.as_str()) else {
+            return Err(no_such(&scene, n.as_str()));
+        };
+        let mut steps = Vec::new();
+        for site in &scene.facts.sites() {
+            if Told::by(t, site).is_some_and(|told| told.result.is_err()) {
+                let scope = AttributeScope::TicketAt(n.clone(), site.clone());
+                let text = format!("{site} may start {n} again");
+                steps.extend(set_attribute(scope, ATTRIBUTE, None).map(|command| (command, text)));
             }
-            other => other,
         }
+        if steps.is_empty() || t.hold.is_some() {
+            steps.push((
+                Command::Resume { name: n.clone() },
+                format!("{n} may move by itself again"),
+            ));
+        }
+        let (mut index, mut said) = (LogIndex(0), Vec::new());
+        for (command, text) in steps {
+            (index, _) = self.command(command, Some(n.as_str())).await?;
+            said.push(text);
+        }
+        Ok(self.done(said.join("; "), index, None))
     }
 
     async fn set_ticket(&self, n: TicketName, view: &PolicyView) -> Answer {

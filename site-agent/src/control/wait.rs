@@ -15,9 +15,10 @@ use tokio::time::{Instant, sleep_until};
 
 use super::answer::{self, Failure, code};
 use crate::facts::TicketFacts;
+use crate::health::Fault;
 use crate::limits::{MAX_WAIT, PROGRESS_EVERY};
 use crate::shared::Shared;
-use crate::told::{ATTRIBUTE, Told};
+use crate::told::Told;
 use crate::view::words::{about, ms};
 
 /// What a client waits for.
@@ -72,7 +73,11 @@ pub(super) async fn wait(
             .await
             .ok_or_else(answer::ended)?;
         let told = facts.ticket.as_ref().and_then(|t| told_of(shared, t, &goal));
-        let waits_for = match step(&facts, &goal, name, told.as_ref()) {
+        let mut step = step(&facts, &goal, name, told.as_ref());
+        if matches!(step, Step::Reached { .. }) {
+            step = hidden(shared, &facts, &goal).await.map_or(step, Step::Wait);
+        }
+        let waits_for = match step {
             Step::Reached { text, term } => {
                 let index = Some(match &goal {
                     Goal::Runs { index, .. } | Goal::Free { index, .. } => index.0,
@@ -112,7 +117,7 @@ pub(super) async fn wait(
 fn safer(code: u8, name: &TicketName) -> String {
     match code {
         code::ERROR => {
-            format!("repair what failed, or move it: tierce tickets plan {name} --to SITE")
+            format!("repair what failed, then: tierce tickets resume {name}")
         }
         _ => "look at the present state, then ask again".to_owned(),
     }
@@ -124,8 +129,16 @@ fn told_of(shared: &Shared, t: &Ticket, goal: &Goal) -> Option<Told> {
     if *to == shared.name {
         return shared.state().told.get(&t.id).cloned();
     }
-    let mut own = t.attributes.iter().filter(|((s, n), _)| s == to && n.as_str() == ATTRIBUTE);
-    own.find_map(|(_, value)| Told::read(value))
+    Told::by(t, to)
+}
+
+/// Why clients do not find a service that runs at the goal's site, if so.
+async fn hidden(shared: &Shared, facts: &TicketFacts, goal: &Goal) -> Option<String> {
+    let (Goal::Runs { to, .. }, Some(t)) = (goal, &facts.ticket) else { return None };
+    let here = *to == shared.name;
+    let fault = if here { shared.fault(t.name.as_str()).await } else { Fault::published(t, to) };
+    let why = fault.filter(|f| f.hides_service() && f.term == t.last_term)?.why;
+    Some(format!("{} runs at {to}, but clients cannot reach it: {why}", t.name))
 }
 
 fn step(facts: &TicketFacts, goal: &Goal, name: &TicketName, told: Option<&Told>) -> Step {
@@ -153,6 +166,15 @@ fn step_runs(
     told: Option<&Told>,
 ) -> Step {
     let name = &t.name;
+    if let Some(Told { term, result: Err(why) }) = told
+        && term.index() >= index
+    {
+        return over(
+            code::ERROR,
+            format!("{name} was granted to {to}, but its resources did not start: {why}"),
+            format!("{to} hands the ticket back or on if it can; otherwise it tries again"),
+        );
+    }
     match &t.holding {
         Holding::Held { site, term, .. } if site == to && term.index() >= index => {
             match told.filter(|told| told.term == *term).map(|told| &told.result) {
@@ -163,12 +185,7 @@ fn step_runs(
                     ),
                     term: Some(*term),
                 },
-                Some(Err(why)) => over(
-                    code::ERROR,
-                    format!("{name} was granted to {to}, but its resources did not start: {why}"),
-                    format!("{to} holds it under term {term} and does not run it"),
-                ),
-                None => Step::Wait(format!(
+                _ => Step::Wait(format!(
                     "{name} is granted to {to} under term {term}; its resources are starting there"
                 )),
             }

@@ -111,6 +111,9 @@ fn bgp_findings(status: &SpeakerStatus) -> impl Iterator<Item = RouteFinding> + 
 fn ospf(view: &mut RouteView, prefix: IpNet, status: &OspfStatus) {
     view.findings.extend(status.trouble.iter().map(bad));
     view.findings.extend(status.findings.iter().map(weak));
+    if status.neighbours.is_empty() && status.trouble.is_none() {
+        view.findings.push(bad("no OSPF neighbour answers"));
+    }
     let announced = ipv4(prefix).ok().and_then(|prefix| status.announced.get(&prefix));
     for (id, neighbour) in &status.neighbours {
         let up = neighbour.state == NeighbourState::Full;

@@ -402,7 +402,7 @@ fn subject(event: &RunnerEvent) -> Option<tierce_ticket::ids::TicketId> {
 }
 
 fn verdict(action: Action, outcome: &Outcome) -> Verdict {
-    let failed = |fatal| Verdict::Failed { why: outcome.to_string(), fatal };
+    let failed = |fatal| Verdict::Failed { why: outcome.summary(), fatal };
     let monitor = matches!(action, Action::Probe | Action::Monitor);
     match outcome.status {
         _ if outcome.cancelled => Verdict::Cancelled,

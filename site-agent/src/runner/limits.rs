@@ -29,6 +29,8 @@ pub const RESTARTS: u32 = 3;
 pub const FORGIVE_AFTER: Duration = Duration::from_mins(10);
 /// A result of a probe is good for a start within this time.
 pub const PROBE_FRESH: Duration = Duration::from_secs(10);
+/// A standby probes a resource at its monitor interval, but not more often than this.
+pub const STANDBY_PROBE: Duration = Duration::from_secs(2);
 /// A failed stop is repeated after this long, until the last resort is due.
 pub const STOP_RETRY: Duration = Duration::from_millis(200);
 /// And after that, for as long as it fails.

@@ -107,6 +107,11 @@ pub enum RunnerOrder {
         /// Its name.
         name: String,
     },
+    /// A start that was given up is tried again. It changes nothing unless `Run` is in force.
+    Retry {
+        /// Which ticket.
+        ticket: TicketId,
+    },
     /// The session's deadline moved.
     Lease {
         /// D.
@@ -234,6 +239,10 @@ pub struct TicketRun {
     pub routes: Vec<RouteView>,
     /// Name servers, and whether they had this site's records when they were last asked.
     pub names: BTreeMap<SocketAddr, bool>,
+    /// Why its name was not written, if so.
+    pub name_error: Option<String>,
+    /// Whether the name has other addresses at each site, so that clients need the update.
+    pub name_moves: bool,
 }
 
 impl TicketRun {
@@ -330,6 +339,7 @@ impl Runner {
 /// What a client waits for.
 pub(crate) enum Ask {
     View(oneshot::Sender<RunnerView>),
+    ViewOf(String, oneshot::Sender<Option<TicketRun>>),
     Reconfigure(Vec<TicketConfig>, Timing),
     Shutdown(oneshot::Sender<()>),
 }
@@ -395,6 +405,13 @@ impl RunnerHandle {
         let (answer, wait) = oneshot::channel();
         self.ask(Ask::View(answer));
         wait.await.unwrap_or_default()
+    }
+
+    /// The same of one ticket; none if it has nothing to run here.
+    pub async fn view_of(&self, ticket: &str) -> Option<TicketRun> {
+        let (answer, wait) = oneshot::channel();
+        self.ask(Ask::ViewOf(ticket.to_owned(), answer));
+        wait.await.ok()?
     }
 
     /// New settings of tickets, and the lease times in force. Of a ticket that runs, its settings

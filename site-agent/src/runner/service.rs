@@ -353,6 +353,9 @@ impl Service {
                 Ask::View(answer) => {
                     let _ = answer.send(self.view()); // a client that left needs none
                 }
+                Ask::ViewOf(name, answer) => {
+                    let _ = answer.send(self.names.get(&name).map(|index| self.view_of(*index)));
+                }
                 Ask::Reconfigure(tickets, timing) => {
                     self.timing = timing;
                     self.guard.follow(&timing);
@@ -387,6 +390,15 @@ impl Service {
                 if let Some(index) = self.find(ticket, &name) {
                     self.full[index].checks.hurry(now);
                     self.step(now, index, Input::Prepare);
+                }
+            }
+            RunnerOrder::Retry { ticket } => {
+                if let Some(index) = self.ids.get(&ticket).copied() {
+                    let input = match self.full[index].next {
+                        Some(_) => Input::Reconfigure,
+                        None => Input::Retry,
+                    };
+                    self.step(now, index, input);
                 }
             }
             RunnerOrder::Lease { deadline } => self.renewed(deadline),
@@ -568,7 +580,9 @@ impl Service {
         if !full.machine.at_rest() {
             return;
         }
-        let Some(mut setting) = full.next.take() else { return };
+        let Some(mut setting) = full.next.take() else {
+            return full.machine.resume(now);
+        };
         full.read = setting.clone();
         let gone = std::mem::take(&mut full.setting.routes);
         let address = full.setting.address.take().map(|address| address.ip);
@@ -587,6 +601,7 @@ impl Service {
         full.checks = Checks::new(&setting, now);
         full.cancels = setting.specs.iter().map(|_| None).collect();
         full.setting = setting;
+        full.machine.resume(now);
         self.note(index, None, "new settings are in force");
         self.tell_readiness();
     }

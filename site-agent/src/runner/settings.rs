@@ -74,6 +74,12 @@ impl Setting {
             || !ticket.routes().is_empty()
     }
 
+    /// Whether clients need the DNS update. They do not if the name has only the service address.
+    pub(crate) fn name_moves(&self) -> bool {
+        let floating = self.address.as_ref().map(|address| address.ip);
+        self.dns.iter().flat_map(|dns| &dns.addresses).any(|ip| Some(*ip) != floating)
+    }
+
     /// Of a ticket that left the file.
     pub(crate) fn nothing(name: &str) -> Self {
         Self {

@@ -242,44 +242,41 @@ impl Service {
     // ---- views --------------------------------------------------------------------------------
 
     pub(super) fn view(&self) -> RunnerView {
-        let ticket = |index: &usize| {
-            let full = &self.full[*index];
-            let idle = self.watched.idle(&full.setting, full.acted_at);
-            let idle = idle.filter(|_| full.machine.phase() == "running");
-            let resource = |(part, work): (&Part, &Work)| {
-                let idle = idle.as_ref().filter(|_| matches!(work, Work::Cluster(_)));
-                ResourceView {
-                    id: work.id().to_owned(),
-                    agent: work.agent(),
-                    state: if idle.is_some() { "stopped" } else { part.word() }.to_owned(),
-                    last: idle.unwrap_or(&part.last).clone(),
-                    failures: part.failures,
-                }
-            };
-            let why = full.machine.gave_up().or(full.setting.plan.forbidden.as_deref());
-            TicketRun {
-                phase: full.machine.phase().to_owned(),
-                why: why.map(str::to_owned),
-                idle: idle.clone(),
-                term: full.machine.term(),
-                resources: full
-                    .machine
-                    .parts()
-                    .iter()
-                    .zip(&full.setting.specs)
-                    .map(resource)
-                    .collect(),
-                protection: self.protection(*index),
-                routes: self.doors.routes(&full.setting),
-                names: full.dns.seen.clone(),
-            }
-        };
         RunnerView {
-            tickets: self.names.iter().map(|(name, i)| (name.clone(), ticket(i))).collect(),
+            tickets: self.names.iter().map(|(name, i)| (name.clone(), self.view_of(*i))).collect(),
             bare: self.bare.values().filter(|b| b.up).count() as u32,
             // The nodes of a site have guards of their own.
             no_guard: self.guard.missing().filter(|_| !self.watched.is_own()).map(str::to_owned),
             concerns: Vec::new(),
+        }
+    }
+
+    pub(super) fn view_of(&self, index: usize) -> TicketRun {
+        let full = &self.full[index];
+        let idle = self.watched.idle(&full.setting, full.acted_at);
+        let idle = idle.filter(|_| full.machine.phase() == "running");
+        let resource = |(part, work): (&Part, &Work)| {
+            let idle = idle.as_ref().filter(|_| matches!(work, Work::Cluster(_)));
+            ResourceView {
+                id: work.id().to_owned(),
+                agent: work.agent(),
+                state: if idle.is_some() { "stopped" } else { part.word() }.to_owned(),
+                last: idle.unwrap_or(&part.last).clone(),
+                failures: part.failures,
+            }
+        };
+        let why = full.machine.trouble().or(full.setting.plan.forbidden.as_deref());
+        TicketRun {
+            phase: full.machine.phase().to_owned(),
+            why: why.map(str::to_owned),
+            idle: idle.clone(),
+            term: full.machine.term(),
+            resources: full.machine.parts().iter().zip(&full.setting.specs).map(resource).collect(),
+            protection: self.protection(index),
+            routes: self.doors.routes(&full.setting),
+            names: full.dns.seen.clone(),
+            name_error: full.dns.trouble.clone(),
+            name_moves: full.setting.name_moves(),
         }
     }
 

@@ -3,6 +3,7 @@
 //!
 //! Invariant: a member without a majority says `unknown`, never `free`: it cannot know.
 
+pub(crate) mod findings;
 pub(crate) mod plan;
 pub(crate) mod status;
 pub(crate) mod ticket;
@@ -20,15 +21,19 @@ use tierce_wire::control::AlarmView;
 
 use crate::config::Config;
 use crate::facts::{Eligibility, Facts};
+use crate::health::Fault;
 use crate::limits::ASSUMED_FSYNC;
-use crate::runner::RunnerView;
-use crate::shared::{Blocked, Measured, Shared};
+use crate::runner::{Concern, RunnerView};
+use crate::shared::{Measured, Shared};
 
 /// What this agent knows beside its member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Local {
     pub(crate) runner: RunnerView,
-    pub(crate) blocked: BTreeMap<TicketId, Blocked>,
+    /// By the name of the ticket.
+    pub(crate) faults: BTreeMap<String, Fault>,
+    /// Fence devices for other sites that do not work.
+    pub(crate) devices: Vec<Concern>,
     pub(crate) measured: BTreeMap<TicketId, Measured>,
     pub(crate) alarms: Vec<AlarmView>,
     pub(crate) rtts: BTreeMap<MemberName, Duration>,
@@ -67,9 +72,13 @@ impl Scene {
         let own = shown.into_iter().find(|c| c.identity.tenant.as_str() == config.tenant);
         let certificate_left = own.map(|c| c.left(std::time::SystemTime::now()));
         let state = shared.state();
+        let faults = runner.tickets.iter().filter_map(|(name, run)| {
+            Some((name.clone(), Fault::of(run, state.missing.get(name))?))
+        });
         let local = Local {
+            faults: faults.collect(),
             runner,
-            blocked: state.blocked.clone(),
+            devices: state.devices.values().flatten().cloned().collect(),
             measured: state.measured.clone(),
             alarms: state.alarms.iter().cloned().collect(),
             rtts,

@@ -13,9 +13,11 @@ use tierce_ticket::member::Standing;
 use tierce_ticket::message::Refused;
 use tierce_ticket::timing::show;
 use tierce_wire::control::{API_VERSION, MemberView, StatusView, TicketView};
+use tierce_wire::finding::Finding;
 
 use super::Scene;
 use super::words::ms;
+use crate::limits::MAX_FINDINGS;
 
 /// The standing of a member whose store the cluster does not know.
 const NO_VOTE: &str = "no vote";
@@ -24,14 +26,17 @@ impl Scene {
     /// The whole status.
     pub(crate) fn status_view(&self) -> StatusView {
         let f = &self.facts;
-        let known = || f.docket.iter().flat_map(Docket::tickets);
-        let tickets: Vec<TicketView> = known().map(|t| self.ticket_view(t)).collect();
-        let (verdict, summary, next) = self.verdict(known(), &tickets);
+        let known: Vec<&Ticket> = f.docket.iter().flat_map(Docket::tickets).collect();
+        let tickets: Vec<TicketView> = known.iter().map(|t| self.ticket_view(t)).collect();
+        let mut findings = self.findings(&known);
+        let (summary, next) = self.summary(&findings, known.len());
+        findings.truncate(MAX_FINDINGS);
         StatusView {
             api_version: API_VERSION.to_owned(),
-            verdict: verdict.to_owned(),
+            verdict: verdict(&findings).to_owned(),
             summary,
             next,
+            findings,
             tenant: self.config.tenant.clone(),
             member: f.me.to_string(),
             role: Role::Site.to_string(),
@@ -59,127 +64,20 @@ impl Scene {
         timing.worst_takeover(rtt, self.local.fsync)
     }
 
-    /// Verdict, sentence, next command; `tickets` are the views of `known`.
-    pub(crate) fn verdict<'a>(
-        &self,
-        known: impl Iterator<Item = &'a Ticket>,
-        tickets: &[TicketView],
-    ) -> (&'static str, String, String) {
-        let f = &self.facts;
-        let named = |state: &str| {
-            let of: Vec<&str> =
-                tickets.iter().filter(|t| t.state == state).map(|t| t.name.as_str()).collect();
-            (of.len(), of.into_iter().take(3).collect::<Vec<_>>().join(", "))
+    /// The sentence that status begins with, and the next command.
+    fn summary(&self, findings: &[Finding], tickets: usize) -> (String, String) {
+        let Some((worst, more)) = findings.split_first() else {
+            let members = self.members().len();
+            let ok =
+                format!("ok: {members} members agree, {tickets} of {tickets} tickets are held");
+            let next = if tickets == 0 { "tierce tickets set NAME" } else { "nothing to do" };
+            return (ok, next.to_owned());
         };
-        if !f.quorate() {
-            let summary = format!("unknown: no majority is reached: {}", f.why_not_quorate());
-            return ("unknown", summary, next_alone(&f.standing));
+        let mut summary = format!("{}: {}", worst.severity.word(), worst.text);
+        if !more.is_empty() {
+            let _ = write!(summary, " (and {} more)", more.len());
         }
-        if let Some(why) = &f.distrusted {
-            return ("critical", format!("critical: {why}"), "tierce trace show".to_owned());
-        }
-        for (state, words) in
-            [("blocked", "cannot run where it is"), ("waiting-proof", "waits for proof")]
-        {
-            if let (n @ 1.., names) = named(state) {
-                let first = names.split(',').next().unwrap_or_default();
-                let of_first = tickets.iter().find(|t| t.name == first);
-                let because = of_first.map_or("", |t| t.because.as_str());
-                let summary = format!(
-                    "critical: {n} of {} tickets {words}: {names} ({because})",
-                    tickets.len()
-                );
-                return ("critical", summary, format!("tierce tickets show {first}"));
-            }
-        }
-        let unheld = known.zip(tickets).filter(|(t, _)| t.wants_holder()).map(|(_, view)| view);
-        let unheld: Vec<&TicketView> = unheld.collect();
-        if let [first, ..] = unheld[..] {
-            let names: Vec<&str> = unheld.iter().take(3).map(|t| t.name.as_str()).collect();
-            let (n, all, names) = (unheld.len(), tickets.len(), names.join(", "));
-            let summary =
-                format!("critical: {n} of {all} tickets should be held and are free: {names}");
-            return ("critical", summary, first.next.clone());
-        }
-        let led = tickets.iter().find_map(|t| Some((t, routers_away(t)?)));
-        if let Some((t, away)) = led.as_ref().filter(|(_, away)| away.all) {
-            let summary =
-                format!("critical: clients are not led to {}: {}", t.name, away.who.join(", "));
-            return ("critical", summary, format!("tierce route test {}", t.name));
-        }
-        let me = f.me.to_string();
-        let lacks = |t: &&TicketView| {
-            let here = t.site.as_ref() == Some(&me) && !self.config.tickets.is_empty();
-            here && self.config.ticket(&t.name).is_none()
-        };
-        if let Some(t) = tickets.iter().find(lacks) {
-            let summary = format!(
-                "degraded: {0} is held here, and this site's file has no ticket {0}: nothing is \
-                 started for it",
-                t.name
-            );
-            return ("degraded", summary, "add it to agent.toml, or move the ticket".to_owned());
-        }
-        let starts = |t: &&TicketView| t.resources.iter().any(|r| r.state == "starting");
-        if let Some(t) = tickets.iter().find(starts) {
-            let summary = format!("degraded: {} is starting here, and does not run yet", t.name);
-            return ("degraded", summary, format!("tierce tickets show {}", t.name));
-        }
-        if let (n @ 1.., names) = named("suspect") {
-            let summary = format!("degraded: the holder of {n} tickets does not renew: {names}");
-            return ("degraded", summary, "tierce status".to_owned());
-        }
-        let missing = f.missing();
-        if !missing.is_empty() {
-            let summary = format!(
-                "degraded: {} cannot be reached; another loss may stop decisions",
-                missing.join(", ")
-            );
-            return ("degraded", summary, "tierce sites list".to_owned());
-        }
-        if let Some(m) = self.members().iter().find(|m| m.standing == NO_VOTE) {
-            let summary = format!(
-                "degraded: {} came with an empty or old store and has no vote; another loss may stop \
-                 decisions",
-                m.name
-            );
-            return ("degraded", summary, format!("tierce sites admit {}", m.name));
-        }
-        if let Some((t, away)) = led {
-            let summary = format!(
-                "degraded: some routers do not know of {}: {}",
-                t.name,
-                away.who.join(", ")
-            );
-            return ("degraded", summary, format!("tierce route test {}", t.name));
-        }
-        if let Some((ticket, why)) = tickets.iter().find_map(|t| Some((t, no_failover(t)?))) {
-            let summary = format!("degraded: {} would not move by itself: {why}", ticket.name);
-            let next = if ticket.held_in_place { "resume" } else { "show" };
-            return ("degraded", summary, format!("tierce tickets {next} {}", ticket.name));
-        }
-        let free: Vec<_> = tickets.iter().filter(|t| t.site.is_none()).collect();
-        if let [first, ..] = free[..] {
-            let names: Vec<&str> = free.iter().take(3).map(|t| t.name.as_str()).collect();
-            let summary = format!("degraded: no site runs {}: {}", names.join(", "), first.because);
-            return ("degraded", summary, first.next.clone());
-        }
-        if self.members().iter().any(|m| m.same_config == Some(false)) {
-            let summary = "degraded: the sites' files differ in what must be equal".to_owned();
-            return ("degraded", summary, "tierce config diff".to_owned());
-        }
-        let moving = tickets.iter().filter(|t| matches!(t.state.as_str(), "handover" | "stopping"));
-        let (moving, held) = (moving.count(), tickets.iter().filter(|t| t.site.is_some()).count());
-        let mut summary = format!(
-            "ok: {} members agree, {held} of {} tickets are held",
-            self.members().len(),
-            tickets.len()
-        );
-        if moving > 0 {
-            let _ = write!(summary, ", {moving} of them moving");
-        }
-        let next = if tickets.is_empty() { "tierce tickets set NAME" } else { "nothing to do" };
-        ("ok", summary, next.to_owned())
+        (summary, worst.next.clone())
     }
 
     fn timing_words(&self) -> BTreeMap<String, String> {
@@ -258,45 +156,12 @@ impl Scene {
     }
 }
 
-/// Routers that should be told of a ticket's route and have no session.
-struct Away {
-    /// With the state of each session.
-    who: Vec<String>,
-    /// Nobody else is told of that route.
-    all: bool,
+/// The word that status begins with.
+pub(crate) fn verdict(findings: &[Finding]) -> &'static str {
+    findings.first().map_or("ok", |worst| worst.severity.word())
 }
 
-fn routers_away(t: &TicketView) -> Option<Away> {
-    let mut worst: Option<Away> = None;
-    for route in t.routes.iter().filter(|_| matches!(t.state.as_str(), "held" | "hold")) {
-        let away = route.peers.iter().filter(|p| !p.up);
-        let who: Vec<String> = away.map(|p| format!("{} is {}", p.name, p.state)).collect();
-        let all = who.len() == route.peers.len();
-        if !who.is_empty() && worst.as_ref().is_none_or(|w| all && !w.all) {
-            worst = Some(Away { who, all });
-        }
-    }
-    worst
-}
-
-/// Why a ticket that moves by itself would not, if its site were lost now.
-fn no_failover(t: &TicketView) -> Option<String> {
-    let holder = t.site.as_ref().filter(|_| t.policy.mode.as_deref() == Some("auto"))?;
-    if t.held_in_place {
-        return Some("somebody holds it in place".to_owned());
-    }
-    let wanted = t.policy.prefer.as_deref().unwrap_or_default();
-    let others = t
-        .sites
-        .iter()
-        .filter(|(s, _)| *s != holder && (wanted.is_empty() || wanted.contains(s)))
-        .collect::<Vec<_>>();
-    let against = others.iter().filter(|(_, why)| !why.is_empty());
-    let against: Vec<String> = against.map(|(site, why)| format!("{site}: {why}")).collect();
-    (!others.is_empty() && against.len() == others.len()).then(|| against.join("; "))
-}
-
-fn next_alone(standing: &Standing) -> String {
+pub(super) fn next_alone(standing: &Standing) -> String {
     match standing {
         Standing::Unformed => "start the other members; tierce sites list shows which are missing",
         Standing::Out(_) => "tierce sites list at another member",

@@ -16,12 +16,15 @@ use tierce_ticket::ids::{
 };
 use tierce_ticket::member::Standing;
 use tierce_ticket::time::{HolderTime, Now};
-use tierce_wire::control::{RoutePeer, RouteView, TicketView};
+use tierce_wire::control::{ResourceView, RoutePeer, RouteView, TicketView};
+use tierce_wire::finding::Cause;
+use tierce_wire::finding::Severity::{Critical, Degraded};
 
 use super::{Local, Scene};
 use crate::config::Config;
-use crate::facts::{Facts, PeerFacts};
-use crate::shared::Blocked;
+use crate::facts::{Facts, PeerFacts, alive};
+use crate::health::{FAULT, Fault};
+use crate::runner::TicketRun;
 
 const WEB: TicketId = TicketId(1);
 const NAMES: [&str; 3] = ["paris", "rome", "zurich"];
@@ -84,6 +87,7 @@ impl World {
             suspects: BTreeSet::new(),
             promises: [2, 3].map(|s| (SessionId(s), Duration::from_millis(900))).into(),
             eligible: BTreeMap::new(),
+            alive: BTreeMap::new(),
             fence_votes: 0,
         };
         let scene = Scene { facts, local: Local::default(), config: Arc::new(config) };
@@ -93,6 +97,8 @@ impl World {
             world.decide(vec![Op::OpenSession { site: name(site), incarnation, supersedes: None }]);
         }
         world.decide(vec![Op::SetTicket { name: "web".parse().unwrap(), policy }]);
+        let sites = [(name("paris"), Ok(world.paris)), (name("rome"), Ok(world.rome))];
+        world.scene.facts.eligible.insert(WEB, sites.into());
         world
     }
 
@@ -104,6 +110,7 @@ impl World {
             docket.apply(&Entry { index, ballot: Ballot(1), wall_ms: 1_700_000_000_000, payload });
         let skipped = events.iter().any(|e| format!("{e:?}").starts_with("Skipped"));
         assert!(!skipped, "{events:?}");
+        self.scene.facts.alive = alive(docket);
         Term::new(Generation(1), index)
     }
 
@@ -254,17 +261,45 @@ fn the_start_that_a_site_told_of_is_in_the_view_and_what_is_none_is_not() {
 }
 
 #[test]
-fn resources_that_do_not_start_or_stop_here_block_the_ticket_with_the_reason() {
-    for (stop_failed, word) in [(false, "did not start"), (true, "did not stop")] {
+fn a_fault_at_the_holder_reads_the_same_at_every_site() {
+    type Change = fn(&mut TicketRun);
+    fn routers(run: &mut TicketRun, up: [bool; 2]) {
+        let peer = |up: bool| RoutePeer { name: "r1".to_owned(), up, ..RoutePeer::default() };
+        run.routes = vec![RouteView { peers: up.map(peer).to_vec(), ..RouteView::default() }];
+    }
+    let cases: [(Change, _, _); 9] = [
+        (|r| r.phase = "failed".into(), Critical, Cause::StartFailed),
+        (|r| r.phase = "stop-failed".into(), Critical, Cause::StopFailed),
+        (|r| r.idle = Some("stopped by hand".into()), Critical, Cause::NotRunning),
+        (|r| r.resources.push(ResourceView::default()), Critical, Cause::NotRunning),
+        (|r| routers(r, [false, false]), Critical, Cause::Unreachable),
+        (|r| routers(r, [true, false]), Degraded, Cause::PathLost),
+        (|r| r.name_error = Some("refused".into()), Degraded, Cause::PathLost),
+        (
+            |r| (r.name_error, r.name_moves) = (Some("refused".into()), true),
+            Critical,
+            Cause::NameNotWritten,
+        ),
+        (|r| r.phase = "frozen".into(), Degraded, Cause::NoTicket),
+    ];
+    for (change, severity, cause) in cases {
         let mut w = World::new();
         let term = w.grant(w.paris);
-        let (why, at) = ("exit 1".to_owned(), std::time::Instant::now());
-        w.scene
-            .local
-            .blocked
-            .insert(WEB, Blocked { term, told: why.clone(), why, stop_failed, at, offered: None });
-        let v = w.view();
-        assert!(v.state == "blocked" && v.because.contains(word), "{v:?}");
+        let mut run = TicketRun { phase: "running".into(), term, ..TicketRun::default() };
+        assert_eq!(Fault::of(&run, None), None);
+        change(&mut run);
+        let fault = Fault::of(&run, None).unwrap();
+        let (scope, value) = (Scope::TicketAt(WEB, name("paris")), Some(fault.write()));
+        w.decide(vec![Op::SetAttribute { scope, name: FAULT.parse().unwrap(), value }]);
+        let mut rome = w.scene.clone();
+        w.scene.local.faults.insert("web".to_owned(), fault);
+        let findings = w.scene.status_view().findings;
+        assert_eq!((findings[0].severity, findings[0].cause), (severity, cause));
+
+        let paris = PeerFacts { store: StoreId([1; 16]), ..rome.facts.peers["rome"].clone() };
+        rome.facts.peers.insert(name("paris"), paris);
+        (rome.facts.me, rome.facts.session) = (name("rome"), Some(w.rome));
+        assert_eq!(rome.status_view().findings, findings);
     }
 }
 
@@ -289,7 +324,7 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
         (
             |w| w.scene.facts.peers.get_mut("rome").unwrap().store = StoreId([9; 16]),
             "degraded",
-            "rome came with an empty or old store",
+            "rome has no vote",
             "tierce sites admit rome",
         ),
         (
@@ -299,13 +334,13 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
                 w.scene.config = config.into();
             },
             "degraded",
-            "this site's file has no ticket web",
-            "add it to agent.toml, or move the ticket",
+            "agent.toml has no ticket web",
+            "add it to the file of each site, then: tierce config reload",
         ),
         (
             |w| _ = w.decide(vec![Op::Hold { ticket: WEB, note: "backup".to_owned() }]),
             "degraded",
-            "web would not move by itself: somebody holds it in place",
+            "web has no automatic failover until its hold ends: backup",
             "tierce tickets resume web",
         ),
         (
@@ -314,8 +349,8 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
                 w.scene.facts.eligible.insert(WEB, sites.map(|(s, e)| (name(s), e)).into());
             },
             "degraded",
-            "web would not move by itself: rome: its disk is full",
-            "tierce tickets show web",
+            "no other site can take web over (rome: its disk is full)",
+            "tierce tickets plan web --to rome",
         ),
         (
             |w| {
@@ -327,8 +362,8 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
                 w.decide(vec![Op::SetAttribute { scope, name, value: Some(value) }]);
             },
             "critical",
-            "cannot run where it is: web",
-            "tierce tickets show web",
+            "web does not start at rome: x",
+            "repair it, or: tierce tickets move web --to paris",
         ),
     ];
     for (change, verdict, summary, next) in cases {
@@ -343,40 +378,29 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
 }
 
 #[test]
-fn a_ticket_whose_routers_are_away_is_not_ok() {
-    let mut w = World::new();
-    w.grant(w.paris);
-    let verdict = |up: [bool; 2]| {
-        let peer = |up: bool| RoutePeer { name: "r1".to_owned(), up, ..RoutePeer::default() };
-        let routes = vec![RouteView { peers: up.map(peer).to_vec(), ..RouteView::default() }];
-        let view = TicketView { routes, ..w.view() };
-        let docket = w.scene.facts.docket.as_ref().unwrap();
-        w.scene.verdict(docket.tickets(), &[view])
-    };
-    assert_eq!(verdict([true, true]).0, "ok");
-    let (degraded, summary, next) = verdict([true, false]);
-    assert_eq!((degraded, next.as_str()), ("degraded", "tierce route test web"), "{summary}");
-    assert_eq!(verdict([false, false]).0, "critical");
-}
-
-#[test]
 fn a_ticket_that_was_lost_and_is_free_is_not_ok_and_the_next_command_grants_it() {
     let mut w = World::with(|p| p.mode = Mode::Manual);
     let s = w.scene.status_view();
-    assert_eq!(s.summary, "degraded: no site runs web: it was never granted");
-    assert_eq!(s.next, "tierce tickets grant web --to SITE");
+    assert_eq!(
+        s.summary,
+        "critical: no site has run web since 2023-11-14T22:13:20Z: it was never granted"
+    );
+    assert_eq!(s.next, "tierce tickets grant web --to paris");
     w.grant(w.rome);
     w.expire(w.rome);
     let s = w.scene.status_view();
     assert!(s.verdict == "critical" && s.summary.contains("web"), "{}", s.summary);
-    assert_eq!(s.next, "tierce tickets grant web --to SITE");
+    assert_eq!(s.next, "tierce tickets grant web --to rome");
 
     let term = w.grant(w.paris);
     let note = "not needed".to_owned();
     w.decide(vec![Op::Handover { ticket: WEB, term, to: None, note }]);
     w.decide(vec![Op::Release { ticket: WEB, session: w.paris, term }]);
     let s = w.scene.status_view();
-    assert_eq!(s.summary, "degraded: no site runs web: paris released it");
+    assert_eq!(
+        s.summary,
+        "critical: no site has run web since 2023-11-14T22:13:20Z: paris released it"
+    );
 }
 
 #[test]

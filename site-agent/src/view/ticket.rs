@@ -7,6 +7,7 @@ use tierce_ticket::docket::{Docket, FreeBecause, Hold, Holding, Ticket};
 use tierce_ticket::entry::{FenceTarget, LossPolicy, Mode, Policy, Proof, Regrant};
 use tierce_ticket::ids::{MemberName, SessionId, Term};
 use tierce_wire::control::{PolicyView, StartView, TicketView};
+use tierce_wire::finding::{Cause, Finding};
 
 use super::Scene;
 use super::words::{about, ms, utc};
@@ -125,26 +126,14 @@ impl Scene {
         let ours = Some(held.session) == self.facts.session;
         let run = self.run_of(t).filter(|_| ours);
         let lease = self.lease_words(held.session, ours);
-        if let Some(b) = self.local.blocked.get(&t.id)
-            && b.term == term
-        {
-            let what = if b.stop_failed { "did not stop" } else { "did not start" };
-            let next = match (b.stop_failed, t.policy.mode) {
-                (true, _) => {
-                    format!(
-                        "stop it by hand (journalctl -u tierce-agent says why it fails), or have the \
-                         node guard do it: tierce tickets take-back {name}"
-                    )
-                }
-                (false, Mode::Auto) => "the best other site is asked to take it".to_owned(),
-                (false, _) => format!("tierce tickets move {name} --to SITE"),
-            };
-            return line("blocked", lease, format!("its resources {what} here: {}", b.why), next);
-        }
-        if let Some(why) = failed_elsewhere(t, site, term).filter(|_| !ours) {
-            let next = format!("tierce status at {site}, or tierce tickets move {name} --to SITE");
-            let because = format!("its resources did not start at {site}: {why}");
-            return line("blocked", lease, because, next);
+        let stops = handover.is_some() || run.is_some_and(|r| r.phase == "stopping");
+        let blocks = |f: &Finding| match f.cause {
+            Cause::StopFailed | Cause::StartFailed => true,
+            Cause::Starting | Cause::PathLost => false,
+            _ => !stops,
+        };
+        if let Some(finding) = self.of_holder(t, site, term).filter(blocks) {
+            return line("blocked", lease, finding.text, finding.next);
         }
         if taking_back {
             let note = handover.map_or("", |h| h.1);
@@ -171,14 +160,6 @@ impl Scene {
             }
             None => {}
         }
-        if run.is_some_and(|r| r.phase == "frozen") {
-            let because = "the lease ended and its loss policy is freeze: it RUNS WITHOUT A TICKET";
-            return line("blocked", lease, because, "reach a majority, or stop it by hand");
-        }
-        if let Some(why) = run.and_then(|r| r.idle.as_ref()) {
-            let because = format!("granted to {site}, and nothing of it runs: {why}");
-            return line("blocked", lease, because, "tierce cluster status shows the site's nodes");
-        }
         if run.is_some_and(|r| matches!(r.phase.as_str(), "stopping" | "stop-failed")) {
             let next = "resources stop here; with a new lease they start again";
             return line("stopping", lease, format!("this site gives way, term {term}"), next);
@@ -204,7 +185,11 @@ impl Scene {
                 let starting =
                     run.is_some_and(|r| matches!(r.phase.as_str(), "looking" | "starting"));
                 let next = if starting { "its resources are starting" } else { "nothing to do" };
-                line("held", lease, because, next)
+                let window = t.hold.as_ref().map_or(String::new(), |_| {
+                    let time = Span(t.policy.one_move_per);
+                    format!("; for {time} after that move it leaves only if {site} cannot serve")
+                });
+                line("held", lease, because + &window, next)
             }
         }
     }
@@ -219,12 +204,12 @@ impl Scene {
         }
     }
 
-    fn line_free(&self, t: &Ticket, because: &FreeBecause, wanted: bool) -> Line {
+    pub(super) fn line_free(&self, t: &Ticket, because: &FreeBecause, wanted: bool) -> Line {
         let name = &t.name;
         let why = match because {
             FreeBecause::New => "it was never granted".to_owned(),
             FreeBecause::Released { by } => format!("{by} released it"),
-            FreeBecause::Lost { site, proof, .. } => format!("{site} was lost, proof `{proof}`"),
+            FreeBecause::Lost { site, proof, .. } => format!("{site} lost it (proof `{proof}`)"),
         };
         if let Some(missing) = t.proof_missing() {
             let (word, next) = match missing {
@@ -241,11 +226,20 @@ impl Scene {
             let because = format!("{why}; its policy asks for proof `{word}`");
             return line("waiting-proof", "", because, next);
         }
+        // The last holder has the newest data.
+        let eligible = self.eligible_sites(t);
+        let last = match because {
+            FreeBecause::Lost { site, .. } | FreeBecause::Released { by: site } => Some(site),
+            FreeBecause::New => None,
+        };
+        let to = last.filter(|site| eligible.contains(site)).cloned().or_else(|| self.fit_site(t));
+        let grant = match to.as_ref().or(eligible.first()) {
+            Some(to) => format!("tierce tickets grant {name} --to {to}"),
+            None => format!("see which site can take it: tierce tickets show {name}"),
+        };
         if let Some(Hold::Operator(note)) = &t.hold {
-            let next = format!("tierce tickets grant {name} --to SITE, or resume {name}");
-            return line("hold", "", format!("{why}; held in place: {note}"), next);
+            return line("hold", "", format!("{why}; held in place: {note}"), grant);
         }
-        let grant = format!("tierce tickets grant {name} --to SITE");
         if !wanted {
             return line("free", "", why, grant);
         }
@@ -257,13 +251,13 @@ impl Scene {
                     .iter()
                     .filter_map(|(s, e)| Some(format!("{s}: {}", e.as_ref().err()?)))
                     .collect();
-                let next = "it is granted as soon as a site may hold it";
+                let next =
+                    format!("repair a site, and it starts there: tierce tickets show {name}");
                 line("blocked", "", format!("{why}; {}", reasons.join("; ")), next)
             }
             (Mode::Auto, ..) => line("free", "", why, "the best site is granted it now"),
             (Mode::Confirm, Some((to, _)), _) => {
-                let next =
-                    format!("tierce tickets grant {name} --to {to} confirms; silence means no");
+                let next = format!("confirm it: tierce tickets grant {name} --to {to}");
                 line("free", "", format!("{why}; proposed: {to}"), next)
             }
             (Mode::Observe, Some((to, _)), _) => {
@@ -302,7 +296,7 @@ impl Scene {
         !ours && (run_out || self.facts.suspects.contains(&FenceTarget::Session(session)))
     }
 
-    fn run_of(&self, t: &Ticket) -> Option<&TicketRun> {
+    pub(super) fn run_of(&self, t: &Ticket) -> Option<&TicketRun> {
         self.local.runner.tickets.get(t.name.as_str())
     }
 
@@ -335,13 +329,6 @@ impl Scene {
         });
         required.chain(own).collect()
     }
-}
-
-/// Why the resources did not start under this term, as their site told the cluster.
-fn failed_elsewhere(t: &Ticket, site: &MemberName, term: Term) -> Option<String> {
-    let told = t.attributes.iter().find(|((s, name), _)| s == site && name.as_str() == ATTRIBUTE);
-    let told = Told::read(told?.1)?;
-    told.result.err().filter(|_| told.term == term)
 }
 
 /// What the sites told of their last starts.

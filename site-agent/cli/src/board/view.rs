@@ -185,7 +185,12 @@ impl Board {
         for t in &tickets {
             *states.entry(t.state().to_owned()).or_default() += 1;
         }
-        let mut alarms = status.alarms;
+        // The first finding is the sentence at the top.
+        let more = status.findings.iter().skip(1).map(|f| AlarmView {
+            at: String::new(),
+            text: format!("{}: {}; next: {}", f.severity.word(), f.text, f.next),
+        });
+        let mut alarms: Vec<AlarmView> = more.chain(status.alarms).collect();
         alarms.extend(findings(&tickets));
         alarms.extend(s.unheard.iter().map(|who| AlarmView {
             at: String::new(),

@@ -29,7 +29,7 @@ use crate::words::ms;
 /// What is looked at.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Exit code 1 when something is bad; what is weak works, and costs something on a bad day."
+    after_help = "The exit code is that of `tierce status --check`. If status is ok and another check is bad, it is 190. A weak check does not change it."
 )]
 pub(crate) struct DoctorArgs {
     /// The agent's file [default: /etc/tierce/agent.toml].
@@ -75,29 +75,32 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
     let path = args.config.clone().unwrap_or_else(usual_config);
     let config = load(&path)?;
     let mut all = vec![file(&check(&config)), keys(&check_keys(&config, &path))];
-    match local::client(ctx).status(false) {
+    let status = match local::client(ctx).status(false) {
         Ok(seen) => {
-            all.extend([
-                quorum(&seen),
-                tickets(&seen),
-                members(&seen, &config),
-                certificate(&seen),
-            ]);
-            all.extend([clock(&seen), protection(&seen)]);
+            all.splice(..0, findings(&seen));
+            all.extend([round_trips(&seen, &config), certificate(&seen), protection(&seen)]);
+            crate::status::check(&seen)
         }
-        Err(failure) => all.push(Found::bad("daemon", &failure.view.error, &failure.view.safer)),
-    }
+        Err(failure) => {
+            all.push(Found::bad("daemon", &failure.view.error, &failure.view.safer));
+            Exit::Unwell(failure.view.code)
+        }
+    };
     all.push(needs(&look::missing(&config)));
     all.push(disk(&look::disk(&config.data), &config));
     all.push(ways(&look::ways(&config)));
     all.extend(look::devices(&config)?.into_iter().map(device));
+    all.sort_by_key(|found| std::cmp::Reverse(found.grade));
     let worst = all.iter().map(|found| found.grade).max().unwrap_or(Grade::Good);
     if ctx.out.is_json() {
         ctx.out.json(&serde_json::json!({ "worst": worst, "checks": all }))?;
     } else {
         ctx.out.text(&text(&config.site, &all, ctx.out.colour()))?;
     }
-    Ok(if worst == Grade::Bad { Exit::Unwell(codes::ERROR) } else { Exit::Ok })
+    Ok(match status {
+        Exit::Ok if worst == Grade::Bad => Exit::Unwell(codes::DEGRADED),
+        status => status,
+    })
 }
 
 fn text(site: &str, all: &[Found], colour: bool) -> String {
@@ -151,50 +154,31 @@ fn keys(found: &[Finding]) -> Found {
     Found { grade, ..Found::weak("keys", text, &worst.next) }
 }
 
-fn quorum(seen: &StatusView) -> Found {
-    if seen.quorate && seen.standing == "taking-part" {
-        return Found::good("majority", format!("reached; {}", seen.summary));
+/// What `tierce status` says, so that the two never disagree.
+fn findings(seen: &StatusView) -> Vec<Found> {
+    if seen.findings.is_empty() {
+        // An agent of an earlier release has a verdict and no findings.
+        let grade = if seen.verdict == "ok" { Grade::Good } else { Grade::Bad };
+        return vec![Found { grade, ..Found::good("status", &seen.summary) }];
     }
-    Found::bad("majority", format!("{} ({})", seen.summary, seen.standing), &seen.next)
+    let all = seen.findings.iter();
+    all.map(|f| Found::bad("status", format!("{}: {}", f.severity.word(), f.text), &f.next))
+        .collect()
 }
 
-fn tickets(seen: &StatusView) -> Found {
-    match seen.verdict.as_str() {
-        "critical" => Found::bad("tickets", &seen.summary, &seen.next),
-        "degraded" => Found::weak("tickets", &seen.summary, &seen.next),
-        _ => Found::good("tickets", &seen.summary),
-    }
-}
-
-fn members(seen: &StatusView, config: &Config) -> Found {
+fn round_trips(seen: &StatusView, config: &Config) -> Found {
     let others = || seen.members.iter().filter(|m| m.name != seen.member);
     let names = |which: &dyn Fn(&MemberView) -> bool| {
         others().filter(|m| which(m)).map(|m| m.name.clone()).collect::<Vec<_>>().join(", ")
     };
-    let away = names(&|m| !m.connected);
-    if !away.is_empty() {
-        return Found::bad(
-            "members",
-            format!("{away} cannot be reached"),
-            "tierce sites list -o wide",
-        );
-    }
-    let differ = names(&|m| m.same_config == Some(false));
-    if !differ.is_empty() {
-        return Found::bad(
-            "members",
-            format!("the files of {differ} differ"),
-            "tierce config diff",
-        );
-    }
     let timing = config.timing();
     let slow = names(&|m| m.rtt_ms.unwrap_or_default() > timing.rtt_max.as_secs_f64() * 500.0);
     if !slow.is_empty() {
         let found =
             format!("{slow}: more than half of the longest round trip that the lease times allow");
-        return Found::weak("members", found, "tierce advise lease --rtt MS --jitter MS");
+        return Found::weak("round trips", found, "tierce advise lease --rtt MS --jitter MS");
     }
-    Found::good("members", format!("{} others answer in time, with equal files", others().count()))
+    Found::good("round trips", "they fit the lease times")
 }
 
 fn certificate(seen: &StatusView) -> Found {
@@ -204,17 +188,6 @@ fn certificate(seen: &StatusView) -> Found {
         Some(days) if days >= least => Found::good("certificate", format!("{days:.0} days left")),
         Some(days) => Found::weak("certificate", format!("{days:.1} days left"), next),
         None => Found::weak("certificate", "the daemon knows of none", next),
-    }
-}
-
-fn clock(seen: &StatusView) -> Found {
-    match &seen.distrusted {
-        Some(why) => Found::bad(
-            "clock",
-            why,
-            "find out who stops or changes this machine's clock, then restart the agent",
-        ),
-        None => Found::good("clock", "the audit against the other members found nothing"),
     }
 }
 
@@ -304,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_away_weighs_more_than_a_slow_one() {
+    fn a_slow_member_is_weak() {
         let config = Config::parse(SOUND, std::path::Path::new("x.toml")).unwrap();
         let member = |name: &str, connected, rtt| MemberView {
             name: name.into(),
@@ -315,10 +288,7 @@ mod tests {
         let seen =
             |members| StatusView { member: "paris".into(), members, ..StatusView::default() };
         let slow = seen(vec![member("paris", false, 0.0), member("rome", true, 200.0)]);
-        assert_eq!(members(&slow, &config).grade, Grade::Weak);
-        let away = seen(vec![member("rome", true, 200.0), member("zurich", false, 1.0)]);
-        let found = members(&away, &config);
-        assert!(found.grade == Grade::Bad && found.found.contains("zurich"), "{found:?}");
+        assert_eq!(round_trips(&slow, &config).grade, Grade::Weak);
     }
 
     #[test]

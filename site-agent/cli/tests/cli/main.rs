@@ -17,4 +17,5 @@ mod route;
 mod screens;
 mod shelf;
 mod support;
+mod truth;
 mod world;

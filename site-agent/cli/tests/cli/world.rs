@@ -87,7 +87,7 @@ impl Cluster {
         });
         let mut cluster = Self { ports, paris, rome, sites, arbitrator: None, dir };
         cluster.start_arbitrator();
-        until("the cluster", || tierce_at(&cluster.paris, &["status", "--check"]));
+        until("the cluster", || tierce_at(&cluster.paris, &["status", "--linear"]));
         until("the ticket", || tierce_at(&cluster.paris, &["tickets", "show", "web"]));
         cluster
     }

@@ -20,6 +20,7 @@
 
 mod next;
 mod part;
+mod retry;
 #[cfg(test)]
 mod tests;
 
@@ -62,6 +63,10 @@ pub(crate) enum Input {
     Forget(Term),
     /// This site is named as successor.
     Prepare,
+    /// A start that was given up is tried again.
+    Retry,
+    /// The same with new settings: everything stops first, so that they can be exchanged.
+    Reconfigure,
     /// An action ended.
     Acted { part: usize, serial: u64, verdict: Verdict },
     /// The doors are open, or why not.
@@ -161,8 +166,12 @@ pub(crate) struct Machine {
     since: HolderTime,
     /// The goal was reached and told.
     told: bool,
-    /// Up was given up; only a new order changes that.
+    /// Up was given up; only a new order or a retry changes that.
     gave_up: Option<String>,
+    /// `Run` is still in force: the goal is down only until the settings are exchanged.
+    reconfiguring: bool,
+    /// Why the stop under way has failed, if it has.
+    stop_error: Option<String>,
     /// A failed stop was told; and again when the last resort was due.
     stop_failures_told: u8,
     serial: u64,
@@ -184,6 +193,8 @@ impl Machine {
             since: now,
             told: false,
             gave_up: None,
+            reconfiguring: false,
+            stop_error: None,
             stop_failures_told: 0,
             serial: 0,
             effects: VecDeque::new(),
@@ -242,9 +253,13 @@ impl Machine {
         }
     }
 
-    /// Why it was given up, if so.
-    pub(crate) fn gave_up(&self) -> Option<&str> {
-        self.gave_up.as_deref()
+    /// Why it does not start, does not stop, or would not start, if so.
+    pub(crate) fn trouble(&self) -> Option<&str> {
+        match self.goal {
+            Goal::Down { .. } if self.told => self.parts.iter().find_map(|p| p.unfit.as_deref()),
+            Goal::Down { .. } => self.stop_error.as_deref(),
+            _ => self.gave_up.as_deref(),
+        }
     }
 
     /// Exchanges the settings of a ticket at rest.
@@ -270,7 +285,10 @@ impl Machine {
                 let due = |(p, plan): (&Part, &PartPlan)| p.monitor_due(plan);
                 self.parts.iter().zip(&self.plan.parts).filter_map(due).chain(retries).min()
             }
-            Goal::Down { .. } if self.told => None,
+            Goal::Down { .. } if self.told => {
+                let due = |(p, plan): (&Part, &PartPlan)| p.probe_due(plan);
+                self.parts.iter().zip(&self.plan.parts).filter_map(due).min()
+            }
             Goal::Down { reset_at, .. } => {
                 let door = match self.door {
                     Door::ShutFailed { retry_at } => Some(retry_at),
@@ -288,11 +306,13 @@ impl Machine {
             Input::Run(term) => self.run(now, term),
             Input::Stop { term, why, by } => self.stop(now, term, &why, by),
             Input::Forget(term) => {
-                if term >= self.term && self.wanted_up() {
+                if term >= self.term && (self.wanted_up() || self.reconfiguring) {
                     self.go_down(now, now, true); // a ticket that is not ours has no lease
                 }
             }
             Input::Prepare => self.prepare(now),
+            Input::Retry => self.retry(now),
+            Input::Reconfigure => self.reconfigure(now),
             Input::Acted { part, serial, verdict } => self.acted(now, part, serial, verdict),
             Input::Opened { serial, outcome } => self.opened(serial, outcome),
             Input::Hopeless(why) => {
@@ -336,6 +356,7 @@ impl Machine {
         }
         let resumed = self.goal == Goal::Frozen && same;
         self.goal = Goal::Up;
+        self.reconfiguring = false;
         self.term = term;
         self.gave_up = None;
         self.told = false;
@@ -350,6 +371,7 @@ impl Machine {
         }
         let up = self.wanted_up() || matches!(self.goal, Goal::Unknown { .. });
         self.term = term;
+        self.reconfiguring = false;
         if up && self.plan.freeze && *why == StopReason::LeaseEnding {
             if self.goal != Goal::Frozen {
                 self.goal = Goal::Frozen;
@@ -376,6 +398,8 @@ impl Machine {
         self.since = now;
         self.told = false;
         self.gave_up = None;
+        self.reconfiguring = false;
+        self.stop_error = None;
         self.stop_failures_told = 0;
         for part in &mut self.parts {
             part.retry_at = None;
@@ -402,7 +426,17 @@ impl Machine {
         part.retry_at = None;
         part.last = verdict.words(busy.action);
         let mut failure = None;
+        let standby = self.told && matches!(self.goal, Goal::Down { .. });
+        part.unfit = None;
         match (busy.action, verdict) {
+            // It was seen to stop, and nobody has started it: another stop would cure nothing.
+            (Action::Probe, Verdict::Failed { why, .. })
+                if standby && part.state == PartState::Stopped =>
+            {
+                part.seen_at = now;
+                part.unfit =
+                    Some(format!("the probe of {} fails: {why}", self.plan.parts[index].name));
+            }
             (Action::Probe, Verdict::Ok) if part.stop_verify => {
                 part.state = PartState::Running;
                 failure = Some(("it still runs after a stop".to_owned(), false));
@@ -424,7 +458,7 @@ impl Machine {
             }
             (Action::Monitor, Verdict::NotRunning) => {
                 part.state = PartState::Failed;
-                failure = Some(("monitor: it is not running".to_owned(), false));
+                failure = Some(("it is not running".to_owned(), false));
             }
             (Action::Start, Verdict::NotRunning) => {
                 part.state = PartState::Failed;
@@ -488,8 +522,7 @@ impl Machine {
                 part.restarts += 1;
                 part.failed_at = Some(now);
                 if fatal || part.restarts > restarts {
-                    let times = part.restarts;
-                    self.give_up(format!("{name}: {action} failed ({why}), failure {times}"));
+                    self.give_up(format!("the {action} of {name} failed: {why}"));
                 } else {
                     // What came after it depends on it: all of that is stopped first.
                     for part in &mut self.parts[index..] {
@@ -555,7 +588,9 @@ impl Machine {
                 plan.stop_timeout.min(reset_at.since(now)).max(MIN_STOP)
             }
             (Action::Stop, _) => plan.stop_timeout,
-            (Action::Probe, Goal::Down { .. }) => plan.monitor_timeout.min(plan.stop_timeout),
+            (Action::Probe, Goal::Down { .. }) if !self.told => {
+                plan.monitor_timeout.min(plan.stop_timeout)
+            }
             (Action::Probe | Action::Monitor, _) => plan.monitor_timeout,
         };
         let serial = self.next_serial();
@@ -586,6 +621,7 @@ impl Machine {
     fn stop_failed(&mut self, why: &str) {
         if self.stop_failures_told == 0 {
             self.stop_failures_told = 1;
+            self.stop_error = Some(why.to_owned());
             self.tell(Telling::StopFailed { term: self.term, why: why.to_owned() });
         }
     }

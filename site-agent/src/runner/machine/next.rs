@@ -97,7 +97,7 @@ impl Machine {
 
     fn reconcile_down(&mut self, now: HolderTime, reset_at: HolderTime, ordered: bool) {
         if self.told {
-            return;
+            return self.probe_standby(now);
         }
         // What is under way upwards ends now.
         for index in 0..self.parts.len() {
@@ -169,6 +169,14 @@ impl Machine {
     fn probe_unknown(&mut self, now: HolderTime) {
         for index in 0..self.parts.len() {
             if self.parts[index].state == PartState::Unknown {
+                self.act(now, index, Action::Probe);
+            }
+        }
+    }
+
+    fn probe_standby(&mut self, now: HolderTime) {
+        for index in 0..self.parts.len() {
+            if self.parts[index].probe_due(&self.plan.parts[index]).is_some_and(|at| now >= at) {
                 self.act(now, index, Action::Probe);
             }
         }

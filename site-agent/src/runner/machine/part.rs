@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tierce_ticket::time::HolderTime;
 
-use crate::runner::limits::FORGIVE_AFTER;
+use crate::runner::limits::{FORGIVE_AFTER, STANDBY_PROBE};
 
 /// Settings of one resource, with defaults filled in.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +116,8 @@ pub(crate) struct Part {
     /// What the last failed stop said.
     pub(crate) stop_words: String,
     pub(crate) retry_at: Option<HolderTime>,
+    /// Why its last probe failed while this site stood by.
+    pub(crate) unfit: Option<String>,
     /// The last result in words.
     pub(crate) last: String,
 }
@@ -148,7 +150,8 @@ impl Part {
         self.stop_verify = false;
         self.stop_failed = false;
         self.retry_at = None;
-        if self.state == PartState::Stopped && now.since(self.seen_at) >= fresh {
+        let doubtful = self.unfit.take().is_some() || now.since(self.seen_at) >= fresh;
+        if self.state == PartState::Stopped && doubtful {
             self.state = PartState::Unknown;
         }
     }
@@ -163,6 +166,12 @@ impl Part {
         let interval = plan.monitor_interval?;
         let idle = self.state == PartState::Running && self.busy.is_none() && !self.redo;
         idle.then(|| self.seen_at + interval)
+    }
+
+    /// When a standby probes it next: somebody may have started it by hand, or broken it.
+    pub(crate) fn probe_due(&self, plan: &PartPlan) -> Option<HolderTime> {
+        let interval = plan.monitor_interval?.max(STANDBY_PROBE);
+        self.busy.is_none().then(|| self.seen_at + interval)
     }
 
     /// A word for status.

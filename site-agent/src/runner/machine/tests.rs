@@ -219,7 +219,7 @@ fn starts_in_order_behind_the_guard_and_stops_in_reverse_behind_the_doors() {
     n.stop(7, StopReason::Handover);
     assert_eq!(n.log(), "shut, stop b, stop a, withdraw, disarm 7");
     assert!(matches!(n.last(), Telling::Stopped { term: Term(7), .. }));
-    assert_eq!(n.m.poll_deadline(), None, "a ticket at rest needs no timer");
+    assert_eq!(n.m.poll_deadline(), Some(at(n.now + 10_000)), "only the next probe is due");
 }
 
 #[test]
@@ -384,7 +384,7 @@ fn failures_beyond_the_restarts_give_the_ticket_up_and_a_new_order_tries_again()
     n.run(7);
     assert_eq!(n.log(), "arm 7, start a, stop a, start a, stop a, start a");
     let Telling::StartFailed { why, .. } = n.last() else { panic!("{:?}", n.told) };
-    assert!(why.contains("no disk") && why.contains("failure 3"), "{why}");
+    assert_eq!(why, "the start of a failed: no disk");
     n.wait(100_000);
     assert_eq!(n.log(), "", "left alone until ordered");
     n.stop(7, StopReason::Handover);
@@ -544,4 +544,44 @@ proptest! {
         prop_assert!(started, "{:?}", n.told);
         prop_assert!(n.runs.iter().all(|r| *r) && n.door_open);
     }
+}
+
+fn refused() -> Verdict {
+    Verdict::Failed { why: "no disk".to_owned(), fatal: true }
+}
+
+#[test]
+fn a_retry_starts_what_failed_but_nothing_after_a_stop() {
+    for stopped in [false, true] {
+        for input in [Input::Retry, Input::Reconfigure] {
+            let mut node = Node::rested(plan(&["a", "b"]));
+            node.script.push_back((1, Action::Start, refused()));
+            node.run(5);
+            assert_eq!(node.m.phase(), "failed");
+            node.input(input.clone());
+            if stopped {
+                node.stop(5, StopReason::LeaseEnding);
+                node.input(input);
+            }
+            node.m.resume(at(node.now));
+            node.drain();
+            assert_eq!(node.runs, [!stopped; 2], "{:?}", node.log);
+        }
+    }
+}
+
+#[test]
+fn a_standby_stops_what_somebody_started_and_reports_a_probe_that_fails() {
+    let mut node = Node::rested(plan(&["a"]));
+    node.runs[0] = true;
+    node.wait(10_000);
+    assert_eq!(node.runs, [false]);
+
+    node.log.clear();
+    node.script.push_back((0, Action::Probe, refused()));
+    node.wait(10_000);
+    assert_eq!(node.m.trouble(), Some("the probe of a fails: no disk"));
+    assert_eq!(node.log, ["probe a"]);
+    node.wait(10_000);
+    assert_eq!(node.m.trouble(), None);
 }

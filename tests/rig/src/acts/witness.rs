@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `LOG` | `start|stop BEGAN ENDED PID`, nanoseconds of CLOCK_MONOTONIC |
 //! | `LOG.stop` | read: what a stop does besides, [`Stop`]; such a stop is noted as `odd-stop` |
+//! | `LOG.broken` | read: while it exists, a start fails, and so does the monitor of what runs |
 //! | `LOG.BEGAN.life` | `FIRST LAST\n`, twenty digits each |
 //!
 //! With the parameters `shared` and `site` it also writes to that store, with the term it was
@@ -69,7 +70,12 @@ pub(crate) fn run(action: &str) -> ExitCode {
         eprintln!("this is a part of the rig; it needs the parameter log");
         return ExitCode::from(BAD_ARGUMENTS);
     };
+    let broken = beside(&log, ".broken").exists();
     let done = match action {
+        "start" | "monitor" if broken && (action == "start" || running(&log).is_some()) => {
+            eprintln!("ocf-exit-reason:its disk is missing");
+            Ok(ERROR)
+        }
         "start" => start(&log),
         "stop" => stop(&log),
         "monitor" | "status" => Ok(if running(&log).is_some() { OK } else { NOT_RUNNING }),

@@ -79,7 +79,8 @@ fn text(site: &Site<'_>, tierce: &str) -> String {
     let mut text = format!(
         "tenant = \"{TENANT}\"\nsite = \"{name}\"\ndata = \"{lab}/{name}\"\n\
          listen = \"0.0.0.0:{PORT}\"\ncontrol = \"{CONTROL}\"\nprofile = \"metro-fast\"\n\
-         ocf-root = \"{lab}/ocf\"\nrecorder = \"/run/tierce/recorder\"\n\n\
+         ocf-root = \"{lab}/ocf\"\nrecorder = \"/run/tierce/recorder\"\n\
+         metrics = \"127.0.0.1:9931\"\n\n\
          [guard]\nlast-resort = \"kill\"\nprogram = [\"{tierce}\", \"guard\"]\n"
     );
     for kind in [Kind::Site, Kind::Arbitrator] {

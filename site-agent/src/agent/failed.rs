@@ -1,0 +1,144 @@
+//! A ticket whose service does not start here.
+//!
+//! The site hands the ticket on, or back to where it came from. Then it refuses the ticket for a
+//! while, so that the ticket does not go round in circles. If no other site takes the ticket, this
+//! site tries again after the same time. `tierce tickets resume` ends the wait. So does the loss of
+//! another site.
+
+use std::time::{Duration, Instant};
+
+use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::docket::{Hold, Holding};
+use tierce_ticket::entry::Mode;
+use tierce_ticket::ids::{MemberName, Term, TicketId, TicketName};
+use tierce_ticket::member::Member;
+use tierce_ticket::time::Now;
+
+use super::Agent;
+use crate::limits::{HAND_OVER_AGAIN, RETRY_FIRST, RETRY_LONGEST};
+use crate::runner::RunnerOrder;
+use crate::shared::{Blocked, note};
+use crate::told::Told;
+
+impl Agent {
+    pub(super) fn start_failed(&mut self, ticket: TicketId, term: Term, why: &str) {
+        let (name, told) = (self.shared.ticket_name(ticket), self.for_others(why));
+        let mut state = self.shared.state();
+        state.start_failures += 1;
+        let failures = &mut state.measured.entry(ticket).or_default().failed_starts;
+        let before = std::mem::replace(failures, failures.saturating_add(1));
+        let retry_at = Some(Instant::now() + back_off(before));
+        state.blocked.insert(ticket, Blocked { term, why: told.clone(), retry_at, offered: None });
+        drop(state);
+        self.report_readiness();
+        self.tell_result(ticket, &Told { term, result: Err(told) });
+        if before == 0 {
+            let text = format!("resources of {name} did not start here (term {term}): {why}");
+            self.trouble(&format!("start-failed-{name}"), text);
+        }
+        self.offer_failed();
+    }
+
+    /// Ends the waits that are over.
+    pub(super) fn retry_failed(&mut self) {
+        let now = Instant::now();
+        self.retry(|_, at| at <= now);
+    }
+
+    /// Accepts these tickets again, and starts those that are still here.
+    pub(super) fn retry(&mut self, which: impl Fn(TicketId, Instant) -> bool) {
+        let due = |id: &TicketId, b: &mut Blocked| b.retry_at.is_some_and(|at| which(*id, at));
+        let due: Vec<_> = self.shared.state().blocked.extract_if(.., due).collect();
+        for (ticket, _) in &due {
+            self.shared.runner.order(RunnerOrder::Retry { ticket: *ticket });
+        }
+        if !due.is_empty() {
+            self.report_readiness();
+        }
+    }
+
+    /// `tierce tickets resume`, typed at any site, removes the record of a failed start.
+    pub(super) async fn retry_if_resumed(&mut self, ticket: TicketId) {
+        if !self.shared.state().blocked.contains_key(&ticket) {
+            return;
+        }
+        let me = self.shared.name.clone();
+        let told = self.shared.member.read(move |m, _| Told::by(m.docket()?.ticket(ticket)?, &me));
+        if told.await == Some(None) {
+            self.retry(|id, _| id == ticket);
+        }
+    }
+
+    /// Offers each ticket that does not start here to another site, now and then.
+    pub(super) fn offer_failed(&mut self) {
+        let now = Instant::now();
+        let mut due = Vec::new();
+        for (id, b) in &mut self.shared.state().blocked {
+            let asked = b.offered.is_some_and(|at| now.duration_since(at) < HAND_OVER_AGAIN);
+            if !b.stop_failed() && !asked {
+                due.push((*id, b.term, b.why.clone()));
+                b.offered = Some(now);
+            }
+        }
+        for (ticket, term, why) in due {
+            self.offer(ticket, term, why);
+        }
+    }
+
+    fn offer(&self, ticket: TicketId, term: Term, why: String) {
+        let (shared, from) = (self.shared.clone(), self.moved_from.get(&ticket).cloned());
+        tokio::spawn(async move {
+            let read = shared.member.read(move |m, now| taker(m, now, ticket, term, from.as_ref()));
+            let Some((name, to)) = read.await.flatten() else { return };
+            let note = note(&format!("its resources did not start at {}: ", shared.name), &why, "");
+            let command = Command::Move { name: name.clone(), to: to.clone(), note };
+            match shared.member.command(command).await {
+                Outcome::Done { .. } => {
+                    shared.alarm(format!("{name} is handed over to {to}: it does not start here"));
+                }
+                outcome => tracing::info!(ticket = %name, %to, ?outcome, "not handed over"),
+            }
+        });
+    }
+}
+
+/// The wait after a failed start that follows so many others.
+fn back_off(failures: u32) -> Duration {
+    RETRY_FIRST.saturating_mul(2u32.saturating_pow(failures)).min(RETRY_LONGEST)
+}
+
+/// The site that should take a ticket from this one. A ticket that does not move by itself only goes
+/// back to `from`, which undoes an operator's move.
+fn taker(
+    m: &Member,
+    now: Now,
+    ticket: TicketId,
+    term: Term,
+    from: Option<&MemberName>,
+) -> Option<(TicketName, MemberName)> {
+    let (docket, me) = (m.docket()?, &m.settings().name);
+    let t = docket.ticket(ticket)?;
+    let Holding::Held { term: held, handover: None, .. } = &t.holding else { return None };
+    if *held != term {
+        return None;
+    }
+    let failed = |site: &MemberName| Told::by(t, site).is_some_and(|told| told.result.is_err());
+    let sites = docket.site_names();
+    let mut takers: Vec<&MemberName> = from.into_iter().filter(|site| !failed(site)).collect();
+    if t.policy.mode == Mode::Auto && !matches!(t.hold, Some(Hold::Operator(_))) {
+        takers.extend(t.ranked_sites(&sites));
+    }
+    takers.sort_by_key(|site| failed(site));
+    let to = takers.into_iter().find(|s| *s != me && m.eligibility(now, ticket, s).is_ok())?;
+    Some((t.name.clone(), to.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_doubles_up_to_a_minute() {
+        assert_eq!([0, 1, 2, 3, u32::MAX].map(|n| back_off(n).as_secs()), [10, 20, 40, 60, 60]);
+    }
+}

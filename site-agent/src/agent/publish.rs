@@ -1,0 +1,141 @@
+//! Keeps this site's faults in the ledger up to date (see [`crate::health`]).
+//!
+//! Each round compares what is true with what the ledger has, and writes the difference. So a lost
+//! write, a restart or a new leader needs no special care.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tierce_gate::vip::Vip;
+use tierce_ticket::command::{AttributeScope, Command, Outcome};
+use tierce_ticket::docket::Docket;
+use tierce_ticket::ids::{LogIndex, MemberName, TicketId};
+use tierce_trace::Redactor;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use crate::config::Config;
+use crate::facts::Facts;
+use crate::health::{self, CONCERN, FAULT, Fault, attribute};
+use crate::limits::{LOOK_AROUND, MAX_CONCERNS, OWN_COMMANDS, PUBLISH_PAUSE};
+use crate::report::redactor;
+use crate::runner::Concern;
+use crate::shared::Shared;
+use crate::told::{ATTRIBUTE, Told};
+use crate::view::Scene;
+
+/// The values that this site's attributes should have.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Wanted {
+    faults: BTreeMap<String, String>,
+    concerns: Vec<String>,
+}
+
+/// Runs until the member has ended.
+pub(super) async fn publish(shared: Arc<Shared>) {
+    let mut config = shared.config();
+    let mut secrets = redactor(&config);
+    // The ledger was up to date with this: no need to go through all tickets again.
+    let mut settled: Option<(LogIndex, Wanted)> = None;
+    loop {
+        sleep(PUBLISH_PAUSE).await;
+        let _ = timeout(LOOK_AROUND, shared.health_changed.notified()).await;
+        let read = shared
+            .member
+            .read(|m, now| (Facts::beside_tickets(m, now), m.docket().map(Docket::applied)));
+        let Some((facts, applied)) = read.await else { return };
+        let Some(applied) = applied.filter(|_| facts.quorate()) else { continue };
+        let scene = Scene::around(&shared, facts).await;
+        if !Arc::ptr_eq(&config, &scene.config) {
+            (config, secrets) = (scene.config.clone(), redactor(&scene.config));
+        }
+        let now = (applied, wanted(&scene, secrets.clone()));
+        if settled.as_ref() == Some(&now) {
+            continue;
+        }
+        let (wanted, agent) = (now.1.clone(), shared.clone());
+        let read = shared.member.read(move |m, _| {
+            let started = |id| agent.state().told.get(&id).cloned();
+            Some(changes(m.docket()?, &agent.name, &wanted, started))
+        });
+        let Some(Some(changes)) = read.await else { continue };
+        settled = changes.is_empty().then_some(now);
+        for command in changes {
+            let outcome = shared.member.command(command).await;
+            if !matches!(outcome, Outcome::Done { .. }) {
+                tracing::debug!(?outcome, "the health of this site was not published");
+            }
+        }
+    }
+}
+
+fn wanted(scene: &Scene, mut secrets: Redactor) -> Wanted {
+    let mut wanted = Wanted::default();
+    for (name, fault) in &scene.local.faults {
+        let fault = Fault { why: secrets.text(&fault.why), ..*fault };
+        wanted.faults.insert(name.clone(), fault.write());
+    }
+    for concern in scene.own_concerns() {
+        wanted.concerns.push(Concern { what: secrets.text(&concern.what), ..concern }.write());
+    }
+    wanted
+}
+
+fn changes(
+    docket: &Docket,
+    me: &MemberName,
+    wanted: &Wanted,
+    started: impl Fn(TicketId) -> Option<Told>,
+) -> Vec<Command> {
+    let mut changes = Vec::new();
+    for n in 0..MAX_CONCERNS {
+        let (name, value) = (format!("{CONCERN}{n}"), wanted.concerns.get(n));
+        let mut all = docket.site(me).into_iter().flat_map(|site| &site.attributes);
+        if all.find(|(other, _)| other.as_str() == name).map(|(_, value)| value) != value {
+            changes.extend(set(AttributeScope::Site(me.clone()), &name, value.cloned()));
+        }
+    }
+    for t in docket.tickets() {
+        let scope = || AttributeScope::TicketAt(t.name.clone(), me.clone());
+        let fault = wanted.faults.get(t.name.as_str());
+        if attribute(t, me, FAULT) != fault.map(String::as_str) {
+            changes.extend(set(scope(), FAULT, fault.cloned()));
+        }
+        // A start that worked replaces the record of one that failed.
+        if Told::by(t, me).is_some_and(|told| told.result.is_err())
+            && let Some(told) = started(t.id).filter(|told| told.result.is_ok())
+        {
+            changes.extend(set(scope(), ATTRIBUTE, Some(told.write())));
+        }
+        if changes.len() >= OWN_COMMANDS {
+            break;
+        }
+    }
+    changes
+}
+
+/// The command that sets or removes one of the agent's own attributes.
+pub(crate) fn set(scope: AttributeScope, name: &str, value: Option<String>) -> Option<Command> {
+    Some(Command::SetAttribute { scope, name: name.parse().ok()?, value })
+}
+
+/// Looks once a second whether the machine has the agents and interfaces that the tickets need.
+pub(super) async fn inspect(shared: Arc<Shared>) {
+    let needs = |config: &Config| {
+        config.tickets.iter().any(|t| t.address.is_some() || !t.resources.is_empty())
+    };
+    let mut links = None;
+    loop {
+        let (config, mut missing) = (shared.config(), BTreeMap::new());
+        if needs(&config) {
+            let looked = spawn_blocking(move || {
+                let addresses = config.tickets.iter().any(|t| t.address.is_some());
+                let mut links = links.or_else(|| addresses.then(Vip::open)?.ok());
+                (health::missing(&config, links.as_mut()), links)
+            });
+            (missing, links) = looked.await.unwrap_or_default();
+        }
+        shared.state().missing = missing;
+        sleep(LOOK_AROUND).await;
+    }
+}

@@ -1,0 +1,182 @@
+//! What is wrong at this site, in the form in which the other sites read it.
+//!
+//! Only a site knows whether its service runs and can be reached. It writes its faults into
+//! attributes of the ledger (`agent::publish`), so that status is the same at every site. A healthy
+//! site writes nothing. These attributes decide nothing.
+
+use std::collections::BTreeMap;
+
+use tierce_executor::AgentName;
+use tierce_gate::vip::Vip;
+use tierce_ticket::docket::Ticket;
+use tierce_ticket::ids::{MemberName, Term};
+use tierce_ticket::limits::ATTRIBUTE_VALUE_BYTES;
+use tierce_wire::control::RouteView;
+use tierce_wire::finding::Cause;
+
+use crate::config::Config;
+use crate::runner::{Concern, TicketRun, executor_settings};
+
+/// The attribute of a ticket at a site that holds its [`Fault`].
+pub(crate) const FAULT: &str = "tierce.fault";
+/// The attributes of a site that hold its [`Concern`]s have this name and a number.
+pub(crate) const CONCERN: &str = "tierce.concern.";
+/// Separates the two parts of a concern.
+const NEXT: &str = " => ";
+/// The term of a fault at a site that does not hold the ticket.
+pub(crate) const STANDBY: Term = Term(0);
+
+/// The worst thing that is wrong with one ticket at one site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Fault {
+    /// The grant that it belongs to, or [`STANDBY`].
+    pub(crate) term: Term,
+    pub(crate) cause: Cause,
+    pub(crate) why: String,
+}
+
+impl Fault {
+    /// The fault of a ticket on this machine, if it has one.
+    pub(crate) fn of(run: &TicketRun, missing: Option<&Missing>) -> Option<Self> {
+        let fault = |term, (cause, why)| Self { term, cause, why };
+        let link = missing.and_then(|m| m.link.clone());
+        let unreachable = link.or_else(|| run.routes.iter().find_map(no_router));
+        let down = || run.resources.iter().filter(|r| r.state != "running");
+        let reason = || run.why.clone().unwrap_or_default();
+        let found = match run.phase.as_str() {
+            "stopped" => {
+                let agent = missing.and_then(|m| m.agent.clone());
+                let why = agent.or_else(|| run.why.clone()).or(unreachable)?;
+                return Some(fault(STANDBY, (Cause::StandbyUnfit, why)));
+            }
+            "stop-failed" => (Cause::StopFailed, reason()),
+            "failed" => (Cause::StartFailed, reason()),
+            "stopping" => (Cause::NotRunning, "the site is stopping it".to_owned()),
+            "starting" => (Cause::Starting, down().next()?.id.clone()),
+            "running" | "frozen" => {
+                let failed = down().next().map(|r| format!("{} has failed", r.id));
+                let frozen = (run.phase == "frozen").then(String::new);
+                let (name, moves) = (run.name_error.clone(), run.name_moves);
+                let worst_first = [
+                    (Cause::NotRunning, run.idle.clone().or(failed)),
+                    (Cause::Unreachable, unreachable),
+                    (Cause::NameNotWritten, name.clone().filter(|_| moves)),
+                    (Cause::NoTicket, frozen),
+                    (Cause::PathLost, name.map(|why| format!("its name was not written: {why}"))),
+                    (Cause::PathLost, run.routes.iter().find_map(routers_down)),
+                ];
+                worst_first.into_iter().find_map(|(cause, why)| Some((cause, why?)))?
+            }
+            _ => return None,
+        };
+        Some(fault(run.term, found))
+    }
+
+    /// What a site has published.
+    pub(crate) fn published(ticket: &Ticket, site: &MemberName) -> Option<Self> {
+        Self::read(attribute(ticket, site, FAULT)?)
+    }
+
+    /// Whether the service runs and clients do not find it.
+    pub(crate) fn hides_service(&self) -> bool {
+        matches!(self.cause, Cause::Unreachable | Cause::NameNotWritten)
+    }
+
+    /// As the value of an attribute.
+    pub(crate) fn write(&self) -> String {
+        let text = format!("{} {} {}", self.term, self.cause.word(), self.why);
+        shortened(&text, ATTRIBUTE_VALUE_BYTES).to_owned()
+    }
+
+    fn read(value: &str) -> Option<Self> {
+        let mut words = value.splitn(3, ' ');
+        let (term, word) = (Term(words.next()?.parse().ok()?), words.next()?);
+        let cause = Cause::ALL.iter().copied().find(|cause| cause.word() == word)?;
+        Some(Self { term, cause, why: words.next()?.to_owned() })
+    }
+}
+
+/// Why no router can learn this route, if so.
+fn no_router(route: &RouteView) -> Option<String> {
+    if route.peers.iter().any(|peer| peer.up) {
+        return None;
+    }
+    let bad = || route.findings.iter().find(|f| f.grade == "bad").map(|f| f.text.clone());
+    routers_down(route).or_else(bad)
+}
+
+fn routers_down(route: &RouteView) -> Option<String> {
+    let down: Vec<&str> = route.peers.iter().filter(|p| !p.up).map(|p| p.name.as_str()).collect();
+    (!down.is_empty()).then(|| format!("the session with router {} is down", down.join(", ")))
+}
+
+impl Concern {
+    /// As the value of an attribute. A long sentence is cut, so that the command fits.
+    pub(crate) fn write(&self) -> String {
+        let next = shortened(&self.next, ATTRIBUTE_VALUE_BYTES / 2);
+        let what = shortened(&self.what, ATTRIBUTE_VALUE_BYTES - NEXT.len() - next.len());
+        format!("{what}{NEXT}{next}")
+    }
+
+    pub(crate) fn read(value: &str) -> Option<Self> {
+        let (what, next) = value.rsplit_once(NEXT)?;
+        Some(Self { what: what.to_owned(), next: next.to_owned() })
+    }
+}
+
+fn shortened(text: &str, bytes: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes)]
+}
+
+/// The value of a ticket's attribute at a site.
+pub(crate) fn attribute<'a>(ticket: &'a Ticket, site: &MemberName, name: &str) -> Option<&'a str> {
+    let found = ticket.attributes.iter().find(|((s, n), _)| s == site && n.as_str() == name);
+    found.map(|(_, value)| value.as_str())
+}
+
+/// What a ticket needs on this machine and does not find, in a sentence each.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Missing {
+    agent: Option<String>,
+    link: Option<String>,
+}
+
+/// Looks for the resource agents and interfaces of all tickets. It blocks on the file system.
+pub(crate) fn missing(config: &Config, mut links: Option<&mut Vip>) -> BTreeMap<String, Missing> {
+    let settings = executor_settings(config);
+    let mut all = BTreeMap::new();
+    for ticket in &config.tickets {
+        let agent = ticket.resources.iter().find_map(|resource| {
+            let program = settings.program(&resource.agent.parse::<AgentName>().ok()?)?;
+            (!program.is_file()).then(|| format!("the agent {} is not installed", resource.agent))
+        });
+        let interface = ticket.address.as_ref().and_then(|address| address.interface.as_ref());
+        let link = interface.and_then(|name| match links.as_mut()?.link(name) {
+            Ok(link) if link.is_up() => None,
+            Ok(_) => Some(format!("the interface {name} is down")),
+            Err(_) => Some(format!("the interface {name} does not exist")),
+        });
+        if agent.is_some() || link.is_some() {
+            all.insert(ticket.name.clone(), Missing { agent, link });
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn faults_and_concerns_fit_an_attribute_and_are_read_back() {
+        for cause in Cause::ALL.iter().copied() {
+            let fault = Fault { term: Term(7), cause, why: String::new() };
+            assert_eq!(Fault::read(&fault.write()), Some(fault.clone()));
+            let long = Fault { why: "ü".repeat(300), ..fault }.write();
+            assert!(long.len() <= ATTRIBUTE_VALUE_BYTES && Fault::read(&long).is_some());
+        }
+        let written = Concern { what: "ü".repeat(300), next: "tierce doctor".to_owned() }.write();
+        assert!(written.len() <= ATTRIBUTE_VALUE_BYTES);
+        assert_eq!(Concern::read(&written).unwrap().next, "tierce doctor");
+    }
+}

@@ -1,0 +1,50 @@
+//! Trying again after a start was given up. None of this works unless `Run` is still in force (R13).
+
+use tierce_ticket::time::HolderTime;
+
+use super::{Action, Door, Goal, Machine, PartState};
+use crate::runner::limits::PROBE_FRESH;
+
+impl Machine {
+    /// Restarts what has failed, and what depends on it.
+    pub(super) fn retry(&mut self, now: HolderTime) {
+        if self.goal != Goal::Up || self.gave_up.take().is_none() {
+            return;
+        }
+        (self.told, self.since) = (false, now);
+        if matches!(self.door, Door::Open { .. }) {
+            self.door = Door::Unknown; // a name server may have refused this term
+        }
+        let mut failed = false;
+        for part in &mut self.parts {
+            part.begin(now, PROBE_FRESH);
+            failed |= part.state == PartState::Failed;
+            part.redo = failed && part.state != PartState::Stopped;
+        }
+        // A site's cluster is the last part, and it fails without a failed action. Only its start
+        // shows whether it has recovered. To any other part that runs, a start does nothing.
+        let all_run = self.parts.iter().all(|part| part.state == PartState::Running);
+        if let Some(last) = self.parts.len().checked_sub(1)
+            && all_run
+            && (!self.plan.guarded || self.armed())
+        {
+            self.act(now, last, Action::Start);
+        }
+    }
+
+    /// Stops everything, so that the driver can exchange the settings and call [`Self::resume`].
+    pub(super) fn reconfigure(&mut self, now: HolderTime) {
+        if self.goal == Goal::Up && self.gave_up.is_some() {
+            self.go_down(now, now + self.plan.stop_budget, false);
+            self.reconfiguring = true;
+        }
+    }
+
+    /// Starts again what was stopped only for new settings.
+    pub(crate) fn resume(&mut self, now: HolderTime) {
+        if self.reconfiguring && self.at_rest() {
+            self.run(now, self.term);
+            self.reconcile(now);
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! What is wrong, worst first, each with the command that helps. docs/status.md has the table.
+//!
+//! *Critical* means that clients get no answer. *Degraded* means that they do, and something is
+//! missing. A finding names sites and never says "here", so it reads the same at every site.
+
+use std::collections::BTreeSet;
+
+use tierce_ticket::docket::{FreeBecause, Hold, Holding, Ticket};
+use tierce_ticket::entry::{LossPolicy, Mode};
+use tierce_ticket::ids::{MemberName, Term};
+use tierce_wire::finding::Severity::{Critical, Degraded, Unknown};
+use tierce_wire::finding::{Cause, Finding, Severity};
+
+use super::Scene;
+use super::status::next_alone;
+use crate::health::{FAULT, Fault, STANDBY};
+use crate::limits::{CERTIFICATE_ENDS, MAX_CONCERNS};
+use crate::runner::Concern;
+use crate::told::Told;
+
+const WATCH: &str = "wait: tierce status --watch";
+
+fn general(severity: Severity, cause: Cause, text: String, next: impl Into<String>) -> Finding {
+    Finding { severity, cause, ticket: None, text, next: next.into() }
+}
+
+fn of(t: &Ticket, severity: Severity, cause: Cause, text: String, next: String) -> Finding {
+    Finding { ticket: Some(t.name.to_string()), ..general(severity, cause, text, next) }
+}
+
+/// Whether the ledger shows anything of a ticket that could be a finding.
+pub(crate) fn needs_a_look(t: &Ticket) -> bool {
+    let failed = |value: &str| Told::read(value).is_some_and(|told| told.result.is_err());
+    !matches!(t.holding, Holding::Held { handover: None, .. })
+        || matches!(t.hold, Some(Hold::Operator(_)))
+        || t.attributes.iter().any(|((_, name), value)| name.as_str() == FAULT || failed(value))
+}
+
+impl Scene {
+    /// All findings about the cluster and these tickets, worst first.
+    pub(crate) fn findings(&self, tickets: &[&Ticket]) -> Vec<Finding> {
+        let mut all = self.of_sites();
+        if self.facts.quorate() {
+            all.extend(self.of_members());
+            all.extend(self.not_in_file(tickets));
+            let sites = self.facts.sites();
+            for t in tickets {
+                all.extend(self.of_service(t));
+                all.extend(sites.iter().filter_map(|site| self.of_standby(t, site)));
+                all.extend(self.of_failover(t, &sites));
+            }
+        } else {
+            all.extend(self.without_majority(tickets));
+        }
+        all.sort();
+        all
+    }
+
+    /// Without a majority a site knows only what it runs itself.
+    fn without_majority(&self, tickets: &[&Ticket]) -> Vec<Finding> {
+        let f = &self.facts;
+        let phase = |t: &Ticket| self.run_of(t).map(|run| run.phase.as_str());
+        let known = tickets.iter().filter(|t| matches!(phase(t), Some("frozen" | "stop-failed")));
+        let known = known.filter_map(|t| Some(self.explain(t, &f.me, &self.fault(t, &f.me)?)));
+        let mut all: Vec<Finding> = known.collect();
+        let severity =
+            if !all.is_empty() && all.len() == tickets.len() { Degraded } else { Unknown };
+        let text = format!("no majority is reached: {}", f.why_not_quorate());
+        all.push(general(severity, Cause::NoMajority, text, next_alone(&f.standing)));
+        all
+    }
+
+    // ----- the service ---------------------------------------------------------------------
+
+    /// What a client of the ticket's service would notice.
+    fn of_service(&self, t: &Ticket) -> Option<Finding> {
+        let Holding::Held { site, term, handover, .. } = &t.holding else {
+            return self.of_free(t);
+        };
+        let fault = self.of_holder(t, site, *term);
+        let Some(handover) = handover else { return fault };
+        fault.filter(|f| matches!(f.cause, Cause::StopFailed | Cause::StartFailed)).or_else(|| {
+            let text = match &handover.to {
+                Some(to) => format!("{} is moving from {site} to {to}", t.name),
+                None => format!("{site} is stopping {}", t.name),
+            };
+            let next = format!("wait; if {site} hangs: tierce tickets take-back {}", t.name);
+            Some(of(t, Critical, Cause::Moving, text, next))
+        })
+    }
+
+    fn of_free(&self, t: &Ticket) -> Option<Finding> {
+        let Holding::Free { because, wanted, .. } = &t.holding else { return None };
+        let (line, name) = (self.line_free(t, because, *wanted), &t.name);
+        if let (FreeBecause::Lost { site, .. }, LossPolicy::Freeze) = (because, t.policy.loss) {
+            match self.fault(t, site) {
+                Some(fault) if fault.cause == Cause::NoTicket => return None, // see `of_standby`
+                _ if self.facts.alive.contains_key(site) => {}
+                _ => {
+                    let text = format!("{name} may still run at {site}, which does not answer");
+                    return Some(of(t, Unknown, Cause::NoTicket, text, line.next));
+                }
+            }
+        }
+        let cause = match (t.proof_missing(), wanted) {
+            (Some(_), _) => Cause::NoProof,
+            (None, true) => Cause::NoHolder,
+            (None, false) => Cause::NotGranted,
+        };
+        let since = super::words::utc(t.since_ms / 1_000 * 1_000);
+        let text = format!("no site has run {name} since {since}: {}", line.because);
+        Some(of(t, Critical, cause, text, line.next))
+    }
+
+    /// What is wrong at the site that holds the ticket under this term.
+    pub(super) fn of_holder(&self, t: &Ticket, site: &MemberName, term: Term) -> Option<Finding> {
+        let fault = self.fault(t, site).filter(|fault| fault.term == term);
+        let starting = fault.as_ref().is_some_and(|fault| fault.cause == Cause::Starting);
+        let elsewhere = *site != self.facts.me;
+        // The result of a start arrives before the fault is brought up to date.
+        let fault = match Told::by(t, site).filter(|told| told.term == term).map(|t| t.result) {
+            Some(Ok(_)) if starting && elsewhere => None,
+            Some(Err(why)) if starting || (elsewhere && fault.is_none()) => {
+                Some(Fault { term, cause: Cause::StartFailed, why })
+            }
+            _ if !elsewhere && self.run_of(t).is_some_and(|run| run.phase == "stopped") => {
+                Some(Fault { term, cause: Cause::Starting, why: "its lease".to_owned() })
+            }
+            _ => fault,
+        };
+        Some(self.explain(t, site, &fault?))
+    }
+
+    /// A site's fault with a ticket. What a site without a session has published is out of date.
+    fn fault(&self, t: &Ticket, site: &MemberName) -> Option<Fault> {
+        if *site == self.facts.me {
+            return self.local.faults.get(t.name.as_str()).cloned();
+        }
+        Fault::published(t, site).filter(|_| self.facts.alive.contains_key(site))
+    }
+
+    fn explain(&self, t: &Ticket, site: &MemberName, fault: &Fault) -> Finding {
+        let (name, why) = (&t.name, &fault.why);
+        let look = format!("at {site}: tierce tickets show {name}");
+        let repair = format!("repair it; {look}");
+        let move_or = |otherwise: String| match self.fit_site(t) {
+            Some(to) => format!("repair it, or: tierce tickets move {name} --to {to}"),
+            None => otherwise,
+        };
+        let (severity, text, next) = match fault.cause {
+            Cause::StopFailed => {
+                let next = match t.holder() {
+                    Some((_, holder, _)) if holder == site => format!(
+                        "stop it by hand, or let the guard end it: tierce tickets take-back {name}"
+                    ),
+                    _ => format!("stop it by hand; {look}"),
+                };
+                (Critical, format!("{name} does not stop at {site}: {why}"), next)
+            }
+            Cause::StartFailed => {
+                let next = move_or(format!("repair it, then: tierce tickets resume {name}"));
+                (Critical, format!("{name} does not start at {site}: {why}"), next)
+            }
+            Cause::NotRunning => (Critical, format!("{name} does not run at {site}: {why}"), look),
+            Cause::Unreachable => {
+                (Critical, format!("clients cannot reach {name} at {site}: {why}"), move_or(repair))
+            }
+            Cause::NameNotWritten => {
+                let next = format!("repair the name server; at {site}: tierce dns show {name}");
+                (Critical, format!("the name of {name} does not point to {site}: {why}"), next)
+            }
+            Cause::Starting => (
+                Critical,
+                format!("{name} is starting at {site} and waits for {why}"),
+                WATCH.into(),
+            ),
+            Cause::NoTicket => {
+                let text = format!("{name} runs at {site} without a lease (loss policy freeze)");
+                let next = match t.holder() {
+                    None => format!("tierce tickets grant {name} --to {site}"),
+                    Some(_) => "repair the link: tierce sites list".to_owned(),
+                };
+                (Degraded, text, next)
+            }
+            Cause::StandbyUnfit => {
+                (Degraded, format!("{site} could not take {name} over: {why}"), repair)
+            }
+            _ => (Degraded, format!("{name} runs at {site}, but {why}"), repair),
+        };
+        of(t, severity, fault.cause, text, next)
+    }
+
+    // ----- the next failure ----------------------------------------------------------------
+
+    /// What is wrong with the ticket at a site that does not hold it.
+    fn of_standby(&self, t: &Ticket, site: &MemberName) -> Option<Finding> {
+        if t.holder().is_some_and(|(_, holder, _)| holder == site) {
+            return None;
+        }
+        let fault = self.fault(t, site);
+        let runs = |f: &&Fault| matches!(f.cause, Cause::StopFailed | Cause::NoTicket);
+        if let Some(fault) = fault.as_ref().filter(runs) {
+            return Some(self.explain(t, site, fault));
+        }
+        if !may_hold(t, site) {
+            return None;
+        }
+        if let Some(fault) = fault.filter(|fault| fault.term == STANDBY) {
+            return Some(self.explain(t, site, &fault));
+        }
+        let (name, why) = (&t.name, Told::by(t, site)?.result.err()?);
+        let text = format!("{name} did not start at {site} the last time: {why}");
+        let next = format!("repair it, then: tierce tickets resume {name}");
+        Some(of(t, Degraded, Cause::StandbyUnfit, text, next))
+    }
+
+    /// Why the ticket would stay down if its holder were lost now.
+    fn of_failover(&self, t: &Ticket, sites: &[MemberName]) -> Option<Finding> {
+        let ((_, holder, _), name) = (t.holder()?, &t.name);
+        let finding = |text, next| Some(of(t, Degraded, Cause::NoFailover, text, next));
+        if let (Some(Hold::Operator(note)), Mode::Auto) = (&t.hold, t.policy.mode) {
+            let text = format!("{name} has no automatic failover until its hold ends: {note}");
+            return finding(text, format!("tierce tickets resume {name}"));
+        }
+        let voters = self.facts.configuration.as_ref().map_or(0, |c| c.voters.len());
+        if sites.len() == 1 || (voters < 3 && t.policy.mode == Mode::Auto) {
+            let lacks = if sites.len() == 1 { "second site" } else { "third voter" };
+            let text = format!("{name} has no automatic failover until there is a {lacks}");
+            return finding(text, "add a member: tierce sites admit --help".to_owned());
+        }
+        let others = self.facts.eligible.get(&t.id)?.iter();
+        let others = others.filter(|(site, _)| *site != holder && may_hold(t, site));
+        let reasons = others.map(|(site, e)| Some((site, e.as_ref().err()?)));
+        let reasons: Vec<_> = reasons.collect::<Option<_>>()?;
+        // A failed start has a finding of its own.
+        let (first, _) = reasons.iter().find(|(site, _)| self.of_standby(t, site).is_none())?;
+        let next = format!("tierce tickets plan {name} --to {first}");
+        let reasons: Vec<_> = reasons.iter().map(|(site, why)| format!("{site}: {why}")).collect();
+        finding(format!("no other site can take {name} over ({})", reasons.join("; ")), next)
+    }
+
+    /// The best site that could take the ticket now and has no known fault.
+    pub(super) fn fit_site(&self, t: &Ticket) -> Option<MemberName> {
+        self.eligible_sites(t).into_iter().find(|site| {
+            let failed = Told::by(t, site).is_some_and(|told| told.result.is_err());
+            !failed && self.fault(t, site).is_none()
+        })
+    }
+
+    /// The sites that may be granted the ticket and do not hold it, most wanted first.
+    pub(super) fn eligible_sites(&self, t: &Ticket) -> Vec<MemberName> {
+        let Some(eligible) = self.facts.eligible.get(&t.id) else { return Vec::new() };
+        let (sites, holder) = (self.facts.sites(), t.holder().map(|(_, site, _)| site));
+        let may =
+            |s: &&MemberName| Some(*s) != holder && eligible.get(*s).is_some_and(Result::is_ok);
+        t.ranked_sites(&sites).into_iter().filter(may).cloned().collect()
+    }
+
+    // ----- members and sites ---------------------------------------------------------------
+
+    fn of_members(&self) -> Vec<Finding> {
+        let mut all = Vec::new();
+        let mut add = |cause, text, next: String| all.push(general(Degraded, cause, text, next));
+        for m in self.members() {
+            let name = &m.name;
+            if !m.connected {
+                let daemon = if m.role == "site" { "agent" } else { "arbitrator" };
+                let text = format!("{name} cannot be reached; another loss may stop the services");
+                let next = format!("check the link; at {name}: systemctl status tierce-{daemon}");
+                add(Cause::MemberLost, text, next);
+            } else if m.standing != "voter" {
+                let text = format!("{name} has no vote: its store is new, empty or an old copy");
+                add(Cause::NoVote, text, format!("tierce sites admit {name}"));
+            } else if m.promise_left_ms == Some(0) {
+                let text = format!("{name} is connected, but does not renew the leases");
+                add(Cause::NoVote, text, format!("at {name}: tierce status"));
+            }
+            if m.same_config == Some(false) {
+                let mut pair = [name.as_str(), self.facts.me.as_str()];
+                pair.sort_unstable();
+                let text =
+                    format!("the files of {} differ in what must be equal", pair.join(" and "));
+                add(Cause::Config, text, "tierce config diff".to_owned());
+            }
+        }
+        all
+    }
+
+    /// A file without any ticket is on purpose: such a site has its tickets made by commands.
+    fn not_in_file(&self, tickets: &[&Ticket]) -> Vec<Finding> {
+        let file: BTreeSet<&str> = self.config.tickets.iter().map(|t| t.name.as_str()).collect();
+        let lacks = |t: &&&Ticket| !file.is_empty() && !file.contains(t.name.as_str());
+        let finding = |t: &&Ticket| {
+            let text = format!("agent.toml has no ticket {}, so nothing is started for it", t.name);
+            let next = "add it to the file of each site, then: tierce config reload".to_owned();
+            of(t, Degraded, Cause::Config, text, next)
+        };
+        tickets.iter().filter(lacks).filter(|t| t.holder().is_some()).map(finding).collect()
+    }
+
+    fn of_sites(&self) -> Vec<Finding> {
+        let f = &self.facts;
+        let own = self.own_concerns();
+        let others = f.alive.iter().filter(|(site, _)| **site != f.me && f.quorate());
+        let mut all = Vec::new();
+        for (site, concerns) in others.chain([(&f.me, &own)]) {
+            for Concern { what, next } in concerns {
+                let (text, next) = (format!("{site}: {what}"), format!("at {site}: {next}"));
+                all.push(general(Degraded, Cause::Site, text, next));
+            }
+        }
+        all
+    }
+
+    /// What is wrong with this site as a whole.
+    pub(crate) fn own_concerns(&self) -> Vec<Concern> {
+        let (local, mut all) = (&self.local, Vec::new());
+        let mut add = |what: String, next: &str| all.push(Concern { what, next: next.to_owned() });
+        if let Some(why) = &self.facts.distrusted {
+            add(why.clone(), "repair the clock, then: systemctl restart tierce-agent");
+        }
+        let guarded = self.config.guard.last_resort.as_deref() != Some("off");
+        if guarded && local.runner.no_guard.is_some() && !local.runner.tickets.is_empty() {
+            add("the guard does not answer".to_owned(), "journalctl -u 'tierce*' -n 50");
+        }
+        if local.certificate_left.is_some_and(|left| left < CERTIFICATE_ENDS) {
+            add("the certificate ends within two weeks".to_owned(), "tierce pki rotate --help");
+        }
+        all.extend(local.devices.iter().chain(&local.runner.concerns).cloned());
+        all.truncate(MAX_CONCERNS);
+        all
+    }
+}
+
+fn may_hold(t: &Ticket, site: &MemberName) -> bool {
+    t.policy.prefer.is_empty() || t.policy.prefer.contains(site)
+}

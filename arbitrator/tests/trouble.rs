@@ -347,7 +347,7 @@ impl Probe {
         let message = Message::Hello(Hello { reply: None, ..hello });
         let (cluster, from) = ids;
         let envelope = Envelope { cluster, from, age: Age::default(), message };
-        let bytes = Bytes::from(tierce_wire::encode(Version::V2, 0, &envelope).unwrap());
+        let bytes = Bytes::from(tierce_wire::encode(Version::V3, 0, &envelope).unwrap());
         link.send_frame(&tenant, &Name::new("arb").unwrap(), bytes).unwrap();
         Self { link, events, tenant, ids, seq: 0 }
     }
@@ -359,7 +359,7 @@ impl Probe {
         let renew = Message::Renew(Renew { session: SessionId(1), seq });
         let (cluster, from) = self.ids;
         let envelope = Envelope { cluster, from, age: Age::default(), message: renew };
-        let bytes = Bytes::from(tierce_wire::encode(Version::V2, 0, &envelope).unwrap());
+        let bytes = Bytes::from(tierce_wire::encode(Version::V3, 0, &envelope).unwrap());
         let start = Instant::now();
         self.link.send_datagram(&self.tenant, &Name::new("arb").unwrap(), bytes).unwrap();
         while start.elapsed() < Duration::from_secs(2) {

@@ -268,6 +268,9 @@ fn words(
         Event::SiteDeclared { site, state } => {
             (None, format!("{site} declared {state:?}").to_lowercase())
         }
+        Event::SignaturesEnforced => (None, "signatures are enforced from here on".to_owned()),
+        Event::KeyAdded { member } => (None, format!("{member} has a signing key")),
+        Event::Forged { what, .. } => (None, format!("refused as forged: {what}")),
         Event::AttributeSet { .. } | Event::Skipped { .. } => return None,
     })
 }

@@ -264,7 +264,7 @@ mod tests {
             age: Age::default(),
             message: Message::Readiness(state.merged_readiness().unwrap()),
         };
-        let sent = tierce_wire::encode(Version::V2, 0, &envelope).unwrap();
+        let sent = tierce_wire::encode(Version::V3, 0, &envelope).unwrap();
         assert_eq!(tierce_wire::decode(&sent).map(|d| d.envelope), Ok(envelope));
     }
 

@@ -293,7 +293,7 @@ fn every_rule_and_inequality_has_words_and_code() {
     {
         code.push_str(&std::fs::read_to_string(file).expect("readable"));
     }
-    let names = (1..=20).map(|n| format!("R{n}")).chain((1..=5).map(|n| format!("I{n}")));
+    let names = (1..=21).map(|n| format!("R{n}")).chain((1..=5).map(|n| format!("I{n}")));
     for name in names {
         assert!(has_word(&protocol, &name), "docs/protocol.md says nothing of {name}");
         assert!(has_word(&code, &name), "no code cites {name}");

@@ -78,17 +78,17 @@ async fn neighbouring_versions_talk_and_distant_ones_are_told() {
     let world = World::new("acme");
     let mut arb = world.arbitrator("arb");
     let with = |alpn: &[u8]| Settings { alpns: vec![alpn.to_vec()], ..fast() };
-    let mut old = Node::start(&world.member(Role::Site, "old"), with(b"tierce/1"));
+    let mut old = Node::start(&world.member(Role::Site, "old"), with(b"tierce/2"));
     old.dial(&arb.id, &[arb.addr()]);
     let seen = |e| match e {
         LinkEvent::Up { alpn, .. } => Some(alpn),
         _ => None,
     };
-    assert_eq!(old.until("Up", seen).await, "tierce/1");
-    assert_eq!(arb.until("Up", seen).await, "tierce/1");
+    assert_eq!(old.until("Up", seen).await, "tierce/2");
+    assert_eq!(arb.until("Up", seen).await, "tierce/2");
     let mut new = world.site("new");
     new.dial(&arb.id, &[arb.addr()]);
-    assert_eq!(new.until("Up", seen).await, "tierce/2");
+    assert_eq!(new.until("Up", seen).await, "tierce/3");
     arb.until_up(&new.id).await;
     let mut stray = Node::start(&world.member(Role::Site, "stray"), with(b"tierce/9"));
     stray.dial(&arb.id, &[arb.addr()]);

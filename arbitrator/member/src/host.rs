@@ -25,6 +25,7 @@ use tracing::Instrument as _;
 
 use crate::clocks;
 use crate::journal::{Journal, SiteJournal, Written};
+use crate::key::Key;
 use crate::mark::Mark;
 use crate::task::{self, MemberEvent, MemberHandle, Task, TaskInput};
 
@@ -232,7 +233,9 @@ impl Host {
         }
         let age = Age { opened: recovered.incarnation, written: has };
         let found = Found { store: recovered.store_id.0, age, continued: seen.is_some() };
-        let member = make_member(&options, found, &recovered.records)?;
+        let (mut member, key) = make_member(&options, found, &recovered.records)?;
+        member.step(clocks::now(), Input::Upgraded);
+        let member = (member, key);
         self.show(&options, &identity)?;
         let (completed, completions) = mpsc::channel(COMPLETION_QUEUE);
         // The lock is held across registering, so that no completion finds no route.
@@ -253,11 +256,12 @@ impl Host {
     ) -> Result<(MemberHandle, mpsc::Receiver<MemberEvent>), HostError> {
         let identity = self.identity(options)?;
         let SiteJournal { store, age, whole, records, writes, written } = journal;
-        let mut member = make_member(options, Found { store, age, continued: whole }, &records)?;
+        let (mut member, key) =
+            make_member(options, Found { store, age, continued: whole }, &records)?;
         member.step(clocks::now(), Input::Until(HolderTime::default()));
         self.show(options, &identity)?;
         let journal = Journal::Site { writes, confirmed: false };
-        Ok(self.begin(options, member, identity, journal, Written::Site(written)))
+        Ok(self.begin(options, (member, key), identity, journal, Written::Site(written)))
     }
 
     fn identity(&self, options: &MemberOptions) -> Result<Identity, HostError> {
@@ -295,7 +299,7 @@ impl Host {
     fn begin(
         &self,
         options: &MemberOptions,
-        member: Member,
+        member: (Member, Arc<Key>),
         identity: Identity,
         journal: Journal,
         written: Written,
@@ -455,14 +459,18 @@ fn make_member(
     options: &MemberOptions,
     found: Found,
     records: &[OwnedRecord],
-) -> Result<Member, HostError> {
+) -> Result<(Member, Arc<Key>), HostError> {
     let mut durable = Durable::default();
+    let mut secret = None;
     for r in records {
         let unreadable = || Inconsistent(format!("a record of kind {} is unreadable", r.kind));
         if r.kind != RECORD_KIND {
             return Err(unreadable().into());
         }
-        let record: Record = postcard::from_bytes(&r.payload).map_err(|_| unreadable())?;
+        let (record, rest) = postcard::take_from_bytes(&r.payload).map_err(|_| unreadable())?;
+        if matches!(record, Record::Identity { .. }) && !rest.is_empty() {
+            secret = Some(rest.try_into().map_err(|_| unreadable())?);
+        }
         durable.replay(record)?;
     }
     let boot = random()?;
@@ -480,7 +488,16 @@ fn make_member(
         plan: options.plan.clone(),
         new_cluster: ClusterId(random()?),
     };
-    Ok(Member::new(settings, durable, clocks::now())?)
+    let key = Key::new(secret)
+        .map(Arc::new)
+        .map_err(|source| HostError::Io { what: "making the signing key".to_owned(), source })?;
+    let mut member = Member::new(settings, key.clone(), durable, clocks::now())?;
+    // Other nodes of a site may still run the last release. If their journal is older than this
+    // release, an operator says when all are upgraded. The stored key remembers that.
+    if secret.is_some() || records.is_empty() {
+        member.step(clocks::now(), Input::Upgraded);
+    }
+    Ok((member, key))
 }
 
 /// Identity of a peer on the link.

@@ -15,6 +15,7 @@
 mod clocks;
 mod host;
 mod journal;
+mod key;
 mod mark;
 mod task;
 

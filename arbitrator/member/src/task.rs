@@ -26,6 +26,7 @@ use tokio::time::{Instant as Timer, sleep_until};
 use crate::clocks;
 use crate::host::{PeerAddress, RECORD_KIND, peer_identity};
 use crate::journal::{Done, Journal, Written};
+use crate::key::Key;
 
 /// Writes of one member that may be under way; more means a disk that does not keep up.
 pub(crate) const MAX_OUTSTANDING_WRITES: usize = 1_024;
@@ -257,6 +258,7 @@ struct Unsubmitted {
 
 pub(crate) struct Task {
     member: Member,
+    key: Arc<Key>,
     identity: Identity,
     link: Link,
     journal: Journal,
@@ -279,7 +281,7 @@ pub(crate) struct Task {
 
 impl Task {
     pub(crate) fn new(
-        member: Member,
+        (member, key): (Member, Arc<Key>),
         identity: Identity,
         link: Link,
         journal: Journal,
@@ -290,6 +292,7 @@ impl Task {
         let site = identity.role == LinkRole::Site;
         let mut task = Self {
             member,
+            key,
             identity,
             link,
             journal,
@@ -565,7 +568,10 @@ impl Task {
 
     fn persist(&mut self, id: PersistId, checkpoint: bool, records: &[Record]) {
         let encode = |r: &Record| {
-            let payload = postcard::to_stdvec(r).map_err(|e| e.to_string())?;
+            let mut payload = postcard::to_stdvec(r).map_err(|e| e.to_string())?;
+            if matches!(r, Record::Identity { .. }) && self.member.uses_key() {
+                payload.extend(self.key.secret());
+            }
             Ok::<_, String>(OwnedRecord { kind: RECORD_KIND, payload })
         };
         match records.iter().map(encode).collect::<Result<Vec<_>, _>>() {
@@ -603,8 +609,9 @@ impl Task {
     }
 
     fn send(&mut self, to: &MemberName, lane: Lane, envelope: &Envelope) {
-        let (Some(version), Ok(name)) = (self.versions.get(to), Name::new(to.as_str())) else {
-            return; // not connected: the protocol sends again
+        let version = self.versions.get(to).filter(|v| v.carries(&envelope.message));
+        let (Some(version), Ok(name)) = (version, Name::new(to.as_str())) else {
+            return; // not connected, or not upgraded: the protocol sends again
         };
         let bytes = match tierce_wire::encode(*version, tierce_trace::hlc_now(), envelope) {
             Ok(bytes) => Bytes::from(bytes),

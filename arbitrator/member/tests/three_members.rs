@@ -1,6 +1,8 @@
 //! Three members over real QUIC, real journals, real clocks: two sites and an arbitrator.
 
+use std::fs::Permissions;
 use std::net::{SocketAddr, UdpSocket};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -11,13 +13,14 @@ use tierce_member::{
 };
 use tierce_ticket::command::{Command, Outcome};
 use tierce_ticket::configuration::Role;
+use tierce_ticket::docket::Docket;
 use tierce_ticket::entry::{LossPolicy, Mode, Policy, Regrant};
 use tierce_ticket::holder::{Able, Holder, Order};
 use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_ticket::member::{Alarm, FoundingPlan, Input, Member, PlannedMember, Standing};
 use tierce_ticket::message::Readiness;
 use tierce_ticket::timing::Profile;
-use tierce_wire::{ALPN_V1, ALPN_V2};
+use tierce_wire::{ALPN_V2, ALPN_V3};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -63,7 +66,7 @@ impl Lab {
     }
 
     fn start(&self, i: usize) -> Seat {
-        self.start_offering(i, &[ALPN_V2, ALPN_V1])
+        self.start_offering(i, &[ALPN_V3, ALPN_V2])
     }
 
     /// A member whose release speaks these versions.
@@ -247,7 +250,7 @@ async fn a_store_put_back_from_a_backup_is_refused_by_its_machine_and_by_the_oth
     drop(third);
     sleep(Duration::from_millis(500)).await; // its socket is closed by then
     copy(&backup, &store);
-    let refused = lab.try_start(2, &[ALPN_V2, ALPN_V1]).err().expect("its machine knows better");
+    let refused = lab.try_start(2, &[ALPN_V3, ALPN_V2]).err().expect("its machine knows better");
     assert!(matches!(refused, HostError::OlderStore { .. }), "{refused}");
     sleep(Duration::from_millis(500)).await; // its socket is closed by then
 
@@ -279,20 +282,20 @@ async fn until_agreed(seat: &Seat, wanted: [(&str, &str); 2]) {
     assert!(found.is_ok(), "{:?} instead of {wanted:?}", agreed(seat));
 }
 
-/// A rolling upgrade in the middle: one site still speaks version 1 only.
+/// A rolling upgrade in the middle: one site still speaks version 2 only.
 #[tokio::test]
 async fn members_of_two_neighbouring_releases_elect_grant_move_and_take_over() {
     let lab = Lab::new();
     let mut seats = vec![
-        lab.start_offering(0, &[ALPN_V1]),
-        lab.start_offering(1, &[ALPN_V2, ALPN_V1]),
-        lab.start_offering(2, &[ALPN_V2, ALPN_V1]),
+        lab.start_offering(0, &[ALPN_V2]),
+        lab.start_offering(1, &[ALPN_V3, ALPN_V2]),
+        lab.start_offering(2, &[ALPN_V3, ALPN_V2]),
     ];
     for s in &seats {
         until("service", s, in_service).await;
     }
-    until_agreed(&seats[0], [("london", "tierce/1"), ("third", "tierce/1")]).await;
-    until_agreed(&seats[1], [("paris", "tierce/1"), ("third", "tierce/2")]).await;
+    until_agreed(&seats[0], [("london", "tierce/2"), ("third", "tierce/2")]).await;
+    until_agreed(&seats[1], [("paris", "tierce/2"), ("third", "tierce/3")]).await;
 
     make_ticket(&seats[1]).await;
     sleep(Duration::from_millis(300)).await; // readiness is told once a session is there
@@ -312,7 +315,6 @@ async fn members_of_two_neighbouring_releases_elect_grant_move_and_take_over() {
             until(to, s, move |m| holder(m).as_deref() == Some(to)).await;
         }
     }
-    // Answers without a clock keep a session alive as well as those with one.
     sleep(Duration::from_secs(3)).await;
     assert!(seats[0].member.stats().renewals_answered > 10);
     for s in &seats {
@@ -320,16 +322,56 @@ async fn members_of_two_neighbouring_releases_elect_grant_move_and_take_over() {
         assert_eq!(s.member.stats().malformed, 0);
     }
 
-    // The old one is stopped for its upgrade: the new releases take over, and speak version 2 with
+    // The old one is stopped for its upgrade: the new releases take over, and speak version 3 with
     // it when it is back.
     let old = seats.remove(0);
     old.member.shutdown().await;
     old.host.shutdown("upgrade").await;
     drop(old);
     until("the takeover", &seats[0], |m| holder(m).as_deref() == Some("london")).await;
+    assert_eq!(seats[0].member.read(|m, _| signs(m)).await, Some(false));
     let new = lab.start(0);
     until("paris' return", &new, in_service).await;
-    until_agreed(&new, [("london", "tierce/2"), ("third", "tierce/2")]).await;
+    until_agreed(&new, [("london", "tierce/3"), ("third", "tierce/3")]).await;
+    until("signatures", &new, signs).await;
+}
+
+fn signs(m: &Member) -> bool {
+    m.docket().is_some_and(Docket::enforces_signatures)
+}
+
+#[tokio::test]
+async fn signing_keys_outlive_the_authority_and_only_their_owner_reads_them() {
+    let mut lab = Lab::new();
+    let segments = |lab: &Lab| -> Vec<_> {
+        let files = std::fs::read_dir(lab.dir.path().join("paris/store")).unwrap();
+        files
+            .map(|f| f.unwrap().path())
+            .filter(|p| p.file_name().unwrap().to_string_lossy().contains("seg"))
+            .collect()
+    };
+    for _ in 0..2 {
+        let seats = [0, 1, 2].map(|i| lab.start(i));
+        // The second time, a site gets its session only with the key of the first time.
+        for s in &seats {
+            until("signed service", s, |m| in_service(m) && signs(m)).await;
+        }
+        for s in &seats {
+            s.member.shutdown().await;
+            s.host.shutdown("a new authority").await;
+        }
+        assert!(!segments(&lab).is_empty());
+        for file in segments(&lab) {
+            assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
+            std::fs::set_permissions(file, Permissions::from_mode(0o644)).unwrap();
+        }
+        let next = Lab::new();
+        for (n, _) in NAMES {
+            let store = |lab: &Lab| lab.dir.path().join(n).join("store");
+            std::fs::rename(store(&lab), store(&next)).unwrap();
+        }
+        lab = next;
+    }
 }
 
 /// A release too far away is told so, and disturbs nobody.

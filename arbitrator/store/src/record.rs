@@ -25,12 +25,19 @@ pub struct RecordRef<'a> {
 }
 
 /// A record that came back.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct OwnedRecord {
     /// What it is, to whoever stored it.
     pub kind: u8,
     /// Its bytes.
     pub payload: Vec<u8>,
+}
+
+/// Hides the payload, which may hold a private key.
+impl std::fmt::Debug for OwnedRecord {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "record of kind {}, {} bytes", self.kind, self.payload.len())
+    }
 }
 
 impl OwnedRecord {

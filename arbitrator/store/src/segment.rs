@@ -8,9 +8,9 @@
 //! - anything else: a bad sector, another tag (a later batch, so this one was acknowledged), an
 //!   impossible file size. That is damage and the whole store is refused.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::{BufReader, Read};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::disk::{Packer, Unpacker, damaged, failed, read_up_to, settle, sync_dir, write_zeros};
@@ -89,7 +89,7 @@ pub(crate) fn create(dir: &Path, header: &Header, checkpoint: &[u8]) -> Result<F
     let size = (end + SEGMENT_ALIGN_BYTES / 2).next_multiple_of(SEGMENT_ALIGN_BYTES);
 
     let mut options = OpenOptions::new();
-    let file = options.read(true).write(true).create_new(true).open(&path);
+    let file = options.read(true).write(true).create_new(true).mode(0o600).open(&path);
     let file = file.map_err(|e| failed("creating", &path, e))?;
     grow(&file, &path, 0, size)?;
     file.write_all_at(&head, 0).map_err(|e| failed("writing", &path, e))?;
@@ -122,7 +122,13 @@ pub(crate) fn open(
         }
         Err(e) => return Err(failed("opening", &path, e)),
     };
-    let size = file.metadata().map_err(|e| failed("looking at", &path, e))?.len();
+    let about = file.metadata().map_err(|e| failed("looking at", &path, e))?;
+    // Records may hold a private key, and earlier releases let others read their segments.
+    if about.permissions().mode() & 0o077 != 0 {
+        let private = file.set_permissions(Permissions::from_mode(0o600));
+        private.map_err(|e| failed("setting mode 0600 on", &path, e))?;
+    }
+    let size = about.len();
     if size == 0 || !size.is_multiple_of(SEGMENT_ALIGN_BYTES) {
         return Err(damaged(&path, size, "it is cut off: no segment ends here"));
     }

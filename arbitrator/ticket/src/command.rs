@@ -8,6 +8,8 @@ use crate::ids::{
     AttributeName, Incarnation, LogIndex, MemberName, SessionId, StoreId, Term, TicketId,
     TicketName,
 };
+use crate::limits::MAX_STATEMENTS;
+use crate::signature::Signed;
 use crate::timing::Timing;
 
 /// A command. Each is decided by one ledger entry at most.
@@ -54,6 +56,12 @@ pub enum Command {
     Released { ticket: TicketId, session: SessionId, term: Term },
     /// This site goes on alone: an operator says that all other members are gone for good. Never sent.
     GoAlone,
+    /// What a site asks for with its signature (R21). The note belongs to a proof of power-off.
+    Signed {
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_STATEMENTS>")]
+        statements: Vec<Signed>,
+        note: Note,
+    },
 }
 
 /// Scope of an attribute, by names.

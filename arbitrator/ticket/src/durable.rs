@@ -16,7 +16,7 @@ use crate::ledger::{LedgerDurable, LedgerRecord};
 #[allow(clippy::large_enum_variant)] // few are alive at a time, and all pass through once
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// The member has a place in a cluster.
+    /// The member has a place in a cluster. The driver stores its private key with this record.
     Identity {
         /// Which cluster.
         cluster: ClusterId,

@@ -14,6 +14,7 @@ use crate::ids::{
     AttributeName, Ballot, Incarnation, LogIndex, MemberId, MemberName, SessionId, Term, TicketId,
     TicketName,
 };
+use crate::signature::{MemberKey, Signed};
 
 /// One entry of the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +33,7 @@ impl Entry {
     /// What it takes in memory, counted in operations; one at least.
     pub(crate) fn weight(&self) -> usize {
         match &self.payload {
-            Payload::Batch(ops) => ops.len().max(1),
+            Payload::Batch(ops) => ops.iter().map(Op::weight).sum::<usize>().max(1),
             Payload::Noop | Payload::Configuration(_) => 1,
         }
     }
@@ -234,4 +235,24 @@ pub enum Op {
     SetAttribute { scope: Scope, name: AttributeName, value: Option<String> },
     /// An operator's word on a site.
     DeclareSite { site: MemberName, state: SiteState, note: Note },
+    /// The keys of all voters. From here on, operations need signatures (R21).
+    EnforceSignatures(
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, { crate::limits::MAX_VOTERS }>")]
+        Vec<MemberKey>,
+    ),
+    /// The key of a member that was admitted later.
+    AddKey(MemberKey),
+    /// A statement that other operations of this entry rest on. It decides nothing itself.
+    Signed(Box<Signed>),
+}
+
+impl Op {
+    /// The statement that it carries, if any.
+    pub fn signed(&self) -> Option<&Signed> {
+        if let Self::Signed(signed) = self { Some(signed) } else { None }
+    }
+
+    fn weight(&self) -> usize {
+        self.signed().map_or(1, Signed::weight)
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! State machines without I/O, clock, thread, randomness or log call: inputs with a local time go in,
 //! effects come out. The same code runs in the daemons, the model checker and the simulator. The
-//! rules R1 to R18 and the inequalities I1 to I5 that comments cite are in docs/protocol.md.
+//! rules R1 to R21 and the inequalities I1 to I5 that comments cite are in docs/protocol.md.
 //!
 //! Begin with [`member`]: one member of one cluster, which puts the parts together:
 //!
@@ -13,6 +13,7 @@
 //! | [`promise`] | a voter's leases to sessions, and its fence votes (R1 to R4) |
 //! | [`steward`] | the leader's duties: expire, grant, take back |
 //! | [`holder`] | a site's session: deadline, run and stop (R12 to R18) |
+//! | [`signature`] | what members sign, so that a leader cannot forge it (R21) |
 //! | [`audit`] | does this node's clock run like the others' |
 //! | [`delegation`] | how the other nodes of a site count the time left (R16) |
 //! | [`replay`] | recordings of what happened to members, and living through them again |
@@ -37,6 +38,7 @@ pub mod planted;
 pub mod promise;
 pub mod quorum;
 pub mod replay;
+pub mod signature;
 pub mod silence;
 pub mod steward;
 pub mod time;

@@ -77,3 +77,11 @@ pub const MAX_OPEN_RENEWALS: usize = 32;
 pub const HISTORY_PER_TICKET: usize = 8;
 /// Tickets that an alarm about many of them names; the history has all.
 pub const TICKETS_NAMED_IN_ALARMS: usize = 8;
+/// Tickets that one signature releases.
+pub const MAX_RELEASES: usize = 256;
+/// Signed statements in one command. Their operations fit into one batch.
+pub const MAX_STATEMENTS: usize = 32;
+/// The window in which a site makes at most [`SIGNATURES_PER_WINDOW`] signatures for releases.
+pub const RELEASE_WINDOW: Duration = Duration::from_millis(10);
+/// A leader checks each signature twice, in about 0.1 ms together: 4 % of its time.
+pub const SIGNATURES_PER_WINDOW: usize = 4;

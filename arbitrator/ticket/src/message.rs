@@ -18,6 +18,7 @@ use crate::ids::{
 };
 use crate::ledger::{LedgerMessage, Snapshot};
 use crate::limits;
+use crate::signature::{PublicKey, Signed};
 use crate::time::VoterTime;
 
 /// One message with its address of origin.
@@ -96,6 +97,11 @@ pub enum Message {
     },
     /// A site's readiness to hold tickets; replaces the one before.
     Readiness(Readiness),
+    /// The sender's public key, until the ledger has it (R21).
+    Key(PublicKey),
+    /// Once signatures are enforced: a vote in place of `FenceReply`, or a proof of power-off in
+    /// place of `FenceRequest`.
+    Signed(Signed),
 }
 
 /// Who speaks, with which store and which file.

@@ -122,6 +122,34 @@ bugs! {
     SpeaksForOthers = "speaks-for-others" breaks "R20";
     /// A member that was removed is heard as one that nobody knows yet.
     RemovedIsHeard = "removed-is-heard" breaks "R20";
+    /// A release counts without its holder's signature.
+    UnsignedRelease = "unsigned-release" breaks "R21";
+    /// A session is closed without its owner's signature.
+    UnsignedClosing = "unsigned-closing" breaks "R21";
+    /// A session is opened without its site's signature.
+    UnsignedOpening = "unsigned-opening" breaks "R21";
+    /// A fence vote counts without its voter's signature.
+    UnsignedVote = "unsigned-vote" breaks "R21";
+    /// A proof of power-off counts without a site's signature.
+    UnsignedDown = "unsigned-down" breaks "R21";
+    /// A voter skips its timer for a proof of power-off that no site has signed.
+    UnsignedRequest = "unsigned-request" breaks "R21";
+    /// An arbitrator's vote proves a power-off.
+    AnyBasisCounts = "any-basis-counts" breaks "R21";
+    /// Signatures are not verified.
+    AnySignatureCounts = "any-signature-counts" breaks "R21";
+    /// A signed opening counts twice.
+    OpeningReplayed = "opening-replayed" breaks "R21";
+    /// A new member takes over the session of an earlier member with its name.
+    NamesakeInherits = "namesake-inherits" breaks "R21";
+    /// An entry replaces a member's key.
+    KeyReplaced = "key-replaced" breaks "R21";
+    /// A new member's key counts although no site has vouched for it.
+    UnvouchedKey = "unvouched-key" breaks "R21";
+    /// A member takes part although the ledger has a wrong key for it.
+    WrongKeyIgnored = "wrong-key-ignored" breaks "R21";
+    /// A snapshot switches signatures off.
+    SnapshotDropsKeys = "snapshot-drops-keys" breaks "R21";
     /// Answers do not name tickets that are being taken back.
     TakeBackNotNamed = "take-back-not-named" breaks "take-back";
     /// A ticket being taken back is fenced without waiting T from when it was named.

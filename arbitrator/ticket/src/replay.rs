@@ -6,12 +6,14 @@
 //! that it had: where a replay's differ, it is another version of this code.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::durable::{Durable, Inconsistent, Record};
 use crate::ids::MemberName;
 use crate::member::{Effect, Input, Member, MemberSettings};
+use crate::signature::Simulated;
 use crate::time::Now;
 
 /// One thing that happened to one member.
@@ -87,7 +89,9 @@ impl Stage {
                 for r in records {
                     durable.replay(r.clone()).map_err(failed)?;
                 }
-                let member = Member::new(settings.clone(), durable, event.now).map_err(failed)?;
+                let scheme = Arc::new(Simulated(settings.store));
+                let member =
+                    Member::new(settings.clone(), scheme, durable, event.now).map_err(failed)?;
                 self.members.insert(event.member.clone(), member);
             }
             What::Input(input) => {

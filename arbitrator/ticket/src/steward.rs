@@ -18,6 +18,7 @@ use crate::message::Readiness;
 use crate::planted::{Bug, is_planted};
 use crate::promise::Promises;
 use crate::quorum;
+use crate::signature::{Signed, Statement};
 use crate::silence::waits_for_device;
 use crate::time::{VoterTime, earlier};
 use crate::timing::{Timing, show};
@@ -57,6 +58,7 @@ pub struct NotEligible {
 #[derive(Clone, Debug, Default)]
 struct Suspicion {
     votes: BTreeMap<MemberId, FenceVote>,
+    signed: BTreeMap<MemberId, Signed>,
     asked: Option<VoterTime>,
 }
 
@@ -107,7 +109,8 @@ impl Windows {
 #[derive(Debug, Default)]
 pub struct Steward {
     suspicions: BTreeMap<FenceTarget, Suspicion>,
-    device_proofs: BTreeSet<SessionId>,
+    /// With the signature of the site that got the proof, once signatures are enforced.
+    device_proofs: BTreeMap<SessionId, Option<Signed>>,
     readiness: BTreeMap<MemberName, Readiness>,
     /// Grows with each report.
     reports: u64,
@@ -166,7 +169,12 @@ impl Steward {
 
     /// A fence device has confirmed power-off of every node of the session.
     pub fn device_proof(&mut self, session: SessionId) {
-        self.device_proofs.insert(session);
+        if !self.device_proofs.contains_key(&session)
+            && let Some(s) = self.suspicions.get_mut(&FenceTarget::Session(session))
+        {
+            s.asked = None; // voters that were asked without the proof are waiting for their timers
+        }
+        self.device_proofs.entry(session).or_default();
         if self.device_proofs.len() > limits::MAX_PENDING_FENCES {
             self.device_proofs.pop_first(); // sessions are numbered in their order
         }
@@ -179,6 +187,31 @@ impl Steward {
         {
             s.votes.insert(from, vote);
         }
+    }
+
+    /// Keeps a verified vote or proof of power-off for the entry that will rest on it (R21).
+    pub(crate) fn keep(&mut self, signed: Signed, docket: &Docket) {
+        match signed.statement {
+            Statement::Vote(vote) => {
+                if let Some(s) = self.suspicions.get_mut(&vote.target) {
+                    s.signed.insert(signed.by, signed);
+                }
+            }
+            Statement::Down { session, .. } if docket.may_attest(signed.by) => {
+                self.device_proof(session);
+                self.device_proofs.entry(session).and_modify(|proof| *proof = Some(signed));
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn signed_vote(&self, vote: &FenceVote) -> Option<&Signed> {
+        self.suspicions.get(&vote.target)?.signed.get(&vote.voter)
+    }
+
+    pub(crate) fn signed_proof(&self, target: FenceTarget) -> Option<&Signed> {
+        let FenceTarget::Session(session) = target else { return None };
+        self.device_proofs.get(&session)?.as_ref()
     }
 
     /// A batch was appended at `index`: no other is tried until it is applied.
@@ -217,11 +250,16 @@ impl Steward {
 
     /// Which sessions and tickets are to be fenced.
     fn suspect(&mut self, scene: &Scene<'_>) {
+        self.device_proofs.retain(|session, signed| {
+            let attested = signed.as_ref().is_some_and(|s| scene.docket.may_attest(s.by));
+            scene.docket.session(*session).is_some()
+                && (attested || !scene.docket.enforces_signatures())
+        });
         let mut targets = BTreeSet::new();
         for (session, _) in scene.docket.open_sessions() {
             // Asked a little early: a voter keeps the question until its own timer has run out.
             let left = scene.promises.free_at(FenceTarget::Session(session)).since(scene.now);
-            if left <= scene.timing.promise / 4 || self.device_proofs.contains(&session) {
+            if left <= scene.timing.promise / 4 || self.device_proofs.contains_key(&session) {
                 targets.insert(FenceTarget::Session(session));
             }
             for (ticket, term) in scene.docket.taking_back(session) {
@@ -229,7 +267,6 @@ impl Steward {
             }
         }
         self.suspicions.retain(|t, _| targets.contains(t));
-        self.device_proofs.retain(|s| scene.docket.session(*s).is_some());
         for t in targets {
             self.suspicions.entry(t).or_default();
         }
@@ -241,7 +278,7 @@ impl Steward {
         let again = scene.timing.promise / 4;
         for (target, s) in &mut self.suspicions {
             let device_proof =
-                matches!(target, FenceTarget::Session(s) if self.device_proofs.contains(s));
+                matches!(target, FenceTarget::Session(s) if self.device_proofs.contains_key(s));
             if let Some(own) = scene.promises.vote_on(*target)
                 && scene.own_durable.contains(target)
             {
@@ -272,6 +309,12 @@ impl Steward {
 
     /// R10: all that can be decided now, as one batch.
     fn decide(&mut self, scene: &Scene<'_>, ready: Vec<(FenceTarget, Vec<FenceVote>)>) -> Vec<Op> {
+        // If no site's vote proves the power-off, the signed proof goes into the same entry.
+        let unproven = ready.iter().filter(|(target, votes)| {
+            self.signed_proof(*target).is_some()
+                && !votes.iter().any(|v| scene.docket.proves_power_off(v))
+        });
+        let unproven: Vec<FenceTarget> = unproven.map(|(target, _)| *target).collect();
         let mut ops: Vec<Op> = ready
             .into_iter()
             .map(|(target, votes)| match target {
@@ -284,7 +327,9 @@ impl Steward {
             proof: Proof::Fenced,
             note: "a fence device saw all its machines without power".to_owned(),
         };
-        let ended = self.device_proofs.iter().filter(|s| waits_for_device(scene.docket, **s));
+        let ended = self.device_proofs.keys().filter(|s| {
+            unproven.contains(&FenceTarget::Session(**s)) || waits_for_device(scene.docket, **s)
+        });
         ops.extend(ended.map(down));
         self.windows.refresh(scene.now, scene.docket);
         ops.extend(self.windows.over(scene.now).into_iter().map(|ticket| Op::Resume { ticket }));
@@ -442,201 +487,14 @@ fn try_out(scene: &Scene<'_>, ops: &[Op]) -> Option<Docket> {
     if ops.is_empty() {
         return None;
     }
-    let mut docket = scene.docket.clone();
     let entry = Entry {
-        index: docket.applied().next(),
+        index: scene.docket.applied().next(),
         ballot: Ballot(0),
         wall_ms: scene.wall_ms,
         payload: Payload::Batch(ops.to_vec()),
     };
-    docket.apply(&entry);
-    Some(docket)
+    Some(scene.docket.after(&entry))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::configuration::{Configuration, MemberInfo, Role};
-    use crate::entry::{LossPolicy, Policy, Regrant};
-    use crate::ids::{ClusterId, Generation, Incarnation, StoreId, Term};
-    use crate::timing::Profile;
-
-    fn at(ms: u64) -> VoterTime {
-        VoterTime::from_nanos(ms * 1_000_000)
-    }
-
-    fn configuration() -> Configuration {
-        let info = |name: &str| MemberInfo {
-            name: name.parse().unwrap(),
-            role: Role::Site,
-            store: StoreId::default(),
-            addresses: Vec::new(),
-        };
-        let names = ["paris", "rome"];
-        Configuration {
-            cluster: ClusterId::default(),
-            generation: Generation(0),
-            voters: (1..).map(MemberId).zip(names.map(info)).collect(),
-            learners: BTreeMap::new(),
-            next_member: MemberId(3),
-            timing: Profile::MetroFast.timing(),
-            digest: [0; 16],
-        }
-    }
-
-    /// One docket, one voter, and a leader's steward.
-    struct Desk {
-        docket: Docket,
-        promises: Promises,
-        steward: Steward,
-    }
-
-    impl Desk {
-        fn new() -> Self {
-            let t = Profile::MetroFast.timing().promise;
-            let mut steward = Steward::default();
-            steward.lead(at(0), Some(Ballot(1)));
-            let promises = Promises::new(MemberId(1), at(0), t, BTreeMap::new());
-            Self { docket: Docket::new(configuration()), promises, steward }
-        }
-
-        fn apply(&mut self, ops: Vec<Op>) -> LogIndex {
-            let index = self.docket.applied().next();
-            let payload = Payload::Batch(ops);
-            self.docket.apply(&Entry { index, ballot: Ballot(1), wall_ms: 0, payload });
-            self.docket.invariants();
-            index
-        }
-
-        fn decided(&mut self, now: VoterTime) -> Vec<Op> {
-            let voters = self.docket.configuration().voter_ids();
-            let scene = Scene {
-                me: MemberId(1),
-                now,
-                wall_ms: 0,
-                voters: &voters,
-                timing: &Profile::MetroFast.timing(),
-                docket: &self.docket,
-                promises: &self.promises,
-                own_durable: &BTreeSet::new(),
-            };
-            self.steward.tick(&scene);
-            let wishes = std::iter::from_fn(|| self.steward.poll());
-            let ops = wishes.filter_map(|w| match w {
-                Wish::Decide(ops) => Some(ops),
-                Wish::Ask { .. } | Wish::VoteHere { .. } => None,
-            });
-            ops.flatten().collect()
-        }
-
-        /// A site's session; nothing is known of its readiness yet.
-        fn open(&mut self, now: VoterTime, site: &str, boot: u8) -> SessionId {
-            let (site, incarnation) = (site.parse().unwrap(), Incarnation([boot; 16]));
-            let op = Op::OpenSession { site, incarnation, supersedes: None };
-            let session = SessionId(self.apply(vec![op]).0);
-            self.promises.session_opened(now, session, Duration::from_hours(9));
-            session
-        }
-
-        /// Tickets that paris gave up: each wants a holder.
-        fn wanted(&mut self, count: u32, paris: SessionId, one_move_per: Duration) {
-            let policy = Policy {
-                mode: Mode::Auto,
-                regrant: Regrant::Lapse,
-                loss: LossPolicy::Stop,
-                prefer: ["paris", "rome"].map(|s| s.parse().unwrap()).to_vec(),
-                one_move_per,
-                require: BTreeMap::new(),
-                max_lag: None,
-                stop_budget: Duration::from_millis(100),
-            };
-            let name = |n| format!("t{n}").parse().unwrap();
-            let set = |n| Op::SetTicket { name: name(n), policy: policy.clone() };
-            self.apply((1..=count).map(set).collect());
-            let grant = |n| Op::Grant { ticket: TicketId(n), to: paris, automatic: false };
-            let term = Term::new(Generation(0), self.apply((1..=count).map(grant).collect()));
-            let release = |n| Op::Release { ticket: TicketId(n), session: paris, term };
-            self.apply((1..=count).map(release).collect());
-        }
-    }
-
-    #[test]
-    fn tickets_that_nobody_may_have_are_looked_at_again_only_when_something_changed() {
-        let mut desk = Desk::new();
-        let paris = desk.open(at(0), "paris", 1);
-        let rome = desk.open(at(0), "rome", 2);
-        desk.wanted(3, paris, Duration::ZERO);
-        assert_eq!(desk.decided(at(1)), [], "rome has not reported");
-        let looked = desk.steward.in_vain.clone();
-        assert!(looked.is_some(), "what was looked at is remembered");
-        assert_eq!(desk.decided(at(2)), []);
-        assert_eq!(desk.steward.in_vain, looked, "and nothing has changed");
-
-        let report = Readiness { session: rome, not_ready: None, tickets: Vec::new() };
-        desk.steward.readiness("rome".parse().unwrap(), report);
-        let grant = |n| Op::Grant { ticket: TicketId(n), to: rome, automatic: true };
-        assert_eq!(desk.decided(at(3)), [grant(1), grant(2), grant(3)], "a report is news");
-        assert_eq!(desk.decided(at(4)).len(), 3, "a decision that was not taken is wished again");
-    }
-
-    #[test]
-    fn a_declaration_in_the_docket_is_news_too() {
-        let mut desk = Desk::new();
-        let paris = desk.open(at(0), "paris", 1);
-        let rome = desk.open(at(0), "rome", 2);
-        let report = Readiness { session: rome, not_ready: None, tickets: Vec::new() };
-        desk.steward.readiness("rome".parse().unwrap(), report);
-        let declare = |state| {
-            vec![Op::DeclareSite { site: "rome".parse().unwrap(), state, note: String::new() }]
-        };
-        desk.apply(declare(SiteState::Outage));
-        desk.wanted(1, paris, Duration::ZERO);
-        assert_eq!(desk.decided(at(1)), []);
-        desk.apply(declare(SiteState::Normal));
-        assert_eq!(desk.decided(at(2)).len(), 1);
-    }
-
-    #[test]
-    fn soon_after_a_move_a_ticket_leaves_its_site_only_if_that_cannot_serve() {
-        let mut desk = Desk::new();
-        let [paris, rome] = [("paris", 1), ("rome", 2)].map(|(s, n)| desk.open(at(0), s, n));
-        let report = |session, why: Option<&str>| Readiness {
-            session,
-            not_ready: why.map(str::to_owned),
-            tickets: Vec::new(),
-        };
-        desk.steward.readiness("paris".parse().unwrap(), report(paris, None));
-        desk.steward.readiness("rome".parse().unwrap(), report(rome, None));
-        desk.wanted(1, paris, Duration::from_hours(1));
-        let ticket = TicketId(1);
-        let moved = desk.apply(vec![Op::Grant { ticket, to: rome, automatic: true }]);
-        let term = Term::new(Generation(0), moved);
-        desk.apply(vec![Op::Release { ticket, session: rome, term }]);
-        let to = |to| [Op::Grant { ticket, to, automatic: true }];
-        assert_eq!(desk.decided(at(1)), to(rome), "paris is wanted more, but rome can serve");
-        desk.steward.readiness("rome".parse().unwrap(), report(rome, Some("no disk")));
-        assert_eq!(desk.decided(at(2)), to(paris));
-    }
-
-    #[test]
-    fn windows_end_in_their_order_however_many_there_are() {
-        let mut desk = Desk::new();
-        let paris = desk.open(at(0), "paris", 1);
-        let rome = desk.open(at(0), "rome", 2);
-        desk.wanted(2, paris, Duration::from_mins(1));
-        for n in 1..=2 {
-            desk.apply(vec![Op::Grant { ticket: TicketId(n), to: rome, automatic: true }]);
-            // Each window begins when this leader first sees it.
-            assert_eq!(desk.decided(at(1_000 * u64::from(n))), []);
-        }
-        assert_eq!(desk.steward.windows.next(), Some(at(61_000)));
-        assert_eq!(desk.decided(at(60_999)), []);
-        assert_eq!(desk.decided(at(61_000)), [Op::Resume { ticket: TicketId(1) }]);
-        desk.apply(vec![Op::Resume { ticket: TicketId(1) }]);
-        assert_eq!(desk.decided(at(61_999)), []);
-        assert_eq!(desk.decided(at(62_000)), [Op::Resume { ticket: TicketId(2) }]);
-        desk.apply(vec![Op::Resume { ticket: TicketId(2) }]);
-        assert_eq!(desk.decided(at(62_001)), []);
-        assert_eq!(desk.steward.windows.next(), None);
-    }
-}
+mod tests;

@@ -10,17 +10,15 @@
 
 use serde::{Deserialize, Serialize};
 use tierce_ticket::command::Command;
-use tierce_ticket::entry::{Op, Payload};
+use tierce_ticket::entry::{Entry, Op, Payload};
 use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::limits;
 use tierce_ticket::message::{Envelope, Message, Verdict};
 
-use crate::v1;
-
-/// ALPN of version 1.
-pub const ALPN_V1: &[u8] = b"tierce/1";
 /// ALPN of version 2.
 pub const ALPN_V2: &[u8] = b"tierce/2";
+/// ALPN of version 3.
+pub const ALPN_V3: &[u8] = b"tierce/3";
 /// Largest encoded message: the link's largest frame.
 pub const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
 const HEADER_BYTES: usize = 9;
@@ -28,18 +26,32 @@ const HEADER_BYTES: usize = 9;
 /// A version of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Version {
-    /// Answers carry no clock, so a holder talking to such voters has no clock audit.
-    V1 = 1,
-    /// This one.
+    /// Has no keys and no signatures. All other messages are the same as in version 3.
     V2 = 2,
+    /// This one.
+    V3 = 3,
 }
 
 impl Version {
+    /// Whether a peer of this version can read the message. Drivers do not send the others.
+    pub fn carries(self, message: &Message) -> bool {
+        let new = |op: &Op| matches!(op, Op::EnforceSignatures(_) | Op::AddKey(_) | Op::Signed(_));
+        let signed = |e: &Entry| matches!(&e.payload, Payload::Batch(ops) if ops.iter().any(new));
+        self == Self::V3
+            || match message {
+                Message::Key(_)
+                | Message::Signed(_)
+                | Message::Command { command: Command::Signed { .. }, .. } => false,
+                Message::Ledger(LedgerMessage::Append(a)) => !a.entries.iter().any(signed),
+                _ => true,
+            }
+    }
+
     /// The version behind an agreed ALPN.
     pub fn from_alpn(alpn: &[u8]) -> Option<Self> {
         match alpn {
-            ALPN_V1 => Some(Self::V1),
             ALPN_V2 => Some(Self::V2),
+            ALPN_V3 => Some(Self::V3),
             _ => None,
         }
     }
@@ -55,7 +67,7 @@ pub enum WireError {
     #[error("a message of {0} bytes is larger than {MAX_MESSAGE_BYTES}; it is dropped")]
     Large(usize),
     /// A version that this member does not speak.
-    #[error("version {0} is not spoken here (1 and 2 are); upgrade the older member first")]
+    #[error("version {0} is not spoken here (2 and 3 are); upgrade the older member first")]
     Version(u8),
     /// Not a message.
     #[error("the bytes are no message; it is dropped")]
@@ -84,11 +96,7 @@ pub fn encode(version: Version, hlc: u64, envelope: &Envelope) -> Result<Vec<u8>
     let mut out = Vec::with_capacity(128);
     out.push(version as u8);
     out.extend_from_slice(&hlc.to_le_bytes());
-    let out = match version {
-        Version::V2 => postcard::to_extend(envelope, out),
-        Version::V1 => postcard::to_extend(&v1::Envelope::from(envelope.clone()), out),
-    };
-    let out = out.map_err(|_| WireError::Malformed)?;
+    let out = postcard::to_extend(envelope, out).map_err(|_| WireError::Malformed)?;
     if out.len() > MAX_MESSAGE_BYTES { Err(WireError::Large(out.len())) } else { Ok(out) }
 }
 
@@ -102,15 +110,12 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, WireError> {
     };
     let mut hlc = [0; 8];
     hlc.copy_from_slice(&header[1..]);
-    let (version, (envelope, rest)) = match header[0] {
-        1 => {
-            let (e, rest) = postcard::take_from_bytes::<v1::Envelope>(body)
-                .map_err(|_| WireError::Malformed)?;
-            (Version::V1, (Envelope::from(e), rest))
-        }
-        2 => (Version::V2, postcard::take_from_bytes(body).map_err(|_| WireError::Malformed)?),
+    let version = match header[0] {
+        2 => Version::V2,
+        3 => Version::V3,
         other => return Err(WireError::Version(other)),
     };
+    let (envelope, rest) = postcard::take_from_bytes(body).map_err(|_| WireError::Malformed)?;
     if !rest.is_empty() {
         return Err(WireError::Trailing(rest.len()));
     }

@@ -72,6 +72,8 @@ pub enum Ask {
     /// This site goes on alone: all other members are gone for good. `unsigned`: also without the
     /// authority's folder, so that the others cannot be told to stop.
     GoAlone { unsigned: bool },
+    /// All nodes of this site run this release: signatures may begin.
+    FinishUpgrade,
     /// Copies the flight recorder; answers with the path.
     Dump { reason: String },
     /// Reads the configuration file again.
@@ -192,6 +194,9 @@ pub struct StatusView {
     /// Why this site's clock is not to be trusted, if the clock audit found it out.
     #[serde(default)]
     pub distrusted: Option<String>,
+    /// Whether the ledger enforces signatures; `None` without a cluster.
+    #[serde(default)]
+    pub signatures_enforced: Option<bool>,
     /// Version of the daemon that answers.
     #[serde(default)]
     pub version: String,

@@ -7,6 +7,5 @@ pub mod codec;
 pub mod control;
 pub mod finding;
 pub mod units;
-mod v1;
 
-pub use codec::{ALPN_V1, ALPN_V2, Decoded, MAX_MESSAGE_BYTES, Version, WireError, decode, encode};
+pub use codec::{ALPN_V2, ALPN_V3, Decoded, MAX_MESSAGE_BYTES, Version, WireError, decode, encode};

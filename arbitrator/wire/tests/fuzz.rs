@@ -67,7 +67,7 @@ fn messages() -> Vec<Vec<u8>> {
     let blocked = TicketReadiness { blocked: Some("no disk".to_owned()), lag: None };
     all.push(readiness(vec![(TicketId(1), blocked)]));
     let both = |m: &Message| {
-        [Version::V1, Version::V2].map(|v| encode(v, 7, &envelope(m.clone())).expect("encodes"))
+        [Version::V2, Version::V3].map(|v| encode(v, 7, &envelope(m.clone())).expect("encodes"))
     };
     all.iter().flat_map(both).collect()
 }
@@ -108,7 +108,7 @@ fn a_message_of_very_many_small_operations_takes_no_more_memory_than_an_honest_o
             age: Age { opened: 2, written: 5 },
             message,
         };
-        let bytes = encode(Version::V2, 1, &envelope).expect("it fits a frame");
+        let bytes = encode(Version::V3, 1, &envelope).expect("it fits a frame");
         assert!(bytes.len() > 1_000_000 && bytes.len() <= MAX_MESSAGE_BYTES, "{what}");
         let (decoded, held) = peak(|| decode(&bytes));
         eprintln!("{what}: {} bytes, {held} held", bytes.len());

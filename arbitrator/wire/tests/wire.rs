@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{answer, envelope, samples};
+use crate::common::{answer, envelope, samples, signed_samples};
 use tierce_ticket::ids::{ConfigIndex, RenewalSeq, SessionId};
 use tierce_ticket::message::{Answer, Message, Renew, Verdict};
 use tierce_ticket::time::VoterTime;
@@ -21,48 +21,34 @@ fn hex(bytes: &[u8]) -> String {
 fn golden_bytes_of_both_versions() {
     let renew = envelope(Message::Renew(Renew { session: SessionId(300), seq: RenewalSeq(7) }));
     let cluster = "c1".repeat(16);
-    let golden = format!("020807060504030201{cluster}02034d04ac0207");
-    assert_eq!(hex(&encode(Version::V2, 0x0102_0304_0506_0708, &renew).expect("encodes")), golden);
-    let v1 = format!("010807060504030201{cluster}0204ac0207");
-    assert_eq!(hex(&encode(Version::V1, 0x0102_0304_0506_0708, &renew).expect("encodes")), v1);
-    let answer = envelope(answer());
-    let golden =
-        format!("020000000000000000{cluster}02034d05ac0207c0843d000100010109 2c").replace(' ', "");
-    assert_eq!(hex(&encode(Version::V2, 0, &answer).expect("encodes")), golden);
-    let golden = format!("010000000000000000{cluster}0205ac0207000100010109 2c").replace(' ', "");
-    assert_eq!(hex(&encode(Version::V1, 0, &answer).expect("encodes")), golden);
+    for (version, byte) in [(Version::V2, "02"), (Version::V3, "03")] {
+        let golden = format!("{byte}0807060504030201{cluster}02034d04ac0207");
+        assert_eq!(hex(&encode(version, 0x0102_0304_0506_0708, &renew).expect("encodes")), golden);
+        let golden = format!("{byte}0000000000000000{cluster}02034d05ac0207c0843d0001000101092c");
+        assert_eq!(hex(&encode(version, 0, &envelope(answer())).expect("encodes")), golden);
+    }
 }
 
 #[test]
 fn every_message_survives_this_version() {
     for m in samples() {
-        let bytes = encode(Version::V2, 77, &envelope(m.clone())).expect("encodes");
+        let bytes = encode(Version::V3, 77, &envelope(m.clone())).expect("encodes");
         let back = decode(&bytes).expect("decodes");
-        assert_eq!((back.version, back.hlc, back.envelope.message), (Version::V2, 77, m));
+        assert_eq!((back.version, back.hlc, back.envelope.message), (Version::V3, 77, m));
     }
 }
 
 #[test]
-fn the_version_before_loses_only_the_voters_clock() {
+fn the_version_before_lacks_only_keys_and_signatures() {
     for m in samples() {
-        let bytes = encode(Version::V1, 77, &envelope(m.clone())).expect("encodes");
-        let back = decode(&bytes).expect("decodes").envelope.message;
-        match (back, m) {
-            (Message::Answer(back), Message::Answer(sent)) => {
-                assert_eq!(back.clock, VoterTime::UNKNOWN);
-                assert_eq!(
-                    (back.session, back.seq, back.verdict),
-                    (sent.session, sent.seq, sent.verdict)
-                );
-            }
-            (back, sent) => assert_eq!(back, sent),
-        }
+        assert!(Version::V3.carries(&m));
+        assert_eq!(Version::V2.carries(&m), !signed_samples().contains(&m), "{m:?}");
     }
 }
 
 #[test]
 fn what_is_no_message_is_named() {
-    let good = encode(Version::V2, 1, &envelope(answer())).expect("encodes");
+    let good = encode(Version::V3, 1, &envelope(answer())).expect("encodes");
     assert_eq!(decode(&[]), Err(WireError::Short(0)));
     assert_eq!(decode(&good[..8]), Err(WireError::Short(8)));
     let mut other = good.clone();
@@ -92,6 +78,6 @@ fn a_promise_longer_than_any_configuration_allows_is_refused() {
             revoking: vec![],
         },
     });
-    let bytes = encode(Version::V2, 1, &envelope(message)).expect("encodes");
+    let bytes = encode(Version::V3, 1, &envelope(message)).expect("encodes");
     assert_eq!(decode(&bytes), Err(WireError::Bounds("a promise")));
 }

@@ -41,6 +41,8 @@ pub(crate) enum SitesCommand {
         /// The member.
         name: String,
     },
+    /// Confirms that all nodes of this site are upgraded, so that signatures can begin.
+    FinishUpgrade,
     /// Removes a voter for good.
     Remove {
         /// The member.
@@ -115,6 +117,10 @@ pub(crate) fn run(ctx: &Ctx, command: SitesCommand) -> Result<Exit, Failure> {
         SitesCommand::Admit { name } => {
             let what = format!("{name} is admitted with an empty store and votes again. Go on?");
             small(ctx, &client, &what, Ask::Admit { member: name })
+        }
+        SitesCommand::FinishUpgrade => {
+            let what = "All nodes of this site must run this release, and none can go back. Go on?";
+            small(ctx, &client, what, Ask::FinishUpgrade)
         }
         SitesCommand::Remove { name, force } => {
             may_go(&client.status_of_site()?, &name, force)?;

@@ -138,6 +138,10 @@ fn about(s: &StatusView) -> String {
     } else if !s.role.is_empty() {
         parts.push(format!("answered by an {}", s.role));
     }
+    parts.extend(
+        s.signatures_enforced
+            .map(|on| format!("signatures {}", if on { "enforced" } else { "NOT enforced yet" })),
+    );
     if let Some(days) = s.certificate_days {
         parts.push(format!("certificate ends in {:.0} days", days.floor()));
     }

@@ -9,12 +9,19 @@ use serde::{Deserialize, Serialize};
 use crate::limits::MAX_WRITE;
 
 /// A record. What it says is the agent's affair.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// Its kind.
     pub kind: u8,
     /// Its bytes.
     pub payload: Vec<u8>,
+}
+
+/// Hides the payload, which may hold a private key.
+impl std::fmt::Debug for Record {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "record of kind {}, {} bytes", self.kind, self.payload.len())
+    }
 }
 
 /// Which journal it is, and how far it has come.

@@ -12,6 +12,7 @@ use tierce_ticket::command::{AttributeScope, Command, Outcome};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{Policy, Proof, SiteState};
 use tierce_ticket::ids::{LogIndex, MemberName, NameError, StoreId, Term, TicketName};
+use tierce_ticket::member::Input;
 use tierce_wire::control::{Ask, PolicyView, Reply};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -86,6 +87,11 @@ impl Client<'_> {
                     Command::ConfirmDown { site: name(&site)?, proof: Proof::Operator, note };
                 let text = format!("{site} is confirmed to be down; its tickets may be granted");
                 self.simple(command, None, text).await
+            }
+            Ask::FinishUpgrade => {
+                self.shared.member.input(Input::Upgraded).map_err(|_| answer::ended())?;
+                let text = "this site is upgraded; signatures begin when all members are";
+                self.simple(Command::Read, None, text.to_owned()).await
             }
             Ask::Admit { member } => self.admit(&member).await,
             Ask::RemoveMember { member } => self.remove_member(&member).await,
@@ -372,15 +378,25 @@ impl Client<'_> {
             )));
         }
         let (index, _) = self.command(Command::Remove { name: name(member)? }, None).await?;
+        let away = self.shared.member.read(|m, _| {
+            let members = m.docket().into_iter().flat_map(|d| d.configuration().members());
+            let others = members.map(|(_, info)| &info.name).filter(|n| **n != m.settings().name);
+            others
+                .filter(|n| m.peer_hello(n).is_none())
+                .map(|n| format!("; {n} is not connected and may not know yet"))
+                .collect::<Vec<_>>()
+        });
+        let away = away.await.unwrap_or_default().concat();
         let Some(dir) = self.shared.config().ca.clone() else {
             let text = format!(
-                "{member} is no member any more; next, where the authority's folder is: \
-                 tierce pki revoke --ca DIR --name {member}"
+                "{member} is no member any more{away}; next, where the authority's folder is: \
+                 tierce pki revoke --ca DIR --name {member}; if {member} had that folder, move to a \
+                 new authority (docs/trust.md)"
             );
             return Ok(self.done(text, index, None));
         };
         let text = self.take_back(dir, vec![removed]).await?;
-        Ok(self.done(format!("{member} is no member any more; {text}"), index, None))
+        Ok(self.done(format!("{member} is no member any more{away}; {text}"), index, None))
     }
 
     /// Takes the certificates of members back, and says what became of that.

@@ -53,6 +53,7 @@ impl Scene {
             alarms: self.local.alarms.clone(),
             certificate_days: self.local.certificate_left.map(|d| d.as_secs_f64() / 86_400.0),
             distrusted: f.distrusted.clone(),
+            signatures_enforced: f.docket.as_ref().map(Docket::enforces_signatures),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }

@@ -33,7 +33,7 @@ pub(crate) fn finder(bug: Bug) -> Finder {
         Bug::OlderBallotCounted => Duty("an older entry is not final by count"),
         Bug::GapAppended => Scope("ledger-fourth"),
         Bug::TwoChangesOpen => Duty("a second change waits for the first"),
-        Bug::GrantedWhileHeld | Bug::OtherTermTold | Bug::LapseIsProof => Seeds,
+        Bug::OtherTermTold | Bug::LapseIsProof => Seeds,
         Bug::ReadAtOnce => Scope("ledger-read"),
         Bug::DeafLeaderStays => Duty("a leader that hears nobody steps down"),
         Bug::NoPreVote => Duty("one that comes back unseats nobody"),
@@ -47,6 +47,20 @@ pub(crate) fn finder(bug: Bug) -> Finder {
         Bug::AnswersTwice => Duty("a member that has moved answers nobody where it was"),
         Bug::SpeaksForOthers => Duty("a site speaks for itself alone"),
         Bug::RemovedIsHeard => Duty("a removed member leads nobody"),
+        Bug::UnsignedRelease
+        | Bug::UnsignedClosing
+        | Bug::UnsignedOpening
+        | Bug::UnsignedVote
+        | Bug::AnySignatureCounts
+        | Bug::KeyReplaced
+        | Bug::GrantedWhileHeld => Duty("a forged entry has no effect"),
+        Bug::UnsignedDown | Bug::UnsignedRequest | Bug::AnyBasisCounts => {
+            Duty("only a site proves a power-off")
+        }
+        Bug::OpeningReplayed => Duty("a signature counts once"),
+        Bug::NamesakeInherits | Bug::UnvouchedKey => Duty("a namesake inherits nothing"),
+        Bug::WrongKeyIgnored => Duty("a member refuses a wrong key"),
+        Bug::SnapshotDropsKeys => Duty("a snapshot keeps the keys"),
         Bug::RenewsUnable => Duty("a site that cannot stop things gives up"),
         Bug::DelegatedUnscaled => Duty("a node ends before its coordinator"),
         Bug::ReleasedRunsAgain => Scope("called-off"),

@@ -174,11 +174,13 @@ fn rig(cli: &Cli, dir: &Path, seed: u64) -> anyhow::Result<Rig> {
         Some(folder) => Programs::of(folder.clone())?,
         None => these.held_back(dir.join("previous"))?,
     };
+    let mut builds = vec![these.copy_to(dir.join("these"))?];
+    builds.extend(kinds(cli)?.contains(&Kind::UpgradeInTakeover).then_some(previous));
     let options = Options {
         shared: Some(shared.path().to_owned()),
         disks: true,
         one_move_per: if cli.pairs { "1h" } else { "0s" },
-        builds: vec![these.copy_to(dir.join("these"))?, previous],
+        builds,
         guarded: !cli.no_guards && !cli.canary,
         ..Options::one_ticket(TICKET, seed)
     };
@@ -197,7 +199,12 @@ fn run(cli: &Cli, mut rig: Rig, kinds: &[Kind], seed: u64) -> anyhow::Result<boo
     let mut note = notes(cli)?;
     let begun = Instant::now();
     let mut tally = Tally::new(kinds, cli.fired);
+    // Releases are mixed at first. Then all are upgraded, and the rest runs with signatures.
+    let mut mixed = Some(minutes(cli).mul_f64(if cli.previous.is_some() { 0.75 } else { 0.3 }));
     while begun.elapsed() < minutes(cli) {
+        if mixed.take_if(|until| begun.elapsed() >= *until).is_some() {
+            rig.cluster.finish_upgrade()?;
+        }
         let round = tally.rounds();
         let done = rig.plan(tally.turn(), kinds).and_then(|plan| {
             println!("{round:>4} {:>5} s  {plan}", begun.elapsed().as_secs());
@@ -233,9 +240,9 @@ fn run(cli: &Cli, mut rig: Rig, kinds: &[Kind], seed: u64) -> anyhow::Result<boo
     let mut missed = tally.missed();
     if cli.previous.is_none()
         && kinds.contains(&Kind::UpgradeInTakeover)
-        && !versions.contains_key("V1")
+        && !versions.contains_key("V2")
     {
-        missed.push("a connection in version 1 after an upgrade".to_owned());
+        missed.push("a connection in version 2 during the upgrade".to_owned());
     }
     if kinds.contains(&Kind::FullDisk) && full == 0 {
         missed.push("a member that its full disk stopped".to_owned());

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tierce_wire::{ALPN_V1, ALPN_V2};
+use tierce_wire::{ALPN_V2, ALPN_V3};
 
 use crate::error::{Result, RigError};
 
@@ -73,7 +73,7 @@ impl Programs {
             let what = || RigError::system(format!("holding {name} back"));
             let path = held.path(name)?;
             let mut bytes = std::fs::read(&path).map_err(what())?;
-            if replace(&mut bytes, ALPN_V2, ALPN_V1) == 0 {
+            if replace(&mut bytes, ALPN_V3, ALPN_V2) == 0 {
                 let said = "it does not say what it offers".to_owned();
                 return Err(RigError::Answer { what: format!("holding {name} back"), said });
             }
@@ -158,9 +158,9 @@ mod tests {
 
     #[test]
     fn every_occurrence_is_replaced_and_nothing_moves() {
-        let mut bytes = b"tierce/2, tierce/1tierce/2".to_vec();
-        assert_eq!(replace(&mut bytes, ALPN_V2, ALPN_V1), 2);
-        assert_eq!(bytes, b"tierce/1, tierce/1tierce/1");
-        assert_eq!(replace(&mut bytes[..3], ALPN_V2, ALPN_V1), 0);
+        let mut bytes = b"tierce/3, tierce/2tierce/3".to_vec();
+        assert_eq!(replace(&mut bytes, ALPN_V3, ALPN_V2), 2);
+        assert_eq!(bytes, b"tierce/2, tierce/2tierce/2");
+        assert_eq!(replace(&mut bytes[..3], ALPN_V3, ALPN_V2), 0);
     }
 }

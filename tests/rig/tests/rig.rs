@@ -292,13 +292,14 @@ fn a_member_that_was_given_another_build_speaks_what_that_one_can() {
     let these = Programs::find().unwrap();
     let builds = vec![these.clone(), these.held_back(dir.path().join("previous")).unwrap()];
     let mut cluster = Cluster::start(Options { builds, ..Options::one_ticket("web", 8) }).unwrap();
-    assert!(cluster.versions().into_keys().eq(["V2".to_owned()]), "{:?}", cluster.versions());
-    cluster.upgrade(THIRD).unwrap();
     // Two connections, told by both of their ends.
-    let spoken = || cluster.versions().get("V1").is_some_and(|n| *n >= 4).then_some(());
+    let spoken = || cluster.versions().get("V2").is_some_and(|n| *n >= 4).then_some(());
     until(SOON, spoken).unwrap_or_else(|| panic!("{:?}", cluster.versions()));
     cluster.formed().unwrap();
     cluster.grant("web", 0).unwrap();
+    assert_eq!(cluster.status(0).unwrap().signatures_enforced, Some(false));
+    cluster.finish_upgrade().unwrap();
+    cluster.shift("web", 1).unwrap();
     cluster.calm("web").unwrap();
 }
 

@@ -21,6 +21,7 @@
 pub mod clock;
 pub mod disk;
 pub mod duties;
+mod forge;
 pub mod history;
 pub mod lies;
 mod lives;

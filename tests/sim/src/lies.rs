@@ -1,5 +1,5 @@
-//! One member lies: it says in its own connection what only others may say (R20). Everybody else
-//! has to hold what they promise all the same.
+//! One member lies: it says in its own connection what only others may say (R20), and forges
+//! entries while it leads (R21). Everybody else has to hold what they promise all the same.
 
 use tierce_ticket::command::Command;
 use tierce_ticket::durable::Age;
@@ -37,6 +37,13 @@ impl World {
         else {
             return false;
         };
+        if self.nodes[who].member.as_ref().is_some_and(Member::leads) && self.lots.percent(70) {
+            let ticket = TicketId(1 + self.lots.below(TICKETS.len() as u64) as u32);
+            if let Some(mut all) = self.forgeries(who, ticket) {
+                let ops = all.swap_remove(self.lots.below(all.len() as u64) as usize);
+                return self.forge(who, ops);
+            }
+        }
         let Some(message) = self.a_lie(who, own) else { return false };
         let number =
             if self.lots.percent(20) { MemberId(1 + self.lots.below(9) as u32) } else { own };

@@ -1,11 +1,15 @@
 //! Lives of nodes: start, crash, power, stores, freezing, pausing, and cuts between them.
 
+use std::sync::Arc;
+
 use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::Durable;
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName};
 use tierce_ticket::member::{FoundingPlan, Input, Member, MemberSettings, PlannedMember};
 use tierce_ticket::replay::What as Happened;
+use tierce_ticket::signature::Simulated;
 use tierce_ticket::time::HolderTime;
+use tierce_wire::Version;
 
 use crate::disk::Backup;
 use crate::world::{What, World, note};
@@ -61,7 +65,9 @@ impl World {
         for r in n.disk.records() {
             durable.replay(r.clone()).expect("what was written can be read");
         }
-        let member = Member::new(settings, durable, clock).expect("a sound journal makes a member");
+        let scheme = Arc::new(Simulated(settings.store));
+        let member =
+            Member::new(settings, scheme, durable, clock).expect("a sound journal makes a member");
         n.member = Some(member);
         let life = n.life;
         self.happened(i, clock, Some(started));
@@ -74,6 +80,9 @@ impl World {
         }
         self.push(self.now, What::Alive { node: i, life });
         self.after_step(i);
+        if self.nodes[i].speaks == Version::V3 {
+            self.step(i, Input::Upgraded);
+        }
         let switches = self.nodes[i].switches.clone();
         if !switches.is_empty() {
             self.step(i, Input::Switches(switches));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tierce_ticket::command::Outcome;
 use tierce_ticket::configuration::Role;
+use tierce_ticket::docket::Docket;
 use tierce_ticket::ids::{MemberName, PersistId, RequestId, SessionId, StoreId, Term, TicketId};
 use tierce_ticket::member::{Alarm, Effect, Member};
 use tierce_ticket::message::{Envelope, Lane};
@@ -101,7 +102,7 @@ impl Node {
             paused: false,
             life: 0,
             disk: Disk::new(store),
-            speaks: Version::V2,
+            speaks: Version::V3,
             effects: VecDeque::new(),
             held: Vec::new(),
             running: BTreeMap::new(),
@@ -120,6 +121,11 @@ impl Node {
             timer: 0,
             switches: BTreeMap::new(),
         }
+    }
+
+    /// Whether its member enforces signatures.
+    pub fn signs(&self) -> bool {
+        self.member.as_ref().and_then(Member::docket).is_some_and(Docket::enforces_signatures)
     }
 
     /// Whether its process runs now.

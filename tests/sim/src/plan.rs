@@ -263,7 +263,7 @@ pub struct Conductor {
     /// Until when a removal that was asked for may still be carried out: the node may be back under
     /// a new number by then, and is removed again.
     pub removing: BTreeMap<usize, u64>,
-    /// Copies of stores, made while nobody spoke version 1.
+    /// Copies of stores.
     pub backups: BTreeMap<usize, Backup>,
 }
 
@@ -321,8 +321,8 @@ impl Conductor {
                 w.start(who);
             }
             Fault::ClockRate(n, ppm) => w.set_rate(n, ppm),
-            Fault::Downgrade(n) => return self.change_version(w, n, Version::V1),
-            Fault::Upgrade(n) => return self.change_version(w, n, Version::V2),
+            Fault::Downgrade(n) => return Self::change_version(w, n, Version::V2),
+            Fault::Upgrade(n) => return Self::change_version(w, n, Version::V3),
             Fault::SlowStop(n, slow) => {
                 w.nodes[n].stopping = if slow { Stopping::Beyond } else { Stopping::Within };
             }
@@ -399,16 +399,13 @@ impl Conductor {
         self.lost.contains_key(&n) || self.lost.len() < (w.nodes.len() - 1) / 2
     }
 
-    /// An older copy is found where all others can be asked, and they tell how far their stores have
-    /// come, which version 1 does not (R5).
+    /// An older copy is found where all others can be asked (R5).
     fn may_restore(&self, w: &World, n: usize) -> bool {
         let others = || (0..w.nodes.len()).filter(|i| *i != n);
         let asked = |i: usize| w.nodes[i].acts() && w.weather.connects(i, n);
-        let told = |x: &Node| x.speaks == Version::V2;
         self.may_lose(w, n)
             && w.nodes[n].acts()
             && others().all(|i| asked(i) && w.weather.connects(n, i))
-            && w.nodes.iter().all(told)
     }
 
     /// A new, empty store, and a start on it.
@@ -420,13 +417,11 @@ impl Conductor {
         w.start(n);
     }
 
-    /// An older copy is not made to speak version 1: that one tells openings only, and it would be
-    /// taken for sound (R5).
-    fn change_version(&mut self, w: &mut World, n: usize, version: Version) -> bool {
-        let hides = version == Version::V1 && self.lost.contains_key(&n);
-        let change = w.nodes[n].acts() && w.nodes[n].speaks != version && !hides;
+    /// A member can go back only until signatures are enforced (R21).
+    fn change_version(w: &mut World, n: usize, version: Version) -> bool {
+        let late = version == Version::V2 && w.nodes.iter().any(Node::signs);
+        let change = w.nodes[n].acts() && w.nodes[n].speaks != version && !late;
         if change {
-            self.backups.clear();
             w.crash(n);
             w.nodes[n].speaks = version;
             w.start(n);

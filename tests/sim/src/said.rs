@@ -8,6 +8,7 @@ use tierce_ticket::entry::FenceTarget;
 use tierce_ticket::holder::Order;
 use tierce_ticket::ids::StoreId;
 use tierce_ticket::message::{Message, Verdict};
+use tierce_ticket::signature::{Signed, Statement};
 
 /// Everything that has left voters and binds them.
 #[derive(Debug, Default)]
@@ -22,7 +23,8 @@ impl Said {
     /// When it breaks a vote that has left before.
     pub fn leaves(&mut self, store: StoreId, message: &Message) {
         match message {
-            Message::FenceReply { vote: Some(vote), .. } => {
+            Message::FenceReply { vote: Some(vote), .. }
+            | Message::Signed(Signed { statement: Statement::Vote(vote), .. }) => {
                 self.votes.insert((store, vote.target));
             }
             Message::Answer(answer) => {

@@ -4,9 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt::Write as _;
 
 use tierce_ticket::configuration::Role;
+use tierce_ticket::docket::Event as Did;
 use tierce_ticket::durable::Record;
+use tierce_ticket::entry::Op;
 use tierce_ticket::holder::{Able, Holder};
-use tierce_ticket::ids::{MemberName, PersistId, RequestId, SessionId, StoreId, Term, TicketId};
+use tierce_ticket::ids::{
+    LogIndex, MemberName, PersistId, RequestId, SessionId, StoreId, Term, TicketId,
+};
 use tierce_ticket::ledger::Ledger;
 use tierce_ticket::member::{Alarm, Effect, Input, Member, Standing};
 use tierce_ticket::message::{Envelope, Lane, Message, Readiness};
@@ -138,6 +142,8 @@ pub struct World {
     pub log: String,
     /// Whether a test has a leader write what is not true.
     pub leader_lies: bool,
+    /// Entries that leaders have forged.
+    pub(crate) forged: Vec<(LogIndex, Vec<Op>)>,
     /// Steps of members so far.
     pub steps: u64,
     queue: BinaryHeap<Due>,
@@ -201,6 +207,7 @@ impl World {
             logging: false,
             log: String::new(),
             leader_lies: false,
+            forged: Vec::new(),
             steps: 0,
             queue: BinaryHeap::new(),
             seq: 0,
@@ -373,12 +380,18 @@ impl World {
             }
             Effect::Alarm(a) => {
                 note!(self, "{:<6} alarm   {a}", self.nodes[i].name);
-                let made_up = matches!(a, Alarm::NeverSaid { .. });
+                let made_up = match &a {
+                    Alarm::Forged { index, .. } => self.forged.iter().all(|(at, _)| at != index),
+                    other => matches!(other, Alarm::WrongKey | Alarm::KeysDropped),
+                };
                 assert!(!made_up || self.leader_lies, "nobody has led who lies: {a}");
                 self.nodes[i].alarms.push(a);
             }
-            Effect::Decided { index, events, .. } => {
+            Effect::Decided { index, mut events, .. } => {
                 note!(self, "{:<6} applies {index}: {events:?}", self.nodes[i].name);
+                if self.forged.iter().any(|(at, _)| *at == index) {
+                    events.retain(|e| !matches!(e, Did::Skipped { .. } | Did::Forged { .. }));
+                }
                 // Who leads and lies may tell each member another ledger: docs/trust.md.
                 if !self.leader_lies {
                     self.history.decided(self.nodes[i].name.as_str(), index, &events);
@@ -414,6 +427,8 @@ impl World {
     }
 
     fn post(&mut self, from: usize, to: usize, lane: Lane, envelope: &Envelope) {
+        let forged = self.with_forgeries(envelope);
+        let envelope = forged.as_ref().unwrap_or(envelope);
         if let Message::Admitted { snapshot, .. } = &envelope.message {
             let fits = snapshot.state.len() <= tierce_ticket::limits::SNAPSHOT_PART_BYTES;
             assert!(fits, "a state larger than a part goes in parts");
@@ -422,6 +437,9 @@ impl World {
         let datagram = lane == Lane::Datagram;
         let arrivals = self.weather.send(&mut self.lots, from, to, datagram);
         let version = self.nodes[from].speaks.min(self.nodes[to].speaks);
+        if !version.carries(&envelope.message) {
+            return;
+        }
         for after in arrivals {
             let bytes = tierce_wire::encode(version, 0, envelope).expect("it can be encoded");
             let what = What::Deliver { from, to, link: self.link, bytes };

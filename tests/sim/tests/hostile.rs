@@ -2,16 +2,22 @@
 
 use tierce_sim::lots::Lots;
 use tierce_sim::{World, name, tail, ticket};
+use tierce_tests::fuzz;
+use tierce_tests::memory::{Counting, peak};
 use tierce_ticket::command::Command;
 use tierce_ticket::docket::{Docket, Event};
 use tierce_ticket::durable::Age;
 use tierce_ticket::entry::{Entry, FenceTarget, FenceVote, Mode, Op, Payload, Proof, SiteState};
-use tierce_ticket::ids::{Ballot, MemberId, SessionId, Term, TicketId};
-use tierce_ticket::ledger::{Append, LedgerMessage, Round};
-use tierce_ticket::member::{Input, Member};
+use tierce_ticket::ids::{Ballot, SessionId, Term, TicketId};
+use tierce_ticket::ledger::LedgerMessage;
+use tierce_ticket::member::{Effect, Input, Member};
 use tierce_ticket::message::{Envelope, Message};
 use tierce_ticket::replay::What;
+use tierce_ticket::signature::{Signed, Simulated, Statement};
 use tierce_wire::Version;
+
+#[global_allocator]
+static MEMORY: Counting = Counting;
 
 const WEB: TicketId = TicketId(1);
 
@@ -44,7 +50,7 @@ fn no_message_that_can_be_read_ends_a_member_that_behaves() {
         let (mut sent, mut lots) = (0, Lots(seed));
         while sent < 2_000 {
             let original = &corpus[lots.below(corpus.len() as u64) as usize];
-            let mut bytes = tierce_wire::encode(Version::V2, 0, original).unwrap();
+            let mut bytes = tierce_wire::encode(Version::V3, 0, original).unwrap();
             for _ in 0..lots.below(4) {
                 let at = 9 + lots.below(bytes.len() as u64 - 9) as usize;
                 bytes[at] = if lots.percent(50) { lots.draw() as u8 } else { lots.below(8) as u8 };
@@ -65,6 +71,43 @@ fn no_message_that_can_be_read_ends_a_member_that_behaves() {
     }
 }
 
+/// The same for libFuzzer: each 16 bytes choose a message, damage it and deliver it.
+#[test]
+fn any_messages_in_any_order_cost_a_member_bounded_memory() {
+    // Renewals and heartbeats would crowd out the rest.
+    let mut kinds = std::collections::HashSet::new();
+    let samples: Vec<Vec<u8>> = overheard(63)
+        .iter()
+        .filter_map(|e| {
+            let bytes = tierce_wire::encode(Version::V3, 0, e).unwrap();
+            kinds.insert((std::mem::discriminant(&e.message), bytes.len())).then_some(bytes)
+        })
+        .collect();
+    bolero::check!().for_each(|script: &[u8]| {
+        let mut w = World::with_ticket(63, 2, 1, Mode::Auto);
+        let mut members: Vec<Member> = w.nodes.iter_mut().filter_map(|n| n.member.take()).collect();
+        for piece in script.chunks(16) {
+            let Ok(mut read) = tierce_wire::decode(&fuzz::damaged(&samples, &piece[1..])) else {
+                continue;
+            };
+            let choice = usize::from(piece[0]);
+            let (liar, to) = (choice % 3, (choice + 1 + choice / 3 % 2) % 3);
+            (read.envelope.cluster, read.envelope.from) = members[liar].identity().unwrap();
+            read.envelope.age = Age::default();
+            w.now += u64::from(piece[0]) * tierce_sim::MS;
+            let input =
+                Input::Received { from: w.nodes[liar].name.clone(), envelope: read.envelope };
+            let ((), held) = peak(|| members[to].step(w.clock(to), input));
+            assert!(held < 1 << 20, "{held} bytes for one message");
+            while let Some(effect) = members[to].poll_effect() {
+                if let Effect::Persist { id, .. } | Effect::Checkpoint { id, .. } = effect {
+                    members[to].step(w.clock(to), Input::Persisted(id));
+                }
+            }
+        }
+    });
+}
+
 /// Site b leads and no longer reaches a, which holds the ticket. An arbitrator tells b again and
 /// again that a's time is over, which is not true.
 fn one_votes_too_early(arbitrators: usize) {
@@ -80,8 +123,9 @@ fn one_votes_too_early(arbitrators: usize) {
     let from = w.nodes[2].name.clone();
     w.weather.cut.extend([(0, 1), (1, 0)]);
     for _ in 0..200 {
-        let vote = Some(FenceVote { voter, target, basis: Proof::Lapsed });
-        let message = Message::FenceReply { target, vote, wait: None };
+        let vote = Statement::Vote(FenceVote { voter, target, basis: Proof::Lapsed });
+        let message =
+            Message::Signed(Signed::new(&Simulated(w.nodes[2].disk.store), cluster, voter, vote));
         let age = Age { opened: 0, written: 0 };
         let envelope = Envelope { cluster, from: voter, age, message };
         w.step(1, Input::Received { from: from.clone(), envelope });
@@ -101,49 +145,6 @@ fn of_four_voters_one_that_votes_too_early_changes_nothing() {
     one_votes_too_early(2);
 }
 
-/// Site a holds the ticket and runs it. The leader has this entered into the ledger of a.
-fn told_by_the_leader(decided: impl Fn(SessionId, Term, &[MemberId]) -> Op) -> Vec<String> {
-    let led_by_another = |seed| {
-        let w = World::with_ticket(seed, 2, 1, Mode::Auto);
-        w.leader().filter(|l| *l != 0).map(|l| (w, l))
-    };
-    let (mut w, leader) = (0..100).find_map(led_by_another).expect("it leads in one of them");
-    w.leader_lies = true;
-    let a = w.nodes[0].member.as_ref().expect("it runs");
-    let ledger = a.ledger().expect("it is formed");
-    let docket = a.docket().expect("it is formed");
-    let (session, _, term) = docket.ticket(WEB).and_then(|t| t.holder()).expect("a holds it");
-    let voters: Vec<MemberId> = docket.configuration().voter_ids().into_iter().collect();
-    let (prev_index, ballot) = (ledger.last_index(), ledger.ballot());
-    let prev_ballot = ledger.entry(prev_index).expect("it is there").ballot;
-    let index = prev_index.next();
-    let payload = Payload::Batch(vec![decided(session, term, &voters)]);
-    let entries = vec![Entry { index, ballot, wall_ms: 1, payload }];
-    let (commit, round) = (index, Round(u64::MAX >> 2));
-    let append = Append { ballot, prev_index, prev_ballot, entries, commit, round };
-    let (cluster, from) = w.nodes[leader].member.as_ref().and_then(Member::identity).expect("so");
-    let message = Message::Ledger(LedgerMessage::Append(append));
-    let envelope = Envelope { cluster, from, age: Age { opened: 0, written: 0 }, message };
-    let from = w.nodes[leader].name.clone();
-    w.step(0, Input::Received { from, envelope });
-    w.nodes[0].alarms.iter().map(ToString::to_string).collect()
-}
-
-/// Nobody can keep a leader from writing it; the member that it speaks for tells its operator.
-#[test]
-fn what_a_leader_makes_up_in_the_name_of_a_member_is_noticed_there() {
-    let released = |session, term, _: &[MemberId]| Op::Release { ticket: WEB, session, term };
-    let voted = |session, _, voters: &[MemberId]| {
-        let target = FenceTarget::Session(session);
-        let vote = |voter: &MemberId| FenceVote { voter: *voter, target, basis: Proof::Lapsed };
-        Op::Expire { session, votes: voters.iter().map(vote).collect() }
-    };
-    let alarms = [told_by_the_leader(released), told_by_the_leader(voted)].concat();
-    for says in ["this site releases web", "this member says that a lease is over"] {
-        assert!(alarms.iter().any(|a| a.contains(says)), "{says}: {alarms:?}");
-    }
-}
-
 /// What a leader can have everybody apply: any decisions, in any order, about anything.
 #[test]
 fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
@@ -156,6 +157,7 @@ fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
         .flatten()
         .filter_map(|e| if let Payload::Batch(ops) = e.payload { Some(ops) } else { None })
         .flatten()
+        .filter(|op| op.signed().is_none())
         .chain([
             Op::RemoveTicket { ticket: WEB },
             Op::ConfirmDown { session: SessionId(3), proof: Proof::Fenced, note: String::new() },
@@ -166,8 +168,12 @@ fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
         ])
         .collect();
     let w = World::with_ticket(64, 2, 1, Mode::Auto);
-    let founding = w.nodes[0].member.as_ref().and_then(Member::docket).unwrap().clone();
+    let signed = w.nodes[0].member.as_ref().and_then(Member::docket).unwrap().clone();
+    // Without keys, more of the decisions take effect.
+    let keyless: Docket = postcard::from_bytes(&postcard::to_allocvec(&signed).unwrap()).unwrap();
+    let scheme = Simulated(w.nodes[0].disk.store);
     for seed in 0..300 {
+        let founding = if seed % 3 == 0 { &signed } else { &keyless };
         let (mut docket, mut lots) = (founding.clone(), Lots(seed));
         let mut done = 0;
         for _ in 0..400 {
@@ -184,10 +190,15 @@ fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
             }
             let index = docket.applied().next();
             let payload = Payload::Batch(ops);
-            let events = docket.apply(&Entry { index, ballot: Ballot(1), wall_ms: 1, payload });
-            done += events.iter().filter(|e| !matches!(e, Event::Skipped { .. })).count();
+            let events = docket
+                .apply_signed(&Entry { index, ballot: Ballot(1), wall_ms: 1, payload }, &scheme);
+            done += events
+                .iter()
+                .filter(|e| !matches!(e, Event::Skipped { .. } | Event::Forged { .. }))
+                .count();
         }
-        assert!(done > 50, "seed {seed}: only {done} decisions had an effect");
+        let least = if founding.enforces_signatures() { 10 } else { 50 };
+        assert!(done > least, "seed {seed}: only {done} decisions had an effect");
         assert_eq!(Docket::from_bytes(&docket.to_bytes()).unwrap(), docket, "seed {seed}");
     }
 }

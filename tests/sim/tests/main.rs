@@ -6,3 +6,4 @@ mod membership;
 mod replay;
 mod scenarios;
 mod schedule;
+mod signatures;

@@ -16,6 +16,9 @@ impl Docket {
     /// terms are greater than all earlier ones. `None`: `me` is no site, or there were 65,535 generations.
     pub fn of_one(&self, me: MemberId, wall_ms: u64) -> Option<Self> {
         let own = self.configuration.member(me).filter(|m| m.role == Role::Site)?.clone();
+        if self.enforces_signatures() {
+            self.key_of(me)?; // a learner without a key could never open a session
+        }
         let mut next = self.clone();
         let index = LogIndex(self.applied.0 + GAP);
         next.applied = index;

@@ -68,6 +68,9 @@ impl Docket {
                 s.note.clone_from(note);
                 Ok(Event::SiteDeclared { site: site.clone(), state: *state })
             }
+            Op::EnforceSignatures(keys) => self.enforce_signatures(keys),
+            Op::AddKey(key) => self.add_key(key),
+            Op::Signed(_) => Err("a statement decides nothing".to_owned()),
         }
     }
 
@@ -117,6 +120,7 @@ impl Docket {
             taken: BTreeSet::new(),
         };
         self.sessions.insert(id, session);
+        self.note_owner(id);
         Ok(Event::SessionOpened { session: id, site: site.clone(), supersedes: handed })
     }
 
@@ -147,7 +151,7 @@ impl Docket {
         if !enough {
             return Err("no majority of fence votes (R8)".to_owned());
         }
-        let device = votes.iter().any(|v| v.basis == Proof::Fenced);
+        let device = votes.iter().any(|v| self.proves_power_off(v));
         Ok(if device { Proof::Fenced } else { Proof::Lapsed })
     }
 

@@ -11,21 +11,28 @@
 
 mod alone;
 mod apply;
+mod keys;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use keys::Denied;
 pub use state::{
     Decision, Event, FreeBecause, Handover, Hold, Holding, Session, SessionState, Site, Ticket,
     Touched,
 };
 
 use crate::configuration::{Configuration, Role};
-use crate::entry::{Entry, Payload};
+use crate::entry::{Entry, Op, Payload};
 use crate::ids::{ConfigIndex, LogIndex, MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
+use crate::signature::{Scheme, Signed};
+
+/// Begins a snapshot that has keys. A release without signatures reads it as an impossible index
+/// and refuses the snapshot. Otherwise it would drop the keys.
+const WITH_KEYS: u64 = u64::MAX;
 
 /// The docket; see the module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +49,9 @@ pub struct Docket {
     watched: BTreeSet<TicketId>,
     /// Tickets being taken back: what a voter names in each answer.
     revoking: BTreeSet<TicketId>,
+    /// `to_bytes` writes it only once there are keys.
+    #[serde(skip)]
+    keyring: keys::Keyring,
 }
 
 impl Docket {
@@ -58,6 +68,7 @@ impl Docket {
             sites: BTreeMap::new(),
             watched: BTreeSet::new(),
             revoking: BTreeSet::new(),
+            keyring: keys::Keyring::default(),
         }
     }
 
@@ -136,18 +147,54 @@ impl Docket {
 
     /// Bytes for a snapshot.
     pub fn to_bytes(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("a docket has only plain data")
+        let bytes = if self.enforces_signatures() {
+            postcard::to_stdvec(&(WITH_KEYS, self, &self.keyring))
+        } else {
+            postcard::to_stdvec(self)
+        };
+        bytes.expect("a docket has only plain data")
     }
-    /// A docket from a snapshot's bytes.
+    /// A docket from a snapshot's bytes. One that breaks an invariant is refused.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, postcard::Error> {
-        postcard::from_bytes(bytes)
+        let docket = if let (WITH_KEYS, rest) = postcard::take_from_bytes(bytes)? {
+            let (docket, keyring): (Self, _) = postcard::from_bytes(rest)?;
+            Self { keyring, ..docket }
+        } else {
+            postcard::from_bytes(bytes)?
+        };
+        docket.check().map_err(|_| postcard::Error::DeserializeBadEncoding)?;
+        Ok(docket)
     }
 
     /// Applies the next entry. Entries must come in order, without gaps.
     ///
     /// # Panics
     /// When the entry is not the next one: the ledger is broken and nothing may follow.
+    pub fn apply_signed(&mut self, entry: &Entry, scheme: &dyn Scheme) -> Vec<Event> {
+        let ops = if let Payload::Batch(ops) = &entry.payload { ops.as_slice() } else { &[] };
+        // An honest leader writes no bad signature, so the first one ends the work.
+        let signed = ops.iter().filter_map(Op::signed).take_while(|s| self.verifies(scheme, s));
+        let signed: Vec<&Signed> = signed.collect();
+        self.apply_if(entry, |docket, op| docket.authorize(op, &signed))
+    }
+
+    /// The same for a docket without keys: no signature counts.
     pub fn apply(&mut self, entry: &Entry) -> Vec<Event> {
+        self.apply_if(entry, |docket, op| docket.authorize(op, &[]))
+    }
+
+    /// The docket as it will be after an entry whose signatures are still to be added.
+    pub(crate) fn after(&self, entry: &Entry) -> Self {
+        let mut docket = self.clone();
+        docket.apply_if(entry, |_, _| Ok(()));
+        docket
+    }
+
+    fn apply_if(
+        &mut self,
+        entry: &Entry,
+        authorize: impl Fn(&Self, &Op) -> Result<(), Denied>,
+    ) -> Vec<Event> {
         assert_eq!(entry.index, self.applied.next(), "entries are applied in order (R7)");
         self.applied = entry.index;
         let mut events = Vec::new();
@@ -159,11 +206,13 @@ impl Docket {
                 events.push(Event::ConfigurationChanged { index: self.config_index });
             }
             Payload::Batch(ops) => {
-                for (n, op) in ops.iter().enumerate() {
-                    match self.apply_op(entry, op) {
-                        Ok(event) => events.push(event),
-                        Err(why) => events.push(Event::Skipped { op: n, why }),
-                    }
+                for (n, op) in ops.iter().enumerate().filter(|(_, op)| op.signed().is_none()) {
+                    let skipped = |why| Event::Skipped { op: n, why };
+                    events.push(match authorize(self, op) {
+                        Ok(()) => self.apply_op(entry, op).unwrap_or_else(skipped),
+                        Err(Denied::Stale(why)) => skipped(why.to_owned()),
+                        Err(Denied::Forged(what)) => Event::Forged { op: n, what: what.to_owned() },
+                    });
                 }
                 self.forget_ended_sessions();
                 self.note_unsettled(&Touched::by(&events));
@@ -205,6 +254,7 @@ impl Docket {
             })
             .collect();
         self.sessions.retain(|id, s| s.state == SessionState::Open || wanted.contains(id));
+        self.keyring.owners.retain(|id, _| self.sessions.contains_key(id));
     }
 
     /// Asserts what must hold after every entry.
@@ -212,24 +262,31 @@ impl Docket {
     /// # Panics
     /// When an invariant is broken.
     pub fn invariants(&self) {
-        for t in self.tickets.values() {
-            assert_eq!(self.names.get(&t.name), Some(&t.id), "names and tickets agree");
-            assert!(t.history.len() <= limits::HISTORY_PER_TICKET);
+        assert_eq!(self.check(), Ok(()));
+    }
+
+    /// The first invariant that does not hold.
+    fn check(&self) -> Result<(), &'static str> {
+        let holds = |ok: bool, what| if ok { Ok(()) } else { Err(what) };
+        for (id, t) in &self.tickets {
+            holds(*id == t.id && *id < self.next_ticket, "tickets have their numbers")?;
+            holds(self.names.get(&t.name) == Some(id), "names and tickets agree")?;
+            holds(t.history.len() <= limits::HISTORY_PER_TICKET, "the history is bounded")?;
             if let Holding::Held { session, site, term, .. } = &t.holding {
-                let s = self.sessions.get(session).expect("a holder's session is known");
-                assert_eq!(s.state, SessionState::Open, "only open sessions hold (R8)");
-                assert_eq!(s.site, *site, "a ticket is held by its session's site");
-                assert_eq!(*term, t.last_term, "the holder has the newest term (R9)");
-                assert!(term.index() <= self.applied);
+                let s = self.sessions.get(session).ok_or("a holder's session is known")?;
+                holds(s.state == SessionState::Open, "only open sessions hold (R8)")?;
+                holds(s.site == *site, "a ticket is held by its session's site")?;
+                holds(*term == t.last_term, "the holder has the newest term (R9)")?;
+                holds(term.index() <= self.applied, "a term comes from an applied entry")?;
             }
         }
-        let of = |which: fn(&Ticket) -> bool| -> BTreeSet<TicketId> {
-            self.tickets.values().filter(|t| which(t)).map(|t| t.id).collect()
+        let of = |which: fn(&Ticket) -> bool| {
+            self.tickets.values().filter(move |t| which(t)).map(|t| &t.id)
         };
-        assert_eq!(self.watched, of(Ticket::is_watched), "none is watched but those");
-        assert_eq!(self.revoking, of(Ticket::is_taken_back), "none is named but those");
-        assert_eq!(self.names.len(), self.tickets.len());
-        assert!(self.tickets.keys().all(|id| *id < self.next_ticket));
+        holds(of(Ticket::is_watched).eq(&self.watched), "none is watched but those")?;
+        holds(of(Ticket::is_taken_back).eq(&self.revoking), "none is named but those")?;
+        holds(self.tickets.len() <= limits::MAX_TICKETS, "the tickets are bounded")?;
+        holds(self.names.len() == self.tickets.len(), "each name has a ticket")
     }
 }
 

@@ -327,6 +327,15 @@ pub enum Event {
         op: usize,
         why: String,
     },
+    SignaturesEnforced,
+    KeyAdded {
+        member: MemberName,
+    },
+    /// An operation without the signature that it needs; nothing changed by it (R21).
+    Forged {
+        op: usize,
+        what: String,
+    },
 }
 
 /// Which tickets entries may have changed: whoever keeps an index of tickets looks at these.
@@ -376,6 +385,9 @@ impl Touched {
             Event::ConfigurationChanged { .. }
             | Event::AttributeSet { scope: Scope::Site(_), .. }
             | Event::SiteDeclared { .. }
+            | Event::SignaturesEnforced
+            | Event::KeyAdded { .. }
+            | Event::Forged { .. }
             | Event::Skipped { .. } => {}
         }
     }

@@ -273,14 +273,6 @@ impl Holder {
     pub fn session(&self) -> Option<SessionId> {
         self.session
     }
-    /// Whether something of the ticket may still run here under this term of this session.
-    pub fn runs(&self, session: SessionId, ticket: TicketId, term: Term) -> bool {
-        self.session == Some(session)
-            && self
-                .tickets
-                .get(&ticket)
-                .is_some_and(|h| h.term == term && h.phase != Phase::Stopped)
-    }
     /// D, as far as known.
     pub fn deadline_d(&self) -> Option<HolderTime> {
         self.deadline

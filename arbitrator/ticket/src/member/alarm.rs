@@ -89,17 +89,31 @@ pub enum Alarm {
         "{0}; everything is stopped and no lease is renewed; restart the agent once the cause is known"
     )]
     OwnClock(String),
-    /// R20: a decision rests on a word of this member that it never gave.
+    /// R21: an entry has an operation without the signature that it needs.
     #[error(
-        "decision {index} in the ledger says: {what}; that is not true; a member that has led lies or is \
-         damaged; next: tierce status names the leader; do not trust its machine (docs/trust.md)"
+        "decision {index} in the ledger forges {what}; the forgery had no effect; the leader that \
+         wrote it lies or is damaged; next: find the leader of that time in the log, and remove \
+         it: tierce sites remove NAME (docs/trust.md)"
     )]
-    NeverSaid {
+    Forged {
         /// The entry.
         index: LogIndex,
-        /// What it says.
+        /// The first forgery in it.
         what: String,
     },
+    /// R21: the ledger has another key for this member than its store.
+    #[error(
+        "the ledger has a wrong signing key for this member, so others could sign in its name; it \
+         takes no part; next: check the other members (docs/trust.md), start this one with an \
+         empty store, and run tierce sites admit NAME"
+    )]
+    WrongKey,
+    /// R21: a snapshot lacks a key that this member knows.
+    #[error(
+        "the leader sent a snapshot that drops or replaces signing keys; this member refused it \
+         and takes no part; next: stop that leader (docs/trust.md), then restart this member"
+    )]
+    KeysDropped,
     /// The ledger refused something that must not happen.
     #[error("the ledger refused an impossible request: {0}")]
     Ledger(String),

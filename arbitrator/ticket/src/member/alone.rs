@@ -47,7 +47,7 @@ impl Member {
         // An entry that is not known to be final may be final all the same.
         let mut docket = f.docket.clone();
         for entry in f.ledger.entries_between(docket.applied().next(), f.ledger.last_index()) {
-            docket.apply(entry);
+            docket.apply_signed(entry, &*self.signing.scheme);
         }
         let Some(docket) = docket.of_one(f.me, now.wall_ms) else {
             return no("this member does not vote".to_owned(), "tierce sites list");

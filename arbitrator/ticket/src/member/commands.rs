@@ -126,6 +126,7 @@ impl Member {
             return self.finish(Origin::Local(request), Outcome::Refused(r));
         }
         let until = now.voter + limits::COMMAND_WAIT;
+        let command = self.signed_command(command);
         self.commands.waiting.push(Waiting {
             request,
             command,
@@ -299,7 +300,7 @@ impl Member {
     }
 
     fn decide_at_once(&mut self, now: Now, origin: Origin, command: Command) {
-        match self.ops_for(now, command) {
+        match self.ops_for(now, command).and_then(|ops| self.authorized(ops)) {
             Ok(ops) => self.append(now, origin, ops),
             Err(r) => self.finish(origin, Outcome::Refused(r)),
         }
@@ -470,7 +471,7 @@ impl Member {
 fn outcome_of(entry: &Entry, events: &[Event]) -> Outcome {
     for event in events {
         match event {
-            Event::Skipped { op: 0, why } => {
+            Event::Skipped { op: 0, why } | Event::Forged { op: 0, what: why } => {
                 let next = "look at the present state, then ask again";
                 return Outcome::Refused(refuse(RefusalCode::NotNow, why.clone(), next));
             }

@@ -8,10 +8,11 @@ use super::Formed;
 use super::commands::refuse;
 use crate::command::{Command, Refusal, RefusalCode};
 use crate::configuration::Role;
-use crate::entry::{Entry, Op, Payload};
+use crate::entry::Proof;
 use crate::ids::{MemberId, MemberName, SessionId};
 use crate::message::Message;
 use crate::planted::{Bug, is_planted};
+use crate::signature::Statement;
 
 /// What becomes of a message.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,18 +40,28 @@ impl Formed {
             return Passage::Unheard;
         }
         let site = member.role == Role::Site;
+        let unsigned = !self.docket.enforces_signatures();
         match message {
             Message::Renew(renew) => heard(site && self.owns(from, renew.session).unwrap_or(true)),
             Message::Readiness(_) => heard(site),
             Message::FenceReply { target, vote, .. } => {
-                heard(vote.is_none_or(|v| v.voter == id && v.target == *target))
+                heard(vote.is_none_or(|v| unsigned && v.voter == id && v.target == *target))
             }
+            Message::FenceRequest { device_proof, .. } => {
+                heard(!device_proof || unsigned || is_planted(Bug::UnsignedRequest))
+            }
+            Message::Signed(signed) => heard(match signed.statement {
+                Statement::Vote(vote) => vote.voter == id && signed.by == id,
+                // The leader passes on what a site has signed.
+                Statement::Down { proof: Proof::Fenced, .. } => self.docket.may_attest(signed.by),
+                _ => false,
+            }),
             Message::Command { command, .. } => {
                 self.may_ask(from, site, command).map_or_else(Passage::Refused, |()| Passage::Heard)
             }
             Message::Ledger(_)
             | Message::Answer(_)
-            | Message::FenceRequest { .. }
+            | Message::Key(_)
             | Message::CommandDone { .. }
             | Message::Hello(_)
             | Message::Founding(_)
@@ -89,22 +100,5 @@ impl Formed {
             }
             None => Err(refuse(RefusalCode::NotNow, "there is no such session", "tierce status")),
         }
-    }
-    /// What an entry has this member say that it never said. Only a leader that lies writes that, and
-    /// only the member that it speaks for can tell (docs/decisions/0020).
-    pub(super) fn never_said(&self, entry: &Entry) -> Option<String> {
-        let Payload::Batch(ops) = &entry.payload else { return None };
-        ops.iter().find_map(|op| match op {
-            Op::Expire { votes, .. } | Op::ExpireTicket { votes, .. } => votes
-                .iter()
-                .any(|v| v.voter == self.me && self.promises.vote_on(v.target).is_none())
-                .then(|| "this member says that a lease is over".to_owned()),
-            Op::Release { ticket, session, term } => {
-                let runs = self.holder.as_ref()?.runs(*session, *ticket, *term);
-                let name = self.docket.ticket(*ticket).map(|t| t.name.to_string());
-                runs.then(|| format!("this site releases {}", name.unwrap_or_default()))
-            }
-            _ => None,
-        })
     }
 }

@@ -51,6 +51,7 @@ impl Member {
         peer.up = true;
         peer.hello = None;
         peer.asked = None;
+        peer.key = None;
         self.greet(name);
         self.tell_readiness(Some(name));
     }
@@ -78,6 +79,7 @@ impl Member {
         if let Some(p) = self.peers.get_mut(name) {
             p.up = false;
             p.hello = None;
+            p.key = None;
         }
     }
 
@@ -355,7 +357,9 @@ impl Member {
             return false;
         }
         if now.voter >= a.until {
-            let why = "the change did not end in time; ask for the list of sites".to_owned();
+            let why = "the change did not end in time; a new member must run this release and \
+                       reach a site; ask for the list of sites"
+                .to_owned();
             self.finish(a.origin, Outcome::Unknown { why });
             return false;
         }
@@ -416,7 +420,8 @@ impl Member {
             (Some(_), Some(id)) if newest.learners.contains_key(&id) => {
                 let caught_up =
                     f.ledger.follower_progress(id).is_some_and(|(m, _)| m >= f.ledger.commit());
-                if !caught_up {
+                let keyless = f.docket.enforces_signatures() && f.docket.key_of(id).is_none();
+                if !caught_up || keyless {
                     self.bring_up(now, id, &mut a);
                     return Some(a);
                 }

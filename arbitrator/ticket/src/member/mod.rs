@@ -17,6 +17,7 @@ mod gate;
 mod join;
 mod operations;
 mod receive;
+mod signing;
 mod stores;
 mod work;
 
@@ -24,6 +25,7 @@ pub use self::alarm::Alarm;
 use self::stores::Stores;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -41,6 +43,7 @@ use crate::ids::{
 use crate::ledger::{Ledger, LedgerSettings};
 use crate::message::{Envelope, Hello, Lane, Message, Readiness};
 use crate::promise::Promises;
+use crate::signature::{PublicKey, Scheme};
 use crate::silence::{self, Silence, SwitchOff};
 use crate::steward::{Scene, Steward};
 use crate::time::{HolderTime, Now, VoterTime, Wake, earlier};
@@ -143,6 +146,8 @@ pub enum Input {
     Revoked,
     /// Sites whose machines can be switched off from here, and when that is to be done.
     Switches(BTreeMap<MemberName, SwitchOff>),
+    /// Every machine that may run this member can read signed entries: it offers its key (R21).
+    Upgraded,
 }
 
 /// What the driver has to do.
@@ -235,7 +240,7 @@ struct Formed {
     own_durable: BTreeSet<FenceTarget>,
     /// What was on the disk when this member began: applied anew, and no news.
     known: LogIndex,
-    /// While leading: the no-op of this ballot; decisions wait until it is applied.
+    /// While leading: decisions wait until this entry is applied (the no-op, or the first keys).
     led_from: Option<LogIndex>,
     config_seen: Configuration,
     config_index: ConfigIndex,
@@ -251,6 +256,8 @@ struct Peer {
     /// When its hello, which did not come, was asked for last; or its word on this store.
     asked: Option<VoterTime>,
     cluster: ClusterId,
+    /// The key that it offered over this connection.
+    key: Option<(MemberId, PublicKey)>,
 }
 
 #[derive(Debug)]
@@ -314,11 +321,17 @@ pub struct Member {
     /// Not before then it hands the lead over by itself once more.
     next_hand_over: VoterTime,
     silence: Silence,
+    signing: signing::Signing,
 }
 
 impl Member {
     /// A member with what it must not have forgotten.
-    pub fn new(settings: MemberSettings, durable: Durable, now: Now) -> Result<Self, Inconsistent> {
+    pub fn new(
+        settings: MemberSettings,
+        scheme: Arc<dyn Scheme>,
+        durable: Durable,
+        now: Now,
+    ) -> Result<Self, Inconsistent> {
         let mut member = Self {
             standing: Standing::Unformed,
             formed: None,
@@ -351,6 +364,7 @@ impl Member {
             next_report: now.voter,
             next_hand_over: now.voter,
             silence: Silence::default(),
+            signing: signing::Signing::new(scheme),
             settings,
         };
         let found_out = durable.seen.get(&member.settings.store).map(|(age, _)| *age);
@@ -476,10 +490,9 @@ impl Member {
             }
             Input::DeviceProof(session) => {
                 self.silence.proven(session);
-                if let Some(f) = &mut self.formed {
-                    f.steward.device_proof(session);
-                }
+                self.own_device_proof(session);
             }
+            Input::Upgraded => self.signing.upgraded = true,
             Input::Digest(digest) => self.file_changed(digest),
             Input::Until(until) => self.may_answer_until(now, until),
             Input::Revoked => self.out(Alarm::Revoked),
@@ -515,6 +528,7 @@ impl Member {
         {
             wake.voter = earlier(wake.voter, f.ledger.deadline());
             wake.voter = earlier(wake.voter, f.promises.deadline());
+            wake.voter = earlier(wake.voter, self.signing.deadline());
             let voters = f.ledger.configuration().0.voter_ids();
             let scene = f.scene(now, &voters);
             wake.voter = earlier(wake.voter, self.silence.deadline(&scene));

@@ -1,6 +1,8 @@
 //! From a command to the operations of one entry, checked against the leader's docket: what stands
 //! against it is told before anything is appended.
 
+use std::collections::BTreeSet;
+
 use super::Member;
 use super::commands::refuse;
 use crate::command::{Command, Refusal, RefusalCode};
@@ -64,6 +66,7 @@ impl Member {
                 ops.extend(self.successor(now, ticket, term));
                 Ok(ops)
             }
+            Command::Signed { statements, note } => self.signed_ops(now, statements, &note),
             Command::GoAlone => {
                 let next = "ask the agent of the site that is left";
                 Err(refuse(RefusalCode::Invalid, "no other member can decide this", next))
@@ -77,7 +80,7 @@ impl Member {
 
     /// R10 for one ticket: the grant to the named successor goes into the same batch as the release;
     /// after a handover that was called off too late, that is the site itself, under a new term.
-    fn successor(&self, now: Now, ticket: TicketId, term: Term) -> Option<Op> {
+    pub(super) fn successor(&self, now: Now, ticket: TicketId, term: Term) -> Option<Op> {
         let t = self.docket()?.ticket(ticket)?;
         let Holding::Held { term: held, handover, site, taking_back, .. } = &t.holding else {
             return None;
@@ -216,9 +219,9 @@ impl Member {
         })
     }
 
-    fn confirm_ops(&self, site: &MemberName, proof: Proof, note: &str) -> Result<Vec<Op>, Refusal> {
-        self.check_site(site)?;
-        let mut sessions = std::collections::BTreeSet::new();
+    /// Sessions of a site whose lost tickets are still free.
+    pub(super) fn lost_sessions(&self, site: &MemberName) -> BTreeSet<SessionId> {
+        let mut sessions = BTreeSet::new();
         for t in self.docket().into_iter().flat_map(Docket::tickets) {
             if let Holding::Free { because: FreeBecause::Lost { session, site: lost, .. }, .. } =
                 &t.holding
@@ -227,6 +230,12 @@ impl Member {
                 sessions.insert(*session);
             }
         }
+        sessions
+    }
+
+    fn confirm_ops(&self, site: &MemberName, proof: Proof, note: &str) -> Result<Vec<Op>, Refusal> {
+        self.check_site(site)?;
+        let sessions = self.lost_sessions(site);
         if sessions.is_empty() {
             let what = format!("no ticket waits for proof about {site}");
             return Err(refuse(RefusalCode::NotNow, what, "tierce status shows what waits"));
@@ -241,6 +250,7 @@ fn check_notes(command: &Command) -> Result<(), Refusal> {
     | Command::TakeBack { note, .. }
     | Command::Move { note, .. }
     | Command::CancelMove { note, .. }
+    | Command::Signed { note, .. }
     | Command::Hold { note, .. }
     | Command::DeclareSite { note, .. }
     | Command::ConfirmDown { note, .. }) = command

@@ -1,6 +1,8 @@
 //! Messages in: checked against the sender's certificate and place, then handed to the part
 //! concerned.
 
+use std::time::Duration;
+
 use super::commands::Origin;
 use super::gate::Passage;
 use super::{Member, Outgoing, Standing};
@@ -103,17 +105,31 @@ impl Member {
                 self.fence_request(now, from, id, target, device_proof);
             }
             Message::FenceReply { target, vote, wait } => {
-                let timing = &f.config_seen.timing;
-                let left = if vote.is_some() { None } else { wait };
-                self.silence.reply(now.voter, id, target, left.unwrap_or_default(), timing);
-                if let Some(vote) = vote {
-                    f.steward.reply(id, vote);
-                }
+                self.fence_reply(now, id, target, vote, wait);
             }
+            Message::Key(key) => self.key_offered(now, from, id, key),
+            Message::Signed(signed) => self.signed_message(now, from, id, signed),
             Message::Command { request, command } => self.peer_command(now, from, request, command),
             Message::CommandDone { request, outcome } => self.command_done(now, request, outcome),
             Message::Readiness(report) => f.steward.readiness(from.clone(), report),
             Message::Hello(_) | Message::Founding(_) | Message::Admitted { .. } => {}
+        }
+    }
+
+    pub(super) fn fence_reply(
+        &mut self,
+        now: Now,
+        id: MemberId,
+        target: FenceTarget,
+        vote: Option<FenceVote>,
+        wait: Option<Duration>,
+    ) {
+        let Some(f) = &mut self.formed else { return };
+        let timing = &f.config_seen.timing;
+        let left = if vote.is_some() { None } else { wait };
+        self.silence.reply(now.voter, id, target, left.unwrap_or_default(), timing);
+        if let Some(vote) = vote {
+            f.steward.reply(id, vote);
         }
     }
 
@@ -171,7 +187,9 @@ impl Member {
         let free_at = self.promises().map(|p| p.free_at(target));
         let wait = free_at.filter(|_| vote.is_none()).map(|t| t.since(now.voter));
         let sworn = !is_planted(Bug::VoteHeardFirst);
-        self.send(from, Lane::Stream, Message::FenceReply { target, vote, wait }, sworn);
+        let reply =
+            vote.map_or(Message::FenceReply { target, vote, wait }, |v| self.vote_message(v));
+        self.send(from, Lane::Stream, reply, sworn);
     }
 
     /// Writes a vote down together with how far the docket had come under which it was given. Else

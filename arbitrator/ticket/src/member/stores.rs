@@ -233,7 +233,7 @@ impl Member {
         let ours = f.cluster == cluster && its.map(|m| m.store).any(|s| s == hello.store);
         if in_it && !same {
             let (store, boot) = (hello.store, hello.boot);
-            // One that does not tell (version 1) has at least what it had.
+            // One that does not tell has at least what it had.
             let least = known.map_or(0, |s| s.age.written);
             let age = Age { written: told.written.max(least), ..told };
             let noted = Age::default();

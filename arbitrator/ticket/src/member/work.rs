@@ -8,12 +8,13 @@ use crate::command::Command;
 use crate::docket::{Docket, Event, Touched};
 use crate::durable::Record;
 use crate::entry::{Entry, FenceTarget, FenceVote};
-use crate::holder::Request;
+use crate::holder::{Holder, Request};
 use crate::ids::{MemberId, MemberName, Term, TicketId};
 use crate::ledger::{LedgerEffect, Snapshot};
 use crate::limits;
 use crate::message::{Lane, Message, Renew};
 use crate::planted::{Bug, is_planted};
+use crate::signature::Statement;
 use crate::silence;
 use crate::steward::Wish;
 use crate::time::{Now, VoterTime};
@@ -29,6 +30,7 @@ impl Member {
             if self.formed.is_some() {
                 busy |= self.run_ledger(now);
                 busy |= self.apply_committed(now);
+                self.run_keys(now);
                 if matches!(self.standing, Standing::Out(_)) {
                     self.run_holder(now); // it stops what runs
                 }
@@ -129,6 +131,7 @@ impl Member {
         if self.leader != leader {
             self.leader.clone_from(&leader);
             self.next_report = VoterTime::default();
+            self.signing.next_offer = VoterTime::default();
             self.effects.push_back(Effect::Leader(leader));
         }
     }
@@ -156,6 +159,7 @@ impl Member {
     pub(super) fn install(&mut self, now: Now, snapshot: &Snapshot) {
         let Some(f) = &mut self.formed else { return };
         match Docket::from_bytes(&snapshot.state) {
+            Ok(docket) if !docket.keeps_keys_of(&f.docket) => self.out(Alarm::KeysDropped),
             Ok(docket) => {
                 f.docket = docket;
                 (f.snapshot_at, f.since_snapshot) = (f.docket.applied(), 0);
@@ -181,10 +185,13 @@ impl Member {
             }
             let Some(entry) = f.ledger.entry(next).cloned() else { break };
             f.since_snapshot += entry.weight();
-            if let Some(what) = f.never_said(&entry) {
-                self.news.push(Effect::Alarm(Alarm::NeverSaid { index: entry.index, what }));
+            let events = f.docket.apply_signed(&entry, &*self.signing.scheme);
+            if let Some(Event::Forged { what, .. }) =
+                events.iter().find(|e| matches!(e, Event::Forged { .. }))
+            {
+                let (index, what) = (entry.index, what.clone());
+                self.news.push(Effect::Alarm(Alarm::Forged { index, what }));
             }
-            let events = f.docket.apply(&entry);
             let promise = f.config_seen.timing.promise;
             for event in &events {
                 touched.add(event);
@@ -192,6 +199,8 @@ impl Member {
                     Event::SessionOpened { session, .. } => {
                         f.promises.session_opened(now.voter, *session, promise);
                     }
+                    // The leader has dropped an unsigned opening that was under way.
+                    Event::SignaturesEnforced => f.holder.iter_mut().for_each(Holder::open_at_once),
                     Event::TakeBackBegun { ticket, term } => {
                         f.promises.take_back_begun(now.voter, *ticket, *term);
                     }
@@ -264,8 +273,7 @@ impl Member {
         }
         for (asked_by, vote) in due {
             if let Some(name) = self.name_of(asked_by) {
-                let reply =
-                    Message::FenceReply { target: vote.target, vote: Some(vote), wait: None };
+                let reply = self.vote_message(vote);
                 self.send(&name, Lane::Stream, reply, !is_planted(Bug::VoteHeardFirst));
             }
         }
@@ -288,10 +296,7 @@ impl Member {
         for wish in wishes {
             match wish {
                 Wish::Ask { voter, target, device_proof } => {
-                    if let Some(name) = self.name_of(voter) {
-                        let ask = Message::FenceRequest { target, device_proof };
-                        self.send(&name, Lane::Stream, ask, false);
-                    }
+                    self.ask_for_vote(voter, target, device_proof);
                 }
                 Wish::VoteHere { target, device_proof } => {
                     if let Some(f) = &mut self.formed {
@@ -300,6 +305,7 @@ impl Member {
                     }
                 }
                 Wish::Decide(ops) => {
+                    let ops = self.with_signatures(ops);
                     if let Some(f) = &mut self.formed
                         && let Ok(index) = f.ledger.propose(now.voter, now.wall_ms, ops)
                     {
@@ -318,11 +324,10 @@ impl Member {
         for wish in self.silence.tick(&f.scene(now, &voters)) {
             match wish {
                 silence::Wish::Ask { voter, session, device_proof } => {
-                    if let Some(name) = self.name_of(voter) {
-                        let target = FenceTarget::Session(session);
-                        let ask = Message::FenceRequest { target, device_proof };
-                        self.send(&name, Lane::Stream, ask, false);
+                    if device_proof {
+                        self.own_device_proof(session); // signatures may have begun since
                     }
+                    self.ask_for_vote(voter, FenceTarget::Session(session), device_proof);
                 }
                 silence::Wish::SwitchOff { site, sessions } => {
                     self.effects.push_back(Effect::SwitchOff { site, sessions });
@@ -364,6 +369,7 @@ impl Member {
         for r in requests {
             self.holder_request(now, &r);
         }
+        self.run_releases(now);
         for finding in findings {
             self.report_finding(&finding);
         }
@@ -380,6 +386,15 @@ impl Member {
             // An opening must name the session of the process before, or that one's tickets would
             // only be lost with it.
             Request::Open(_) if !self.knew_the_present => {}
+            Request::Open(supersedes) if self.signs() => {
+                let after = self.formed.as_ref().and_then(|f| f.docket.last_opened_by(f.me));
+                let incarnation = self.settings.boot;
+                self.submit(now, Statement::Open { incarnation, supersedes, after });
+            }
+            Request::Close(session) if self.signs() => self.submit(now, Statement::Close(session)),
+            Request::Release(ticket, session, term) if self.signs() => {
+                self.queue_release(session, ticket, term);
+            }
             Request::Open(supersedes) => {
                 let (site, incarnation) = (self.settings.name.clone(), self.settings.boot);
                 self.internal_command(now, Command::OpenSession { site, incarnation, supersedes });

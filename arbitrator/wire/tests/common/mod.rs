@@ -10,6 +10,7 @@ use tierce_ticket::ids::{
 };
 use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::message::{Answer, Envelope, Message, Refused, Renew, Verdict};
+use tierce_ticket::signature::{PublicKey, Signature, Signed, Statement};
 use tierce_ticket::time::VoterTime;
 
 pub(crate) fn envelope(message: Message) -> Envelope {
@@ -37,7 +38,7 @@ pub(crate) fn answer() -> Message {
 pub(crate) fn samples() -> Vec<Message> {
     let target = FenceTarget::Session(SessionId(300));
     let vote = FenceVote { voter: MemberId(2), target, basis: Proof::Lapsed };
-    vec![
+    let unsigned = vec![
         Message::Renew(Renew { session: SessionId(300), seq: RenewalSeq(7) }),
         answer(),
         Message::Answer(Answer {
@@ -57,6 +58,22 @@ pub(crate) fn samples() -> Vec<Message> {
         Message::CommandDone {
             request: RequestId(4),
             outcome: Outcome::Done { index: LogIndex(12), term: Some(Term(12)) },
+        },
+    ];
+    [unsigned, signed_samples()].concat()
+}
+
+/// What version 3 adds.
+pub(crate) fn signed_samples() -> Vec<Message> {
+    let signed = |statement| Signed { by: MemberId(2), statement, signature: Signature::default() };
+    let (session, tickets) = (SessionId(300), vec![(TicketId(9), Term(44))]);
+    let statements = vec![signed(Statement::Release { session, tickets })];
+    vec![
+        Message::Key(PublicKey([5; 32])),
+        Message::Signed(signed(Statement::Down { session, proof: Proof::Fenced })),
+        Message::Command {
+            request: RequestId(0),
+            command: Command::Signed { statements, note: String::new() },
         },
     ]
 }

@@ -180,6 +180,15 @@ fn nodes_are_upgraded_one_after_the_other_and_no_ticket_moves() {
         sites.upgrade(n).unwrap();
         wait(&sites, &format!("machine {n} is back"), || sites.is_whole(n).then_some(()));
     }
+    // A site of an earlier release waits for its operator. A new one has signed from the start.
+    let signs = |site| sites.acting(site)?.1.signatures_enforced;
+    for site in [0, 1] {
+        assert!(!ours || wait(&sites, "the site answers", || signs(site)));
+        wait(&sites, "the upgrade is finished", || {
+            sites.ask(sites.acting(site)?.0, &Ask::FinishUpgrade)
+        });
+    }
+    wait(&sites, "signatures are enforced", || (signs(0)? && signs(1)?).then_some(()));
     let ticket = wait(&sites, "the site's agent answers", || sites.ticket(0, "web"));
     assert_eq!(ticket.term, term, "{}", sites.tails());
 

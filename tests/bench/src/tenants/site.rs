@@ -4,6 +4,7 @@
 //! way is no arbitrator's business, and its cost would only slow the load.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use tierce_ticket::holder::{Able, Holder};
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, RenewalSeq, StoreId};
 use tierce_ticket::member::{Effect, FoundingPlan, Input, Member, MemberSettings};
 use tierce_ticket::message::{Envelope, Lane, Message, Verdict};
+use tierce_ticket::signature::Simulated;
 use tierce_ticket::time::{HolderTime, Now, VoterTime};
 use tierce_wire::Version;
 
@@ -81,8 +83,10 @@ impl Site {
             plan: Some(plan),
             new_cluster: ClusterId(random),
         };
+        // It never offers this key: renewals, which are measured, have no signatures.
+        let scheme = Arc::new(Simulated(settings.store));
         Ok(Self {
-            member: Member::new(settings, Durable::default(), now())?,
+            member: Member::new(settings, scheme, Durable::default(), now())?,
             tenant: tenant.clone(),
             arbitrator: "arb".parse()?,
             other,

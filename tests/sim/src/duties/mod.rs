@@ -4,6 +4,7 @@
 //! `tests/mutants` have to make it.
 
 mod ledger;
+mod signatures;
 mod trust;
 
 use tierce_ticket::command::Command;
@@ -67,6 +68,12 @@ pub const ALL: &[Duty] = &[
     Duty { name: "a member that has moved answers nobody where it was", rule: "R19", tell: moved },
     Duty { name: "a site speaks for itself alone", rule: "R20", tell: trust::for_itself },
     Duty { name: "a removed member leads nobody", rule: "R20", tell: trust::removed },
+    Duty { name: "a forged entry has no effect", rule: "R21", tell: signatures::forged },
+    Duty { name: "only a site proves a power-off", rule: "R21", tell: signatures::power_off },
+    Duty { name: "a signature counts once", rule: "R21", tell: signatures::replayed },
+    Duty { name: "a namesake inherits nothing", rule: "R21", tell: signatures::namesake },
+    Duty { name: "a member refuses a wrong key", rule: "R21", tell: signatures::wrong_key },
+    Duty { name: "a snapshot keeps the keys", rule: "R21", tell: signatures::snapshot },
     Duty { name: "one that is back knows who is ready", rule: "readiness", tell: back },
     Duty { name: "a paused guest distrusts its clock", rule: "clock audit", tell: paused_guest },
     Duty { name: "an accepted configuration lets a site stop", rule: "I2", tell: stop_fits },

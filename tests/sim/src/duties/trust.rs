@@ -8,12 +8,12 @@ use tierce_ticket::ledger::{Append, Ledger, LedgerMessage, Round};
 use tierce_ticket::member::{Input, Member};
 use tierce_ticket::message::{Envelope, HelloReply, Message};
 
-use crate::{World, name, tail};
+use crate::{World, name, policy, tail, ticket};
 
 const WEB: TicketId = TicketId(1);
 
 /// Has everybody but the sender receive a message, as if `from` had sent it under this number.
-fn send(w: &mut World, from: usize, number: MemberId, message: &Message) {
+pub(super) fn send(w: &mut World, from: usize, number: MemberId, message: &Message) {
     let identity = w.nodes[0].member.as_ref().and_then(Member::identity);
     let (cluster, _) = identity.expect("it is a voter");
     let sender = w.nodes[from].name.clone();
@@ -28,7 +28,15 @@ fn send(w: &mut World, from: usize, number: MemberId, message: &Message) {
 
 /// Others ask for the end of a's session and ticket.
 pub(super) fn for_itself() {
-    let mut w = World::with_ticket(61, 2, 1, Mode::Auto);
+    // During an upgrade the gate is all that protects a session.
+    let mut w = World::before_upgrade(61);
+    w.done(0, Command::SetTicket { name: ticket("web"), policy: policy(Mode::Auto) });
+    w.done(0, Command::Grant { name: ticket("web"), to: name("a") });
+    others_ask(w);
+    others_ask(World::with_ticket(61, 2, 1, Mode::Auto));
+}
+
+fn others_ask(mut w: World) {
     let held = |w: &World| {
         let docket = w.nodes[0].member.as_ref().and_then(Member::docket).expect("it is formed");
         let (session, _, term) = docket.ticket(WEB).and_then(|t| t.holder()).expect("a holds it");

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tierce_rig::net::{Look, Net, Rule};
-use tierce_rig::tierce::{Cluster, Options, THIRD, other};
+use tierce_rig::tierce::{Cluster, Options, other};
 use tierce_rig::{Disk, Machine, Mono, Programs, Stop, Witness, own_mounts, until};
 
 const SOON: Duration = Duration::from_secs(10);

@@ -33,6 +33,7 @@ use crate::identity::{Identity, Tenant};
 use crate::join::JOIN_ALPN;
 use crate::lease::LEASE;
 use crate::limits::TenantQuota;
+use crate::link::revoked::REVOKED_ALPN;
 use crate::pki::{CertInfo, Crl, Fingerprint, MemberDir, PkiError, identity_of};
 use crate::report::REPORT;
 use crate::sync::{lock, read, write};
@@ -67,7 +68,8 @@ pub(crate) struct TenantTls {
     join_key: Arc<CertifiedKey>,
     clients: Arc<dyn ClientCertVerifier>,
     servers: Arc<WebPkiServerVerifier>,
-    crl: Option<Crl>,
+    pub(crate) ca: CertificateDer<'static>,
+    pub(crate) crl: Option<Crl>,
 }
 
 impl TenantTls {
@@ -101,7 +103,7 @@ impl TenantTls {
             .build()
             .map_err(|_| damaged("unusable for checking servers"))?;
         let mut chain = member.key.cert.clone();
-        chain.push(member.ca);
+        chain.push(member.ca.clone());
         let join_key = Arc::new(CertifiedKey::new(chain, member.key.key.clone()));
         Ok(Self {
             info: member.info,
@@ -112,12 +114,20 @@ impl TenantTls {
             join_key,
             clients,
             servers,
+            ca: member.ca,
             crl: member.crl,
         })
     }
 
     pub(crate) fn revokes(&self, info: &CertInfo) -> bool {
-        self.crl.as_ref().is_some_and(|crl| crl.revokes(&info.serial))
+        self.crl.as_ref().is_some_and(|crl| crl.revokes(info))
+    }
+
+    /// Refuses what `webpki` lets pass: a certificate that is revoked by its member's name.
+    fn check_not_retired(&self, der: &[u8]) -> Result<(), TlsError> {
+        let retired =
+            self.crl.is_some() && CertInfo::from_der(der).is_some_and(|c| self.revokes(&c));
+        if retired { Err(CertificateError::Revoked.into()) } else { Ok(()) }
     }
 }
 
@@ -161,7 +171,7 @@ pub(crate) fn server_config(
     config.alpn_protocols = alpns
         .iter()
         .cloned()
-        .chain([JOIN_ALPN, VERDICT.alpn, REPORT.alpn, LEASE.alpn].map(Vec::from))
+        .chain([JOIN_ALPN, REVOKED_ALPN, VERDICT.alpn, REPORT.alpn, LEASE.alpn].map(Vec::from))
         .collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -177,7 +187,9 @@ struct BySni {
 impl ResolvesServerCert for BySni {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let tls = self.table.get(&Tenant::from_sni(hello.server_name()?)?)?;
-        let joins = hello.alpn().is_some_and(|mut offered| offered.any(|p| p == JOIN_ALPN));
+        let joins = hello
+            .alpn()
+            .is_some_and(|mut offered| offered.any(|p| p == JOIN_ALPN || p == REVOKED_ALPN));
         Some(if joins { tls.join_key.clone() } else { tls.member_key.clone() })
     }
 }
@@ -206,7 +218,10 @@ impl ClientCertVerifier for TenantClients {
     ) -> Result<ClientCertVerified, TlsError> {
         let identity = identity_of(end_entity).ok_or(CertificateError::BadEncoding)?;
         let tls = self.table.get(&identity.tenant).ok_or(CertificateError::UnknownIssuer)?;
-        tls.clients.verify_client_cert(end_entity, &[], now).map_err(other_authority)
+        let verified =
+            tls.clients.verify_client_cert(end_entity, &[], now).map_err(other_authority)?;
+        tls.check_not_retired(end_entity)?;
+        Ok(verified)
     }
 
     fn verify_tls12_signature(
@@ -349,6 +364,7 @@ impl PeerCheck {
         let (tenant, peer) = match &self.trust {
             Trust::Tenant { tls, peer } => {
                 tls.servers.verify_server_cert(end_entity, &[], server_name, &[], now)?;
+                tls.check_not_retired(end_entity)?;
                 (&tls.info.identity.tenant, peer.as_ref())
             }
             Trust::Pinned { tenant, ca } => {

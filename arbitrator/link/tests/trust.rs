@@ -320,6 +320,53 @@ fn an_older_copy_of_the_authority_forgets_nothing_that_a_member_beside_it_knows(
 }
 
 #[tokio::test]
+async fn the_list_of_a_restored_authority_travels_from_one_retired_member_to_the_next() {
+    let world = World::new("acme");
+    let last = world.member(Role::Site, "last");
+    copy(&world.ca_dir(), &world.path("copy"));
+    // The backup knows neither these certificates nor the revocation that north knows.
+    let (north, arb, south) = (world.site("north"), world.arbitrator("arb"), world.site("south"));
+    world.member(Role::Site, "x");
+    world.ca.revoke(&Revoke::Member(name("x"))).unwrap();
+    world.ca.publish_crl(&world.path("north")).unwrap();
+    copy(&world.path("copy"), &world.ca_dir());
+    sleep(Duration::from_millis(1_100)).await;
+    world.ca.retire(&["north", "arb", "south"].map(name)).unwrap();
+    world.ca.publish_crl(&last).unwrap();
+    let mut last = Node::start(&last, fast());
+    for (from, to, learns) in
+        [(&north, &last, &north), (&north, &arb, &arb), (&south, &arb, &south)]
+    {
+        assert!(!learns.link.is_revoked(&world.tenant));
+        from.dial(&to.id, &[to.addr()]);
+        eventually("it learns", || learns.link.is_revoked(&world.tenant)).await;
+    }
+    assert!(Node::start(&world.path("arb"), fast()).link.is_revoked(&world.tenant), "restarted");
+    // A certificate that is issued afterwards is good.
+    let again = world.site("south");
+    again.dial(&last.id, &[last.addr()]);
+    last.until_up(&again.id).await;
+}
+
+#[tokio::test]
+async fn a_list_that_another_authority_has_signed_revokes_nobody() {
+    let (ours, theirs) = (World::new("acme"), World::new("acme"));
+    let (arb, dir) = (ours.arbitrator("arb"), ours.path("arb"));
+    for (world, believed) in [(&theirs, false), (&ours, true)] {
+        world.ca.retire(&[name("arb")]).unwrap();
+        let (_e, conn) =
+            stranger(arb.addr(), &ours.tenant.sni(), &dir, None, b"tierce-revoked/1").await;
+        let conn = conn.unwrap();
+        let (mut send, _answer) = conn.open_bi().await.unwrap();
+        send.write_all(&world.ca.crl().unwrap().unwrap()).await.unwrap();
+        send.finish().unwrap();
+        conn.closed().await;
+        assert_eq!(dir.join("crl.pem").exists(), believed);
+        assert_eq!(arb.link.is_revoked(&ours.tenant), believed);
+    }
+}
+
+#[tokio::test]
 async fn a_member_keeps_a_list_that_the_authority_has_forgotten_and_can_give_it_back() {
     let world = World::new("acme");
     let arb = world.arbitrator("arb");

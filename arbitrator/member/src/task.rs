@@ -325,6 +325,7 @@ impl Task {
     }
 
     pub(crate) async fn run(mut self, mut inputs: mpsc::Receiver<TaskInput>, mut written: Written) {
+        self.stop_if_revoked();
         self.carry_out();
         let mut ending: Option<oneshot::Sender<()>> = None;
         loop {
@@ -421,7 +422,16 @@ impl Task {
             LinkEvent::Datagram { peer, bytes } | LinkEvent::Frame { peer, bytes } => {
                 self.message(&peer, &bytes);
             }
-            LinkEvent::Refused { .. } => self.tell(MemberEvent::SaidToBeRevoked),
+            LinkEvent::Refused { .. } => {
+                self.stop_if_revoked();
+                self.tell(MemberEvent::SaidToBeRevoked);
+            }
+        }
+    }
+
+    fn stop_if_revoked(&mut self) {
+        if self.link.is_revoked(&self.identity.tenant) {
+            self.step(Input::Revoked);
         }
     }
 

@@ -62,6 +62,10 @@ pub enum Command {
         statements: Vec<Signed>,
         note: Note,
     },
+    /// This site of a pair takes a ticket without the other one. Never sent.
+    ForceGrant { name: TicketName },
+    /// This site stops a ticket's services now, and revokes it when it can. Never sent.
+    ForceRevoke { name: TicketName },
 }
 
 /// Scope of an attribute, by names.

@@ -28,6 +28,7 @@ pub mod delegation;
 pub mod docket;
 pub mod durable;
 pub mod entry;
+mod generation;
 pub mod holder;
 pub mod ids;
 pub mod ledger;

@@ -259,7 +259,8 @@ impl Steward {
         for (session, _) in scene.docket.open_sessions() {
             // Asked a little early: a voter keeps the question until its own timer has run out.
             let left = scene.promises.free_at(FenceTarget::Session(session)).since(scene.now);
-            if left <= scene.timing.promise / 4 || self.device_proofs.contains_key(&session) {
+            let silent = left <= scene.timing.promise / 4 && scene.docket.may_expire(session);
+            if silent || self.device_proofs.contains_key(&session) {
                 targets.insert(FenceTarget::Session(session));
             }
             for (ticket, term) in scene.docket.taking_back(session) {
@@ -413,6 +414,9 @@ impl Steward {
         if !ticket.policy.prefer.is_empty() && !ticket.policy.prefer.contains(site) {
             return Err(no("the ticket's policy does not name it".to_owned()));
         }
+        if let Some(why) = docket.second_copy(ticket, site) {
+            return Err(no(why));
+        }
         if let Some(s) = docket.site(site)
             && s.state != SiteState::Normal
         {
@@ -467,7 +471,11 @@ impl Steward {
         for (session, _) in scene.docket.open_sessions() {
             let free = scene.promises.free_at(FenceTarget::Session(session));
             let early = free.minus(again);
-            next = earlier(next, Some(if early > scene.now { early } else { free }));
+            if early > scene.now {
+                next = earlier(next, Some(early));
+            } else if scene.docket.may_expire(session) {
+                next = earlier(next, Some(free));
+            }
         }
         for (target, s) in &self.suspicions {
             next = earlier(next, s.asked.map(|t| t + again));

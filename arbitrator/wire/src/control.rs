@@ -86,6 +86,10 @@ pub enum Ask {
     TenantAdd { tenant: String },
     /// Ends service for a tenant; its data is kept unless `purge`.
     TenantRemove { tenant: String, purge: bool },
+    /// This site of a pair takes the ticket without a majority; ends when the resources run.
+    ForceGrant { name: String, wait_ms: u64 },
+    /// This site stops the ticket's resources without a majority; ends when they have stopped.
+    ForceRevoke { name: String, wait_ms: u64 },
 }
 
 /// One line of answer.

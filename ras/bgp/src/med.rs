@@ -33,10 +33,24 @@ impl MedBase {
     /// The metric of a term, or an error when the term lies outside the range of the base.
     pub fn med(self, term: Term) -> Result<Med, BgpError> {
         let base = self.0;
-        let above = term.0.checked_sub(base.0).ok_or(BgpError::TermBelowBase { term, base })?;
-        let above = u32::try_from(above).map_err(|_| BgpError::TermBeyondRange { term, base })?;
+        if term < base {
+            return Err(BgpError::TermBelowBase { term, base });
+        }
+        let above = distance(base, term, u32::MAX).and_then(|n| u32::try_from(n).ok());
+        let above = above.ok_or(BgpError::TermBeyondRange { term, base })?;
         Ok(Med(u32::MAX - above))
     }
+}
+
+/// How far a term lies above the base, when `room` terms have a metric.
+///
+/// A term's upper 16 bits count the cluster's generations, and each generation skips 2^24 of the
+/// lower ones. No metric has room for such a leap: it counts as a 1,024th of the room.
+fn distance(base: Term, term: Term, room: u32) -> Option<u64> {
+    let generations = (term.0 >> 48).checked_sub(base.0 >> 48)?;
+    let leaps = generations * ((1 << 48) + (1 << 24));
+    let steps = generations * u64::from(room.div_ceil(1024));
+    term.0.checked_sub(base.0)?.checked_add(steps)?.checked_sub(leaps)
 }
 
 impl fmt::Display for Term {
@@ -60,6 +74,16 @@ impl fmt::Display for Med {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_generation_has_a_lower_metric_even_if_its_founder_had_missed_decisions() {
+        let of = |g: u64, index: u64| {
+            MedBase(Term(1_000)).med(Term((g << 48) + (g << 24) + index)).unwrap()
+        };
+        assert!(of(1, 1_010) < of(0, 9_000));
+        assert!(of(1, 1_011) < of(1, 1_010));
+        assert!(of(900, 1_010) < of(899, 9_000));
+    }
 
     #[test]
     fn a_newer_term_always_has_the_lower_metric() {

@@ -39,9 +39,11 @@ impl Scale {
     /// The metric of a term, or an error when the term lies outside the range of the base.
     pub fn metric(self, term: Term) -> Result<Metric, OspfError> {
         let base = self.base;
-        let above = term.0.checked_sub(base.0).ok_or(OspfError::TermBelowBase { term, base })?;
-        let below_worst = above.checked_mul(self.step.into()).and_then(|n| u32::try_from(n).ok());
-        below_worst
+        if term < base {
+            return Err(OspfError::TermBelowBase { term, base });
+        }
+        distance(base, term, self.room())
+            .and_then(|above| u32::try_from(above.checked_mul(self.step.into())?).ok())
             .and_then(|below| self.worst.0.checked_sub(below))
             .map(Metric)
             .ok_or(OspfError::TermBeyondRange { term, base, room: self.room() })
@@ -51,6 +53,17 @@ impl Scale {
     pub fn room(self) -> u32 {
         self.worst.0 / u32::from(self.step.max(1))
     }
+}
+
+/// How far a term lies above the base, when `room` terms have a metric.
+///
+/// A term's upper 16 bits count the cluster's generations, and each generation skips 2^24 of the
+/// lower ones. No metric has room for such a leap: it counts as a 1,024th of the room.
+fn distance(base: Term, term: Term, room: u32) -> Option<u64> {
+    let generations = (term.0 >> 48).checked_sub(base.0 >> 48)?;
+    let leaps = generations * ((1 << 48) + (1 << 24));
+    let steps = generations * u64::from(room.div_ceil(1024));
+    term.0.checked_sub(base.0)?.checked_add(steps)?.checked_sub(leaps)
 }
 
 impl fmt::Display for Term {
@@ -71,6 +84,14 @@ mod tests {
 
     const EXTERNAL: Scale = Scale { base: Term(1_000), worst: Metric::WORST_EXTERNAL, step: 1 };
     const STUB: Scale = Scale { base: Term(1_000), worst: Metric::WORST_STUB, step: 500 };
+
+    #[test]
+    fn a_new_generation_has_a_lower_metric_even_if_its_founder_had_missed_decisions() {
+        let of = |g: u64, index: u64| EXTERNAL.metric(Term((g << 48) + (g << 24) + index)).unwrap();
+        assert!(of(1, 1_010) < of(0, 9_000));
+        assert!(of(1, 1_011) < of(1, 1_010));
+        assert!(of(900, 1_010) < of(899, 9_000));
+    }
 
     #[test]
     fn a_newer_term_always_has_the_lower_metric() {

@@ -64,6 +64,14 @@ pub(crate) fn grave(ctx: &Ctx, what: &str, name: &str) -> Result<(), Failure> {
     typed(what, name, &mut std::io::stdin().lock(), &mut std::io::stderr())
 }
 
+/// The same for a change that can make two sites active. The risk is shown even with `--yes`.
+pub(crate) fn risky(ctx: &Ctx, risk: &str, what: &str, name: &str) -> Result<(), Failure> {
+    for line in risk.lines() {
+        let _ = writeln!(std::io::stderr(), "{}", plain(line));
+    }
+    grave(ctx, what, name)
+}
+
 /// The plan of a change.
 pub(crate) fn plan(client: &Client, ticket: &str, to: Option<&str>) -> Result<PlanView, Failure> {
     let ask = Ask::Plan { name: ticket.to_owned(), to: to.map(str::to_owned) };

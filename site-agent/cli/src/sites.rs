@@ -163,13 +163,18 @@ fn go_alone(ctx: &Ctx, client: &Client, unsigned: bool) -> Result<Exit, Failure>
     let me = &status.member;
     let others = status.members.iter().map(|m| m.name.as_str()).filter(|n| n != me);
     let others = others.collect::<Vec<_>>().join(", ");
-    let told = if unsigned { "" } else { " while they cannot reach this site" };
-    let what = format!(
-        "{me} will decide alone, and {others} lose their votes for good. If they ever run again as they \
-         were{told}, the service runs at two sites. So keep their power off until their data is deleted \
-         (docs/disaster.md)"
+    let unsigned_risk = "Without the authority, an old member forgets at each restart that it was \
+                         given up,\nand it does not tell the others.";
+    let risk = format!(
+        "Risk: if a majority of the old members ({others}) returns while it is cut off from\n\
+         {me}, the services run at two sites. No protocol can prevent that. Exclude it first:\n\
+         - keep the power of their machines off, or\n\
+         - switch them off with their fence devices, or\n\
+         - wipe their disks.\n{}",
+        if unsigned { unsigned_risk } else { "" }
     );
-    approve::grave(ctx, &what, me)?;
+    let what = format!("{me} will decide alone, and {others} lose their votes for good");
+    approve::risky(ctx, &risk, &what, me)?;
     change(ctx, client, Ask::GoAlone { unsigned }, Duration::ZERO)
 }
 

@@ -13,7 +13,7 @@ use crate::approve;
 use crate::args::pair;
 use crate::client::Client;
 use crate::client::unfit;
-use crate::codes::Exit;
+use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::limits::{HISTORY, WAIT};
 use crate::local;
@@ -63,6 +63,10 @@ pub(crate) enum TicketsCommand {
         /// Show the plan and change nothing.
         #[arg(long)]
         plan: bool,
+        /// Two sites without an arbitrator: take it here without the other site, which may still
+        /// run it.
+        #[arg(long, conflicts_with = "plan")]
+        force: bool,
     },
     /// Takes a ticket from its holder; done when its resources are stopped.
     Revoke {
@@ -76,6 +80,9 @@ pub(crate) enum TicketsCommand {
         /// Show the plan and change nothing.
         #[arg(long)]
         plan: bool,
+        /// At the holder: stop its resources without waiting for a majority.
+        #[arg(long, conflicts_with_all = ["plan", "note"])]
+        force: bool,
     },
     /// Takes a ticket back from a holder that does not give it up: waits until its lease ends.
     TakeBack {
@@ -208,6 +215,22 @@ pub(crate) fn run(ctx: &Ctx, command: TicketsCommand) -> Result<Exit, Failure> {
             show_plan(ctx, &client, &ticket, Some(&to))
         }
         T::Revoke { ticket, plan: true, .. } => show_plan(ctx, &client, &ticket, None),
+        T::Grant { ticket, to, wait, force: true, .. } => {
+            approve_force(ctx, &client, &ticket, &to)?;
+            change(ctx, &client, Ask::ForceGrant { name: ticket, wait_ms: wait.ms() }, wait.limit())
+        }
+        T::Revoke { ticket, wait, force: true, .. } => {
+            approve::ordinary(
+                ctx,
+                &format!("The resources of {ticket} stop at this site. Go on?"),
+            )?;
+            change(
+                ctx,
+                &client,
+                Ask::ForceRevoke { name: ticket, wait_ms: wait.ms() },
+                wait.limit(),
+            )
+        }
         T::Grant { ticket, to, wait, .. } => {
             approve::planned(ctx, &client, &ticket, Some(&to))?;
             let ask = Ask::Grant { name: ticket, to, wait_ms: wait.ms() };
@@ -255,6 +278,30 @@ pub(crate) fn run(ctx: &Ctx, command: TicketsCommand) -> Result<Exit, Failure> {
             small(ctx, &client, &what, Ask::RemoveTicket { name: ticket })
         }
     }
+}
+
+/// Says what a forced grant risks, and asks.
+fn approve_force(ctx: &Ctx, client: &Client, ticket: &str, to: &str) -> Result<(), Failure> {
+    let status = client.status_of_site()?;
+    if status.member != to {
+        return Err(Failure::new(
+            codes::NOT_NOW,
+            format!("this is {}, and a site can force a ticket only to itself", status.member),
+            "nothing has changed",
+            "tierce sites list",
+            format!("run the same command at {to}"),
+        ));
+    }
+    let other = status.members.iter().find(|m| m.role == "site" && m.name != to);
+    let other = other.map_or("the other site", |m| &m.name);
+    let risk = format!(
+        "Risk: {to} cannot tell whether {other} is down or only cut off. If {other} runs {ticket},\n\
+         it runs at two sites until they connect again, and their data diverges. Exclude it first:\n\
+         - switch {other} off, or\n\
+         - at {other}: tierce tickets revoke {ticket} --force\n\
+         A forced grant does not check gates, required attributes or replication lag."
+    );
+    approve::risky(ctx, &risk, &format!("{to} will take {ticket} without a majority"), to)
 }
 
 /// A change that is done as soon as it is decided.

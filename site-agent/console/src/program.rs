@@ -27,12 +27,18 @@ pub enum Fault {
     ArbitratorLost,
     /// No fault: a planned move.
     Move,
+    /// Holder and arbitrator are lost: the last site goes on alone, they return, and join anew.
+    Disaster,
 }
 
 impl Fault {
     /// Phases that it takes.
     fn phases(self) -> usize {
-        if self == Self::Cut { 2 } else { 1 }
+        match self {
+            Self::Cut => 2,
+            Self::Disaster => 3,
+            _ => 1,
+        }
     }
 
     /// As the command line has it.

@@ -57,8 +57,6 @@ impl Agent {
         self.revocations_at = Instant::now() + REVOKED_EVERY;
         let shared = self.shared.clone();
         tokio::spawn(async move {
-            // What the list said before the last restart holds while nobody can be asked.
-            stop_if_revoked(&shared);
             if let Err(why) = take_up_revocations(shared.host.link(), &shared.config()).await {
                 shared.alarm(why);
             }
@@ -132,6 +130,9 @@ async fn renew_if_due(link: &Link, config: &Config) -> Result<(), String> {
     let (tenant, now) = (tenant(config)?, SystemTime::now());
     let shown = link.tenants().into_iter().find(|c| c.identity.tenant == tenant);
     let Some(info) = shown.filter(|c| c.is_expiring(now)) else { return Ok(()) };
+    if link.is_revoked(&tenant) {
+        return Ok(()); // with the authority's folder at hand it would let itself in again
+    }
     let renewed = if let Some(dir) = config.ca.clone() {
         let pki = config.pki_dir();
         let rotated = tokio::task::spawn_blocking(move || {

@@ -15,6 +15,7 @@ mod decided;
 mod door;
 mod failed;
 mod follow;
+mod former;
 mod leave;
 mod losses;
 mod orders;
@@ -334,6 +335,7 @@ impl Agent {
             MemberEvent::SwitchOff { site, sessions } => self.switch_off(site, sessions),
             MemberEvent::Reconfigured => {
                 self.follow_timing().await;
+                self.note_sites().await;
                 self.refresh_soon();
                 self.look_at_revocations_soon();
                 self.shared.tell_changed();

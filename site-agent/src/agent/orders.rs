@@ -5,10 +5,12 @@ use std::time::Instant;
 use tierce_ticket::holder::{Able, Holder, Order, StopReason};
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::member::Input;
+use tierce_ticket::time::HolderTime;
 
 use super::Agent;
+use crate::config::TicketConfig;
 use crate::limits::GATHER;
-use crate::runner::{RunnerEvent, RunnerOrder};
+use crate::runner::{RunnerEvent, RunnerOrder, now};
 use crate::shared::{Blocked, names_of};
 use crate::told::Told;
 
@@ -26,6 +28,9 @@ impl Agent {
             Order::Stop { ticket, term, why, by } => {
                 let name = self.name(ticket).await;
                 self.note_stop(&name, why.clone());
+                // Its lease may have ended long ago: the stop budget counts from now.
+                let frozen = self.shared.config().ticket(&name).is_some_and(TicketConfig::freezes);
+                let by = if frozen { by.max(now()) } else { by };
                 RunnerOrder::Stop { ticket, name, term, why, by }
             }
             // The log of an agent that has just begun may not show the newest grant yet. What runs here is stopped
@@ -39,6 +44,7 @@ impl Agent {
                 RunnerOrder::Prepare { ticket, name: self.name(ticket).await }
             }
             Order::Lease { deadline } => {
+                let deadline = self.own_lease().unwrap_or(deadline);
                 self.deadline = deadline;
                 RunnerOrder::Lease { deadline }
             }
@@ -48,6 +54,14 @@ impl Agent {
             }
         };
         self.shared.runner.order(order);
+    }
+
+    /// The nodes of a cluster run nothing without a lease. If all tickets have loss policy freeze,
+    /// this agent gives them one for as long as it works, whatever the voters say.
+    fn own_lease(&self) -> Option<HolderTime> {
+        let config = self.shared.config();
+        let frozen = config.cluster.is_some() && config.all_freeze();
+        (frozen && self.has_session).then(|| now() + self.timing.holder_time())
     }
 
     /// The lease times in force may be others than the file's. Leases are as long as those say, so
@@ -119,6 +133,10 @@ impl Agent {
             RunnerEvent::Alive => {
                 // Lost in a full queue is not alive (R15).
                 let _ = self.shared.member.input(Input::Able(Able::Runner));
+                if let Some(deadline) = self.own_lease() {
+                    self.deadline = deadline;
+                    self.shared.runner.order(RunnerOrder::Lease { deadline });
+                }
                 return;
             }
             RunnerEvent::Started { ticket, term, took } => {

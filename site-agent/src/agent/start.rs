@@ -45,6 +45,9 @@ pub(crate) enum StartError {
     /// This node cannot act for its site.
     #[error("this node has no certificate of its site: {} is missing", .0.display())]
     Uncertified(PathBuf),
+    /// It would found a second cluster beside its old one.
+    #[error("the store is empty, and the file leaves out {0}, a site of this site's cluster")]
+    SecondCluster(String),
     /// The system.
     #[error("{what}: {source}; nothing was started; check the path, its owner and the disk")]
     Io {
@@ -84,6 +87,14 @@ impl StartError {
                 let (follows, next) = OLDER_STORE;
                 (format!("{effect}; {follows}"), "the files under `data`/store", next)
             }
+            Self::SecondCluster(site) => (
+                format!(
+                    "{effect}: a new cluster would run the services beside {site}, if it returns"
+                ),
+                "docs/disaster.md",
+                "put the store and the file back, then: tierce sites go-alone; if that site was \
+                 removed or its disks are wiped, delete `data`/known-sites",
+            ),
             Self::Uncertified(_) => (
                 format!("{effect}: it could not act for its site if the other nodes were lost"),
                 "the same folder on the node that has joined",
@@ -161,7 +172,7 @@ pub(super) fn newest(config: Config, path: &Path) -> Config {
     config
 }
 
-fn store_dir(config: &Config) -> PathBuf {
+pub(super) fn store_dir(config: &Config) -> PathBuf {
     config.data.join("store")
 }
 
@@ -175,6 +186,7 @@ pub(super) async fn start(
     for finding in check(&config).iter().filter(|f| f.level == Level::Warning) {
         tracing::warn!("{finding}");
     }
+    super::former::check(&config)?;
     let name = config.site.parse()?;
     let history = History::open(&config.data.join("index"), &config.tenant)?;
 

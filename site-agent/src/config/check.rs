@@ -192,6 +192,12 @@ impl Checker {
                 "one voter: nothing can take over when this member is lost",
                 "add a second site and an arbitrator",
             ),
+            2 if c.is_pair() => self.warn(
+                place,
+                "two voters and no arbitrator: nothing fails over by itself when a site is lost; a \
+                 person must run tierce tickets grant TICKET --to SITE --force",
+                "read docs/two-sites.md, or add an arbitrator at a third place",
+            ),
             2 => self.warn(
                 place,
                 "two voters: when either is lost or cut off, no ticket can move and, once its \
@@ -394,6 +400,7 @@ mod tests {
         );
         for (from, to, word) in [
             (zurich, "", "two voters"),
+            (zurich, "", "never fails over"),
             (zurich, fourth.as_str(), "even count"),
             ("params =", "stop-timeout = \"20s\"\nparams =", "guard steps in before"),
             ("mode = \"auto\"", "loss-policy = \"freeze\"", "go on without a ticket"),

@@ -72,6 +72,11 @@ impl MemberConfig {
 }
 
 impl TicketConfig {
+    /// Whether its services keep running when the lease ends.
+    pub(crate) fn freezes(&self) -> bool {
+        loss(self.loss_policy.as_deref()) == Ok(LossPolicy::Freeze)
+    }
+
     /// The policy, in the cluster's terms; words that are none take their default (a checked file
     /// has no such words).
     pub fn policy(&self, timing: &Timing) -> Policy {
@@ -97,6 +102,16 @@ pub(super) fn profile(word: &str) -> Option<Profile> {
 }
 
 impl Config {
+    /// Whether the members are two sites without an arbitrator.
+    pub(crate) fn is_pair(&self) -> bool {
+        self.members.len() == 2 && self.members.iter().all(|m| m.role() == Some(Role::Site))
+    }
+
+    /// Whether there are tickets, and all have loss policy freeze.
+    pub(crate) fn all_freeze(&self) -> bool {
+        !self.tickets.is_empty() && self.tickets.iter().all(TicketConfig::freezes)
+    }
+
     /// Lease times: those of the profile with what the file says otherwise.
     pub fn timing(&self) -> Timing {
         let named = self.profile.as_deref().and_then(profile);

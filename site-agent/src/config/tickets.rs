@@ -61,7 +61,7 @@ impl Checker {
             self.policy(c, t, &place);
             self.resources(t, &place, &mut resources);
             if self.cluster {
-                self.in_cluster(t, &place);
+                self.in_cluster(c, t, &place);
             }
             self.side(t, &c.site, &place);
         }
@@ -86,6 +86,16 @@ impl Checker {
                  would run them",
                 "freeze goes with mode = \"manual\" only",
             );
+        } else if c.is_pair() {
+            let next = "set mode = \"manual\" and loss-policy = \"freeze\", or add an arbitrator";
+            if p.mode != Mode::Manual {
+                let what = "two sites cannot tell a cut from a loss: this ticket never fails over \
+                            then, and its services stop at both sites";
+                self.warn(&at("mode"), what, next);
+            } else if p.loss != LossPolicy::Freeze {
+                let what = "the holder stops the services whenever the other site is away";
+                self.warn(&at("loss-policy"), what, next);
+            }
         } else if p.loss == LossPolicy::Freeze {
             let next = "use stop, unless a second copy running elsewhere does no harm";
             self.warn(&at("loss-policy"), "freeze: resources go on without a ticket", next);
@@ -207,7 +217,7 @@ impl Checker {
     }
 
     /// At a site of many nodes the agent has one of them, and the service may be on another one.
-    fn in_cluster(&mut self, t: &TicketConfig, place: &str) {
+    fn in_cluster(&mut self, c: &Config, t: &TicketConfig, place: &str) {
         let next = "put it into the site's CIB, with an rsc_ticket constraint";
         if !t.resources.is_empty() {
             self.error(place, "resources of a site with a [cluster] are that cluster's", next);
@@ -215,7 +225,16 @@ impl Checker {
         if t.address.is_some() {
             self.error(place, "the address of a site with a [cluster] is that cluster's", next);
         }
-        if t.loss_policy.as_deref().is_some_and(|policy| policy != "stop") {
+        if t.freezes() && c.is_pair() {
+            if !c.all_freeze() {
+                let what = "the tickets of a site with a [cluster] share one lease";
+                self.error(
+                    place,
+                    what,
+                    "set loss-policy = \"freeze\" for all tickets, or for none",
+                );
+            }
+        } else if t.loss_policy.as_deref().is_some_and(|policy| policy != "stop") {
             let next = "write loss-policy into the rsc_ticket constraint";
             self.error(place, "the loss-policy of a site with a [cluster] is that cluster's", next);
         }

@@ -1,5 +1,7 @@
 //! What each request does. Names and words are checked here, where they enter.
 
+mod alone;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -96,6 +98,8 @@ impl Client<'_> {
             Ask::Admit { member } => self.admit(&member).await,
             Ask::RemoveMember { member } => self.remove_member(&member).await,
             Ask::GoAlone { unsigned } => self.go_alone(unsigned).await,
+            Ask::ForceGrant { name: n, wait_ms } => self.force_grant(name(&n)?, wait_ms).await,
+            Ask::ForceRevoke { name: n, wait_ms } => self.force_revoke(name(&n)?, wait_ms).await,
             Ask::Dump { reason } => self.dump(reason).await,
             Ask::Reload => self.reload().await,
             Ask::Stop { release } => self.stop(release).await,
@@ -395,59 +399,31 @@ impl Client<'_> {
             );
             return Ok(self.done(text, index, None));
         };
-        let text = self.take_back(dir, vec![removed]).await?;
+        let text = self.take_back(dir, removed).await?;
         Ok(self.done(format!("{member} is no member any more{away}; {text}"), index, None))
     }
 
-    /// Takes the certificates of members back, and says what became of that.
-    async fn take_back(&self, dir: PathBuf, members: Vec<Name>) -> Result<String, Failure> {
-        let each = self.off_thread(move || {
-            let revoke = |member: Name| {
-                let who = Revoke::Member(member.clone());
-                match Ca::open(&dir).and_then(|ca| ca.revoke(&who)) {
-                    Ok(_) => format!("the certificates of {member} are taken back"),
-                    Err(PkiError::NothingToRevoke(_)) => {
-                        format!("{member} has no certificate that is still good")
-                    }
-                    Err(e) => format!(
-                        "the certificates of {member} are still good ({e}); next: \
-                         tierce pki revoke --ca {} --name {member}",
-                        dir.display()
-                    ),
+    /// Takes the certificates of a member back, and says what became of that.
+    async fn take_back(&self, dir: PathBuf, member: Name) -> Result<String, Failure> {
+        let revoked = self.off_thread(move || {
+            let who = Revoke::Member(member.clone());
+            match Ca::open(&dir).and_then(|ca| ca.revoke(&who)) {
+                Ok(_) => format!("the certificates of {member} are taken back"),
+                Err(PkiError::NothingToRevoke(_)) => {
+                    format!("{member} has no certificate that is still good")
                 }
-            };
-            members.into_iter().map(revoke).collect::<Vec<_>>()
+                Err(e) => format!(
+                    "the certificates of {member} are still good ({e}); next: \
+                         tierce pki revoke --ca {} --name {member}",
+                    dir.display()
+                ),
+            }
         });
-        let text = each.await?.join("; ");
+        let text = revoked.await?;
         match take_up_revocations(self.shared.host.link(), &self.shared.config()).await {
             Ok(()) => Ok(text),
             Err(why) => Ok(format!("{text}; {why}")),
         }
-    }
-
-    /// After all other members are gone for good: see `tierce_ticket`'s `member/alone.rs`.
-    async fn go_alone(&self, unsigned: bool) -> Answer {
-        let me = self.shared.name.clone();
-        let ca = self.shared.config().ca.clone();
-        if ca.is_none() && !unsigned {
-            let what =
-                "the authority's folder is not at this site: the others could not be told to stop";
-            let next = "restore its copy, name it as `ca` in agent.toml and restart the agent";
-            let nothing = "nothing has changed";
-            return Err(error(code::UNSAFE, what, nothing, "tierce sites list", next).into());
-        }
-        let read = self.shared.member.read(move |m, _| {
-            let members =
-                m.ledger().map(|l| l.configuration().0.members().map(|(_, m)| m.name.clone()));
-            members.into_iter().flatten().filter(|n| *n != me).collect::<Vec<_>>()
-        });
-        let others = read.await.ok_or_else(answer::ended)?;
-        let others = others.iter().filter_map(|n| Name::new(n.as_str()).ok()).collect();
-        let (index, _) = self.command(Command::GoAlone, None).await?;
-        let alone = format!("{} decides alone now", self.shared.name);
-        let Some(dir) = ca else { return Ok(self.done(alone, index, None)) };
-        let text = self.take_back(dir, others).await?;
-        Ok(self.done(format!("{alone}; {text}"), index, None))
     }
 
     // ----- the agent itself ----------------------------------------------------------------

@@ -106,7 +106,8 @@ impl Setting {
         let own = ticket.stop_budget.map_or(timing.stop_budget, Duration::from);
         let stop_budget = own.min(timing.stop_budget);
         let loss = match ticket.loss_policy.as_deref() {
-            Some("freeze") => Loss::Freeze,
+            // A cluster stays guarded: the agent renews its lease by itself.
+            Some("freeze") if cluster.is_none() => Loss::Freeze,
             Some("fence") => Loss::Fence,
             _ => Loss::Stop,
         };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tierce_ticket::configuration::Configuration;
 use tierce_ticket::docket::{Docket, FreeBecause, Hold, Holding, Ticket};
 use tierce_ticket::entry::{FenceTarget, LossPolicy, Mode, Policy, Proof, Regrant};
 use tierce_ticket::ids::{MemberName, SessionId, Term};
@@ -95,8 +96,23 @@ impl Scene {
     /// Without a majority: what this member holds is known until its lease ends, nothing else is.
     fn line_alone(&self, t: &Ticket) -> Line {
         let why = self.facts.why_not_quorate();
+        let (name, me) = (&t.name, &self.facts.me);
+        let frozen = t.policy.loss == LossPolicy::Freeze;
         if let Some((session, _, term)) = t.holder()
             && Some(session) == self.facts.session
+            && frozen
+            && self.run_of(t).is_some_and(|r| r.phase == "running" && r.idle.is_none())
+        {
+            return line(
+                "held",
+                "it keeps running without a lease (loss policy freeze)",
+                format!("held here, term {term}; no majority is reached: {why}"),
+                format!("before another site takes it: tierce tickets revoke {name} --force"),
+            );
+        }
+        if let Some((session, _, term)) = t.holder()
+            && Some(session) == self.facts.session
+            && !frozen
             && let Some(left) = self.lease_left()
         {
             let stopping = self.run_of(t).is_some_and(|r| r.phase.starts_with("stop"));
@@ -111,7 +127,13 @@ impl Scene {
             Some((_, site, term)) => format!("; last known: held by {site}, term {term}"),
             None => "; last known: free".to_owned(),
         };
-        let next = "ask a member that reaches a majority: tierce status";
+        let next = if self.facts.configuration.as_ref().is_some_and(Configuration::is_pair) {
+            format!(
+                "if the other site does not run it: tierce tickets grant {name} --to {me} --force"
+            )
+        } else {
+            "ask a member that reaches a majority: tierce status".to_owned()
+        };
         line("unknown", "", format!("no majority is reached: {why}{last}"), next)
     }
 

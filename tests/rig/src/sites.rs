@@ -102,6 +102,8 @@ pub struct Plan {
     pub proof: bool,
     /// Each machine has a disk of its own, which can be filled; needs `own_mounts`.
     pub disks: bool,
+    /// The arbitrator is no member, and the tickets are manual ones with loss policy freeze.
+    pub pair: bool,
     /// Lease times: a profile's name.
     pub profile: String,
     /// Seconds until a machine that gets its power back runs its programs again.
@@ -600,7 +602,7 @@ fn agent_file(plan: &Plan, site: usize, follows: bool, folder: &Path, dir: &Path
         pki.display(),
         plan.profile,
     );
-    for (n, member) in NAMES.iter().enumerate() {
+    for (n, member) in NAMES.iter().enumerate().take(if plan.pair { 2 } else { 3 }) {
         let (role, places) =
             if n == 2 { ("arbitrator", THIRD..BMCS) } else { ("site", machines(n)) };
         let places = places.take(plan.manager.nodes(0).len());
@@ -613,9 +615,10 @@ fn agent_file(plan: &Plan, site: usize, follows: bool, folder: &Path, dir: &Path
     }
     for ticket in &plan.tickets {
         let regrant = if plan.proof { "fenced" } else { "lapse" };
+        let mode = if plan.pair { "loss-policy = \"freeze\"" } else { "mode = \"auto\"" };
         let _ = write!(
             text,
-            "[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"0s\"\nregrant = \"{regrant}\"\n"
+            "[[ticket]]\nname = \"{ticket}\"\n{mode}\none-move-per = \"0s\"\nregrant = \"{regrant}\"\n"
         );
     }
     if plan.proof {

@@ -41,6 +41,9 @@ impl History {
 
     /// A client asks.
     pub fn asked(&mut self, now: u64, request: RequestId, command: &Command) {
+        if matches!(command, Command::ForceGrant { .. } | Command::ForceRevoke { .. }) {
+            return; // no majority has put it in order
+        }
         // An admission or removal that finds its work done decides nothing: it is a read.
         let read =
             matches!(command, Command::Read | Command::Admit { .. } | Command::Remove { .. });

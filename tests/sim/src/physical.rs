@@ -85,7 +85,7 @@ impl World {
             .copied()
             .filter(|t| {
                 let d = self.nodes[i].guard_d.get(t).copied().unwrap_or_default();
-                now >= d.minus(self.timing.watchdog)
+                now >= d.minus(self.timing.watchdog) && !self.unguarded.contains(t)
             })
             .collect();
         for t in due {
@@ -99,7 +99,7 @@ impl World {
         let mut homes: BTreeMap<TicketId, &MemberName> = BTreeMap::new();
         // What is paused from outside does nothing to anybody, until it goes on.
         for n in self.nodes.iter().filter(|n| !n.paused) {
-            for t in n.running.keys() {
+            for t in n.running.keys().filter(|t| !self.risked.contains(t)) {
                 if let Some(other) = homes.insert(*t, &n.name) {
                     panic!(
                         "EXCL: ticket {t} runs at {other} and at {}\n{}",

@@ -144,6 +144,10 @@ pub struct World {
     pub leader_lies: bool,
     /// Entries that leaders have forged.
     pub(crate) forged: Vec<(LogIndex, Vec<Op>)>,
+    /// Tickets that no guard stops: their loss policy is freeze.
+    pub unguarded: BTreeSet<TicketId>,
+    /// Tickets that may run twice, because an operator has taken the risk that a command names.
+    pub risked: BTreeSet<TicketId>,
     /// Steps of members so far.
     pub steps: u64,
     queue: BinaryHeap<Due>,
@@ -208,6 +212,8 @@ impl World {
             log: String::new(),
             leader_lies: false,
             forged: Vec::new(),
+            unguarded: BTreeSet::new(),
+            risked: BTreeSet::new(),
             steps: 0,
             queue: BinaryHeap::new(),
             seq: 0,
@@ -407,7 +413,8 @@ impl World {
                 );
             }
             Effect::SwitchOff { site, sessions } => self.switch_off(i, &site, sessions),
-            Effect::Reconfigured | Effect::DocketReplaced => {}
+            Effect::DocketReplaced => self.watch_terms(i),
+            Effect::Reconfigured => {}
         }
     }
 

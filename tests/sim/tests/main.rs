@@ -1,5 +1,6 @@
 //! Whole members on virtual time: stories, seeds, duties, and runs that are played again.
 
+mod alone;
 mod duties;
 mod hostile;
 mod membership;

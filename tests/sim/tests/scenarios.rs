@@ -441,48 +441,6 @@ fn a_second_loss_soon_after_the_first_is_answered_too() {
     assert!(w.run_until(5_000, |w| w.runs_at(WEB) == Some("a")), "{}", tail(&w.log));
 }
 
-/// All others are gone for good. Somebody switches them on again: they stop as soon as they learn that
-/// their certificates were taken back.
-#[test]
-fn the_last_site_goes_on_alone_and_what_comes_back_stops() {
-    for seed in 0..if cfg!(debug_assertions) { 20 } else { 300 } {
-        let mut w = World::with_ticket(seed, 2, 1, Mode::Auto);
-        let before = w.granted[&WEB];
-        let after = w.lots.below(3_000);
-        w.run_for(after);
-        w.power_off(0);
-        w.power_off(2);
-        let early = w.decide(1, Command::GoAlone);
-        assert!(matches!(early, Outcome::Refused(_)), "seed {seed}: {early:?}");
-        let after = 3_000 + w.lots.below(3_000);
-        w.run_for(after);
-        if w.lots.percent(30) {
-            w.crash(1);
-            w.start(1);
-            w.run_for(3_000); // nobody confirms its store
-        }
-        w.done(1, Command::GoAlone);
-        assert!(
-            w.run_until(5_000, |w| w.runs_at(WEB) == Some("b")),
-            "seed {seed}\n{}",
-            tail(&w.log)
-        );
-        assert!(w.granted[&WEB].generation() > before.generation(), "seed {seed}");
-
-        w.weather.cut.extend([(0, 1), (1, 0), (2, 1), (1, 2)]); // they are refused there
-        let (first, second) = if w.lots.percent(50) { (0, 2) } else { (2, 0) };
-        for i in [first, second] {
-            w.start(i);
-            let after = w.lots.below(400);
-            w.run_for(after);
-        }
-        w.step(0, Input::Revoked);
-        w.step(2, Input::Revoked);
-        w.run_for(10_000);
-        assert_eq!(w.runs_at(WEB), Some("b"), "seed {seed}\n{}", tail(&w.log));
-    }
-}
-
 #[test]
 fn observe_and_confirm_move_nothing_by_themselves() {
     for mode in [Mode::Observe, Mode::Confirm, Mode::Manual] {

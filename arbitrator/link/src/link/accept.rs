@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::conn::{self, Conn, Streams, read_hello};
 use super::hello::{Accepted, Claim, DialSeq, Hello, Incarnation};
+use super::revoked::{self, REVOKED_ALPN};
 use super::table::Inner;
 use super::{LinkEvent, STANDBY_ALPN};
 use crate::bucket::Bucket;
@@ -135,6 +136,11 @@ async fn welcome(
             server::serve(quic, ca, shown, queue, &inner.counters).await;
             Ok(())
         }
+        // It has shown no certificate, so it counts as an open handshake until it ends.
+        Admitted::Lists { tls } => {
+            revoked::serve(inner, quic, tls).await;
+            Ok(())
+        }
         Admitted::Half { site } => {
             let permit = inner.verdict_permits.try_acquire();
             let _permit = permit.map_err(|_| turn(Refusal::TooManyHandshakes, None))?;
@@ -173,6 +179,10 @@ enum Admitted {
         tenant: Tenant,
         shown: Option<CertInfo>,
     },
+    /// Somebody who swaps revocation lists.
+    Lists {
+        tls: Arc<TenantTls>,
+    },
     /// Nodes of a site that ask whether they go on.
     Half {
         site: Identity,
@@ -204,6 +214,7 @@ fn admit(inner: &Inner, quic: &quinn::Connection) -> Result<Admitted, (Refusal, 
     match (alpn, shown) {
         (None, _) => Err((Refusal::NoCommonVersion, None)),
         (Some(alpn), shown) if alpn == JOIN_ALPN => Ok(Admitted::Joiner { tenant, shown }),
+        (Some(alpn), _) if alpn == REVOKED_ALPN => Ok(Admitted::Lists { tls }),
         (Some(_), None) => Err((Refusal::NoCertificate, None)),
         (Some(alpn), Some(info))
             if ![REPORT.alpn, LEASE.alpn].contains(&&alpn[..])

@@ -24,7 +24,7 @@ use super::accept::peer_certificate;
 use super::conn::{self, Conn, Streams, read_hello};
 use super::hello::{Claim, DialSeq};
 use super::table::Inner;
-use super::{LinkEvent, PeerSpec, STANDBY_ALPN, transport};
+use super::{LinkEvent, PeerSpec, STANDBY_ALPN, revoked, transport};
 use crate::counters::Counters;
 use crate::error::{DownReason, Refusal, RefusedBy, refusal_of};
 use crate::limits::MAX_DIAL_TARGETS;
@@ -80,6 +80,7 @@ async fn dial_loop(inner: Arc<Inner>, spec: PeerSpec, changed: Arc<Notify>) {
     let settings = &inner.settings;
     let mut backoff = Backoff::new(settings.backoff_min, settings.backoff_max);
     let mut first = 0;
+    let mut swap_at = Instant::now();
     loop {
         wait_until_gone(&inner, &spec, &changed).await;
         // Never closed, so always had; waits only in a process with very many peers.
@@ -101,6 +102,12 @@ async fn dial_loop(inner: Arc<Inner>, spec: PeerSpec, changed: Arc<Notify>) {
                 first = (first + 1) % spec.addresses.len();
                 Counters::bump(&inner.counters.dials_failed);
                 tell(&inner, &spec, &failure);
+                if let Failure { remote: Some(remote), reason: Refusal::Revoked, .. } = failure
+                    && Instant::now() >= swap_at
+                    && revoked::swap(&inner, &spec.identity.tenant, remote).await.is_some()
+                {
+                    swap_at = Instant::now() + revoked::PAUSE;
+                }
             }
         }
         sleep_until(began + backoff.next()).await;

@@ -23,6 +23,7 @@ mod conn;
 mod dial;
 mod hello;
 mod limited;
+pub(crate) mod revoked;
 mod table;
 mod transport;
 mod watch;

@@ -428,6 +428,23 @@ impl Ca {
         Ok(hits.len())
     }
 
+    /// Revokes all certificates that these members have had so far, in one signed list. This
+    /// includes those that a folder restored from a backup knows nothing of.
+    pub fn retire(&self, members: &[crate::identity::Name]) -> Result<(), PkiError> {
+        let (at, mut ledger) = (unix_now(), self.ledger()?);
+        let known = ledger.entries.iter().filter_map(|entry| match entry {
+            Entry::Issued { serial, identity, not_after, .. } if *not_after > at => {
+                members.contains(&identity.name).then(|| serial.clone())
+            }
+            _ => None,
+        });
+        let unknown = members.iter().filter_map(|name| super::crl::retirement(name, at));
+        let new = known.chain(unknown).filter(|serial| !ledger.is_revoked(serial));
+        let new: Vec<Entry> = new.map(|serial| Entry::Revoked { at, serial }).collect();
+        ledger.append(&new)?;
+        self.write_crl(&ledger).map(drop)
+    }
+
     /// The list as it stands, DER; none if nothing was ever revoked.
     pub fn crl(&self) -> Result<Option<Vec<u8>>, PkiError> {
         Ok(self.settled(None)?.1.map(|list| list.der.to_vec()))

@@ -8,15 +8,18 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::PkiError;
-use super::cert::Serial;
+use super::cert::{CertInfo, Serial, sha256};
 use crate::error::at;
 use crate::files;
+use crate::identity::Name;
+use crate::limits::CERTIFICATE_BACKDATE;
 
 /// A revocation list whose signature has been checked.
 #[derive(Debug, Clone)]
@@ -59,9 +62,22 @@ impl Crl {
         Self::verify(&der, ca_der).map(Some).map_err(damaged)
     }
 
-    pub(crate) fn revokes(&self, serial: &Serial) -> bool {
-        self.revoked.contains(serial)
+    /// Whether the list names this certificate, or has retired its member since it was issued.
+    pub(crate) fn revokes(&self, cert: &CertInfo) -> bool {
+        let issued = (cert.not_before + CERTIFICATE_BACKDATE).duration_since(UNIX_EPOCH);
+        let after = issued.map_or(0, |time| time.as_secs() + 1);
+        let name = &cert.identity.name;
+        let later = retirement(name, after).zip(retirement(name, u64::MAX));
+        self.revoked.contains(&cert.serial)
+            || later.is_some_and(|(from, to)| self.revoked.range(from..=to).next().is_some())
     }
+}
+
+/// The entry that revokes all certificates issued to `name` before a time, in seconds since 1970.
+/// No certificate has such a serial number: theirs begin with 0x40 or more.
+pub(super) fn retirement(name: &Name, before: u64) -> Option<Serial> {
+    let name = sha256(name.as_str().as_bytes());
+    Serial::from_bytes(&[&[1], &name[..11], &before.to_be_bytes()].concat())
 }
 
 /// A list as PEM.

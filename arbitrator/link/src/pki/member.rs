@@ -7,7 +7,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -47,7 +47,12 @@ impl MemberDir {
         Ok(Self { info, ca, key: Arc::new(key), crl })
     }
 
-    /// The same, and refuses a certificate that the folder's own authority has not signed: its
+    /// Whether the folder's list revokes the member's own certificate.
+    pub fn is_revoked(&self) -> bool {
+        self.crl.as_ref().is_some_and(|crl| crl.revokes(&self.info))
+    }
+
+    /// The same as [`Self::load`], and refuses a certificate that the folder's own authority has not signed: its
     /// member would wait for peers for ever.
     pub fn load_signed(dir: &Path) -> Result<Self, PkiError> {
         let member = Self::load(dir)?;
@@ -126,19 +131,26 @@ pub(crate) fn write_member(
 /// Replaces the list if the authority has signed the new one and takes more back now. Gives whether it
 /// did. Without a list the authority says that it has taken nothing back.
 pub(crate) fn take_up_crl(dir: &Path, ca_der: &[u8], der: Option<&[u8]>) -> Result<bool, PkiError> {
+    // Lists come from several peers at once, and an older one must not overwrite a newer one.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _turn = crate::sync::lock(&ONE_AT_A_TIME);
     let path = dir.join(CRL_FILE);
     let damaged = |what: &str| PkiError::Damaged { path: path.clone(), what: what.to_owned() };
     let new = der.map(|der| Crl::verify(der, ca_der)).transpose().map_err(damaged)?;
     // A damaged old list is replaced: the new one is signed, the old one serves nobody.
     let old = Crl::load(&path, ca_der).unwrap_or_default();
+    // A member believes its own revocation even from an authority that has forgotten others.
+    let own = load_certificate(&dir.join(CERT_FILE)).ok().and_then(|der| CertInfo::from_der(&der));
+    let ends = |list: Option<&Crl>| list.zip(own.as_ref()).is_some_and(|(l, own)| l.revokes(own));
+    let ended = ends(new.as_ref()) && !ends(old.as_ref());
     let revoked = |list: Option<Crl>| list.map(|list| list.revoked).unwrap_or_default();
     let (new, old) = (revoked(new), revoked(old));
     let lost = old.difference(&new).count();
-    if lost > 0 {
+    if lost > 0 && !ended {
         return Err(PkiError::Forgotten { path, lost });
     }
     match der {
-        Some(der) if new.len() > old.len() => {
+        Some(der) if ended || new.len() > old.len() => {
             files::write_private(&path, to_pem(der).as_bytes()).map_err(at(&path))?;
             Ok(true)
         }

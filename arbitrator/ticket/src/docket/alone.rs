@@ -1,50 +1,144 @@
-//! The docket of a site that goes on alone, after all other members are gone for good.
+//! The docket of a site that decides without a majority, and the grants that need a person's word.
 
-use super::{Docket, SessionState, Touched};
-use crate::configuration::{Configuration, Role};
-use crate::docket::{FreeBecause, Holding};
-use crate::entry::{Entry, Payload, Proof};
-use crate::ids::{Ballot, ConfigIndex, Generation, LogIndex, MemberId};
+use std::collections::BTreeMap;
 
-/// The others may have had entries that this site does not. So many numbers are left out, or a later
-/// entry could pass for one of them.
-const GAP: u64 = 1 << 24;
+use super::{Docket, FreeBecause, Holding, SessionState, Ticket, Touched};
+use crate::entry::{Entry, LossPolicy, Op, Payload, Proof};
+use crate::generation::GAP;
+use crate::ids::{
+    Ballot, ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, SessionId, Term, TicketId,
+};
 
 impl Docket {
-    /// The same tickets, with `me` as the only voter of a new generation. Nobody holds a ticket: an
-    /// operator has said that all other members are off, and this site's own lease has ended. All later
-    /// terms are greater than all earlier ones. `None`: `me` is no site, or there were 65,535 generations.
-    pub fn of_one(&self, me: MemberId, wall_ms: u64) -> Option<Self> {
-        let own = self.configuration.member(me).filter(|m| m.role == Role::Site)?.clone();
+    /// Begins the next generation, with `me` as its only voter and the others as learners. Returns
+    /// the place of that in the ledger. `None`: `me` is no member, or no generation is left.
+    fn found(&mut self, me: MemberId, ballot: Ballot, wall_ms: u64) -> Option<Entry> {
         if self.enforces_signatures() {
             self.key_of(me)?; // a learner without a key could never open a session
         }
-        let mut next = self.clone();
-        let index = LogIndex(self.applied.0 + GAP);
-        next.applied = index;
-        next.config_index = ConfigIndex(index.0);
-        next.configuration = Configuration {
-            generation: Generation(self.configuration.generation.0.checked_add(1)?),
-            voters: [(me, own)].into(),
-            learners: std::collections::BTreeMap::new(),
-            ..self.configuration.clone()
-        };
-        for s in next.sessions.values_mut() {
+        let c = &mut self.configuration;
+        let generation = c.next_generation(me, ballot)?;
+        let index = LogIndex(self.applied.0 + GAP * u64::from(generation.0 - c.generation.0));
+        c.generation = generation;
+        c.learners.append(&mut c.voters);
+        c.voters.extend(c.learners.remove_entry(&me));
+        (self.applied, self.config_index) = (index, ConfigIndex(index.0));
+        Some(Entry { index, ballot: generation.first_ballot(), wall_ms, payload: Payload::Noop })
+    }
+
+    /// After a disaster: `me` is the only member, and nobody holds a ticket.
+    pub(crate) fn of_one(mut self, me: MemberId, ballot: Ballot, wall_ms: u64) -> Option<Self> {
+        let entry = self.found(me, ballot, wall_ms)?;
+        self.configuration.learners = BTreeMap::new();
+        for s in self.sessions.values_mut() {
             s.end(SessionState::Expired(Proof::Operator));
         }
-        let entry = Entry { index, ballot: Ballot(0), wall_ms, payload: Payload::Noop };
-        for t in next.tickets.values_mut() {
-            if let Some((session, site, _)) = t.holder() {
-                let site = site.clone();
-                t.lose(&entry, session, &site, Proof::Operator);
-            } else if let Holding::Free { because: FreeBecause::Lost { proof, .. }, .. } =
-                &mut t.holding
-            {
-                *proof = Proof::Operator;
+        for t in self.tickets.values_mut() {
+            t.free_by_operator(&entry);
+        }
+        self.forget_ended_sessions();
+        self.note_unsettled(&Touched::everything());
+        Some(self)
+    }
+
+    /// After a forced grant of `ticket` to `me`, whose agent runs as `incarnation`.
+    ///
+    /// All other tickets keep their holders. They get terms of the new generation too: if the other
+    /// site has also forced and gives way, no ticket falls back to a smaller term.
+    pub(crate) fn forced(
+        mut self,
+        (me, incarnation): (MemberId, Incarnation),
+        ticket: TicketId,
+        ballot: Ballot,
+        wall_ms: u64,
+    ) -> Option<Self> {
+        let site = self.configuration.member(me)?.name.clone();
+        let first = self.configuration.left_behind().is_none_or(|(other, _)| other == me);
+        let entry = self.found(me, ballot, wall_ms)?;
+        self.configuration.next_member.0 += 1; // see `Configuration::left_behind`
+        let new = Term::new(self.configuration.generation, entry.index);
+        for t in self.tickets.values_mut() {
+            t.last_term = new;
+            if t.id == ticket {
+                t.remember(&entry, format!("{site} forces a grant without a majority"));
+                t.free_by_operator(&entry);
+            } else if let Holding::Held { term, proof, .. } = &mut t.holding {
+                *term = new;
+                if first && *proof == Proof::Operator {
+                    *proof = Proof::Lapsed; // an earlier word says nothing of this cut
+                }
+                t.remember(&entry, format!("stays in place under term {new}"));
             }
         }
-        next.forget_ended_sessions();
-        next.note_unsettled(&Touched::everything());
-        Some(next)
+        let decide = |docket: &mut Self, op| {
+            let (index, payload) = (docket.applied.next(), Payload::Batch(vec![op]));
+            docket.apply_if(&Entry { index, payload, ..entry.clone() }, |_, _| Ok(()));
+        };
+        let supersedes = self.session_of(&site);
+        if supersedes.and_then(|s| self.session(s)).is_none_or(|s| s.incarnation != incarnation) {
+            decide(&mut self, Op::OpenSession { site: site.clone(), incarnation, supersedes });
+        }
+        let to = self.session_of(&site)?;
+        decide(&mut self, Op::Grant { ticket, to, automatic: false });
+        if let Holding::Held { proof, .. } = &mut self.tickets.get_mut(&ticket)?.holding {
+            *proof = Proof::Operator;
+        }
+        self.note_unsettled(&Touched::everything());
+        Some(self)
+    }
+
+    /// Whether the holder may start the ticket's services. Until a pair is whole again, only forced
+    /// tickets start: the other site may have forced the rest.
+    pub(crate) fn may_start(&self, ticket: TicketId) -> bool {
+        let forced = |t: &Ticket| matches!(t.holding, Holding::Held { proof: Proof::Operator, .. });
+        self.configuration.left_behind().is_none() || self.ticket(ticket).is_some_and(forced)
+    }
+
+    /// Whether silence may end this session. In a pair, a ticket with loss policy freeze outlives a
+    /// cut, and a site that has forced one ticket leaves the others where they are.
+    pub(crate) fn may_expire(&self, session: SessionId) -> bool {
+        let frozen = |t: &Ticket| t.policy.loss == LossPolicy::Freeze;
+        let c = &self.configuration;
+        // A site that was admitted with an empty store cannot take its old session over.
+        let orphan = self.keyring.owners.get(&session).is_some_and(|id| c.member(*id).is_none());
+        !c.is_pair() || orphan || (c.left_behind().is_none() && !self.held_by(session).any(frozen))
+    }
+
+    /// Why an ordinary grant to `to` could start a second copy, and what to do about it.
+    pub(crate) fn second_copy(&self, ticket: &Ticket, to: &MemberName) -> Option<String> {
+        let name = &ticket.name;
+        if let Some((_, other)) = self.configuration.left_behind() {
+            let (other, here) = (&other.name, &self.configuration.voters.values().next()?.name);
+            return Some(format!(
+                "{other} has not rejoined since a forced grant; wait for it, or at {here}: \
+                 tierce tickets grant {name} --to {here} --force"
+            ));
+        }
+        let Holding::Free { because: FreeBecause::Lost { site, proof: Proof::Lapsed, .. }, .. } =
+            &ticket.holding
+        else {
+            return None;
+        };
+        let frozen = ticket.policy.loss == LossPolicy::Freeze;
+        (frozen && site != to && self.configuration.id_of(site).is_some()).then(|| {
+            format!(
+                "{site} may still run it (loss policy freeze); grant it to {site} and move it, or \
+                 if {site} is off: tierce fence confirm {site} --note HOW_YOU_KNOW"
+            )
+        })
+    }
+}
+
+impl Ticket {
+    /// An operator says that no other site runs it.
+    fn free_by_operator(&mut self, entry: &Entry) {
+        if let Some((session, site, _)) = self.holder() {
+            let site = site.clone();
+            self.lose(entry, session, &site, Proof::Operator);
+        } else if let Holding::Free { because: FreeBecause::Lost { proof, .. }, .. } =
+            &mut self.holding
+        {
+            *proof = Proof::Operator;
+        }
     }
 }

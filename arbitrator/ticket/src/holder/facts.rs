@@ -30,6 +30,7 @@ impl Holder {
             leases: _, // digest_of_voter
             tickets,
             prepared,
+            withheld,
             next_seq: _, // only its order counts
             next_renewal,
             next_open,
@@ -49,7 +50,7 @@ impl Holder {
         (incarnation, voters.len(), timing.promise, config_index).hash(into);
         newest_named.max(settled_config).hash(into);
         (session, supersede, left_of(*inherited), left_of(*deadline)).hash(into);
-        (deadline == told, prepared, distrusted.is_some(), leaving, left).hash(into);
+        (deadline == told, prepared, withheld, distrusted.is_some(), leaving, left).hash(into);
         (next_renewal.since(now), next_open.since(now)).hash(into);
         for (id, ticket) in tickets {
             let HeldTicket {

@@ -56,6 +56,12 @@ impl Holder {
         self.reckon();
     }
 
+    /// Promises of an earlier generation start nothing in a new one, which may not be on disk yet.
+    pub(crate) fn forget_promises(&mut self) {
+        self.leases.clear();
+        (self.inherited, self.deadline) = (None, None);
+    }
+
     /// A configuration is in somebody's log. One whose place holds something else in what is final
     /// here can never become final, and no quorum of it can decide anything: it does not count.
     pub(super) fn name_configuration(&mut self, index: ConfigIndex) {

@@ -212,6 +212,8 @@ pub struct Holder {
     leases: BTreeMap<MemberId, VoterLease>,
     tickets: BTreeMap<TicketId, HeldTicket>,
     prepared: BTreeSet<TicketId>,
+    /// Tickets that an operator has revoked here without a majority.
+    withheld: BTreeSet<TicketId>,
     next_seq: RenewalSeq,
     next_renewal: HolderTime,
     next_open: HolderTime,
@@ -252,6 +254,7 @@ impl Holder {
             leases: BTreeMap::new(),
             tickets: BTreeMap::new(),
             prepared: BTreeSet::new(),
+            withheld: BTreeSet::new(),
             next_seq: RenewalSeq(1),
             next_renewal: HolderTime::default(),
             next_open: HolderTime::default(),
@@ -358,6 +361,20 @@ impl Holder {
     pub fn distrust(&mut self, why: &str) {
         self.distrusted.get_or_insert_with(|| why.to_owned());
         self.wake_all();
+    }
+
+    /// Keeps a ticket stopped for as long as the ledger shows it as this site's, or ends that.
+    pub(crate) fn withhold(&mut self, ticket: TicketId, stopped: bool) {
+        if stopped {
+            self.withheld.insert(ticket);
+        } else {
+            self.withheld.remove(&ticket);
+        }
+        self.wake(ticket);
+    }
+
+    pub(crate) fn withheld(&self) -> impl Iterator<Item = TicketId> + '_ {
+        self.withheld.iter().copied()
     }
 
     /// The site gives everything up and closes its session.

@@ -170,7 +170,7 @@ impl Holder {
         let deadline = self.ticket_deadline(h);
         let by = self.stop_at(h.stop_budget, deadline);
         let held = docket.ticket(id).map(|t| &t.holding);
-        let kept = h.freeze && phase == Phase::Running;
+        let kept = h.freeze && (phase == Phase::Running || self.withheld.contains(&id));
         let reason =
             self.reason_to_stop(now, by, held).filter(|w| !kept || *w != StopReason::LeaseEnding);
         let release_due =
@@ -179,6 +179,8 @@ impl Holder {
             reason,
             Some(StopReason::Handover | StopReason::TakenBack | StopReason::Leaving)
         );
+        // It stops now, and is released once the ledger has the revoke.
+        let reason = reason.or_else(|| self.withheld.contains(&id).then_some(StopReason::Handover));
         let session = self.session;
         let Some(h) = self.tickets.get_mut(&id) else { return false };
         // R17: a release that was asked for may come at any time, even after the handover was called
@@ -197,10 +199,16 @@ impl Holder {
             // would run under the session's deadline where its own has been forgotten with the stop.
             (Phase::Stopped | Phase::Inherited, None)
                 if going && !is_planted(Bug::TakenStarted) => {}
+            (Phase::Stopped | Phase::Inherited, None) if !docket.may_start(id) => {}
             (Phase::Stopped | Phase::Inherited, None) => {
                 h.phase = Phase::Running;
                 let other = u64::from(is_planted(Bug::OtherTermTold));
                 self.orders.push_back(Order::Run { ticket: id, term: Term(term.0 + other) });
+            }
+            // It may run without any lease, so no deadline would stop it.
+            (Phase::Inherited, Some(why)) if h.freeze && why != StopReason::LeaseEnding => {
+                h.phase = Phase::Stopping;
+                self.orders.push_back(Order::Stop { ticket: id, term, why, by });
             }
             // Until this session has a deadline of its own, the guard keeps the old one's.
             (Phase::Inherited, Some(StopReason::LeaseEnding)) => {}

@@ -41,6 +41,17 @@ impl Holder {
             let (session, _, term) = t.holder()?;
             (Some(session) == self.session).then_some((t, term, session))
         });
+        if ticket.and_then(Ticket::holder).is_none_or(|(_, site, _)| *site != self.site) {
+            self.withheld.remove(&id);
+        }
+        // A forced grant gives all tickets new terms. What runs here is adopted, not restarted.
+        let known = self.tickets.get(&id).zip(ours);
+        let adopted =
+            known.is_some_and(|(h, (_, term, _))| term.generation() > h.term.generation());
+        if adopted {
+            self.wake(id);
+            self.tickets.remove(&id);
+        }
         if let Some(h) = self.tickets.get(&id)
             && ours.is_none_or(|(_, term, _)| term != h.term)
         {
@@ -48,7 +59,7 @@ impl Holder {
         }
         if let Some((t, term, session)) = ours {
             let freeze = t.policy.loss == LossPolicy::Freeze && t.policy.mode == Mode::Manual;
-            let inherited = term.index().0 < session.0;
+            let inherited = adopted || term.index().0 < session.0;
             self.wake(id);
             let held = self.tickets.entry(id).or_insert(HeldTicket {
                 term,

@@ -17,6 +17,7 @@ use super::{Ledger, LedgerEffect, State};
 use crate::ids::{Ballot, LogIndex, MemberId};
 use crate::planted::{Bug, is_planted};
 use crate::quorum;
+use crate::time::VoterTime;
 
 /// Who has said yes in a campaign, or would.
 #[derive(Clone, Debug, Default)]
@@ -39,6 +40,11 @@ impl Ledger {
         let mixed = words.iter().fold(self.settings.seed, |h, w| mix(h ^ w));
         let wait = min + Duration::from_nanos(mixed % (spread + 1));
         self.election_at = Some(self.now + wait);
+    }
+
+    /// Does not wait for a leader: the founder of a generation knows that there is none.
+    pub(crate) fn campaign_now(&mut self, now: VoterTime) {
+        self.election_at = Some(now);
     }
 
     /// The silence has lasted too long.
@@ -83,6 +89,11 @@ impl Ledger {
     pub(super) fn may_campaign(&self) -> bool {
         let me = self.settings.me;
         let voter = self.configuration().0.is_voter(me);
+        // Both sites of a pair have forced, and the other one's generation is greater.
+        let own = self.configuration().0;
+        if own.left_behind().is_some() && self.hard.ballot.generation() > own.generation {
+            return false;
+        }
         self.settings.may_lead && (voter || self.committed_configuration().0.is_voter(me))
     }
 

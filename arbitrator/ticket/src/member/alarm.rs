@@ -133,6 +133,15 @@ pub enum Alarm {
         /// Their term.
         term: Term,
     },
+    /// Somebody has founded a second cluster under the same authority.
+    #[error(
+        "{member} belongs to another cluster of this tenant, so services may run twice; next: stop \
+         the members of the wrong cluster: tierce pki revoke --ca DIR --name NAME (docs/disaster.md)"
+    )]
+    OtherCluster {
+        /// Which member.
+        member: MemberName,
+    },
 }
 
 /// Tickets in words.

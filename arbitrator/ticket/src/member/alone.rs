@@ -1,58 +1,165 @@
-//! One site goes on alone, after all other members are gone for good. An operator's word takes the
-//! place of the majority.
+//! A site decides without a majority, on an operator's word. It founds a new generation in which it
+//! is the only voter.
 //!
-//! It is safe only if the others never run again as they were. The command that asks for it says so,
-//! and takes their certificates back: a member that comes back and learns of that stops at once
-//! (`Input::Revoked`).
+//! - After a disaster (`GoAlone`) the others are members no more. The agent revokes their
+//!   certificates, and a member that learns of that stops (`Input::Revoked`).
+//! - After a forced grant in a pair (`ForceGrant`) the other site is a learner. When it returns it
+//!   receives the new ledger, stops what it has lost, and votes again.
 
 use super::commands::refuse;
-use super::{Member, Standing};
-use crate::command::{Refusal, RefusalCode};
+use super::{Formed, Member, Standing};
+use crate::command::{Command, Outcome, Refusal, RefusalCode};
 use crate::configuration::Role;
+use crate::docket::{Docket, Holding};
 use crate::entry::FenceTarget;
 use crate::holder::Holder;
-use crate::ids::{Ballot, LogIndex};
+use crate::ids::{LogIndex, TicketName};
 use crate::ledger::{HardState, Ledger, LedgerDurable, Snapshot};
-use crate::steward::Steward;
+use crate::signature::Scheme;
 use crate::time::Now;
 use crate::timing::show;
 
+fn not_now<T>(what: impl Into<String>, next: impl Into<String>) -> Result<T, Refusal> {
+    Err(refuse(RefusalCode::NotNow, what, next))
+}
+
+fn no_such(name: &TicketName) -> Refusal {
+    refuse(RefusalCode::NoSuch, format!("there is no ticket {name}"), "tierce tickets list")
+}
+
 impl Member {
-    /// Founds the next generation of the cluster with this site as its only voter.
-    pub(super) fn go_alone(&mut self, now: Now) -> Result<LogIndex, Refusal> {
-        let no = |what: String, next: &str| Err(refuse(RefusalCode::NotNow, what, next));
-        let Some(f) = &self.formed else {
-            return no("this member has no cluster yet".to_owned(), "tierce status");
+    /// Answers the commands that need no leader. `None`: the command takes the usual way.
+    pub(super) fn decide_alone(&mut self, now: Now, command: &Command) -> Option<Outcome> {
+        let done = match command {
+            Command::GoAlone => self.go_alone(now),
+            Command::ForceGrant { name } => self.force_grant(now, name),
+            Command::ForceRevoke { name } => self.force_revoke(name),
+            _ => Err(self.needs_both_sites(command)?),
         };
-        if let Standing::Out(why) = &self.standing {
-            return no(format!("this member takes no part: {why}"), "tierce status");
+        Some(done.map_or_else(Outcome::Refused, |index| Outcome::Done { index, term: None }))
+    }
+
+    /// What an operator can do when there is no majority.
+    pub(super) fn way_without_majority(&self) -> &'static str {
+        if self.formed.as_ref().is_some_and(Formed::is_pair) {
+            "decisions need both sites; without the other one, add --force to tierce tickets grant \
+             or revoke (docs/two-sites.md)"
+        } else {
+            "tierce status shows who is missing; decisions need a majority; if the others are gone \
+             for good: tierce sites go-alone"
         }
-        if self.settings.role != Role::Site {
-            let next = "ask the agent of a site";
-            return no("an arbitrator cannot go on alone".to_owned(), next);
-        }
+    }
+
+    fn go_alone(&mut self, now: Now) -> Result<LogIndex, Refusal> {
+        let f = self.working_site()?;
         if let Some(leader) = &self.leader {
             let next = "remove lost members one by one: tierce sites remove NAME";
-            return no(format!("a majority is at work, led by {leader}"), next);
+            return not_now(format!("a majority is at work, led by {leader}"), next);
         }
-        // This site's own lease must be over, and what its voter has promised to others.
-        let own = f.holder.as_ref().and_then(Holder::deadline_d).map(|d| d.since(now.holder));
+        self.leases_ended(now, f)?;
+        let docket =
+            f.newest_docket(&*self.signing.scheme).of_one(f.me, f.ledger.ballot(), now.wall_ms);
+        self.begin_generation(now, docket)
+    }
+
+    fn force_grant(&mut self, now: Now, name: &TicketName) -> Result<LogIndex, Refusal> {
+        let (f, site) = (self.working_site()?, &self.settings.name);
+        if self.leader.is_some() && !f.has_forced() {
+            let next = "leave --force out; if the link has only just failed, try again";
+            return not_now("a majority is at work", next);
+        }
+        if !f.is_pair() {
+            let what = "--force is for two sites without an arbitrator: the other members may \
+                        have a majority";
+            let next = "if they are gone for good: tierce sites go-alone";
+            return Err(refuse(RefusalCode::Unsafe, what, next));
+        }
+        let docket = f.newest_docket(&*self.signing.scheme);
+        let ticket = docket.ticket_named(name).ok_or_else(|| no_such(name))?;
+        if !ticket.policy.prefer.is_empty() && !ticket.policy.prefer.contains(site) {
+            let what = format!("the policy of {name} does not name {site}");
+            return not_now(what, "force it at the other site");
+        }
+        self.leases_ended(now, f)?;
+        let (ticket, me) = (ticket.id, (f.me, self.settings.boot));
+        let docket = docket.forced(me, ticket, f.ledger.ballot(), now.wall_ms);
+        let index = self.begin_generation(now, docket)?;
+        if let Some(h) = self.holder_mut() {
+            h.withhold(ticket, false);
+        }
+        Ok(index)
+    }
+
+    /// Stops the ticket's services here. This founds no generation, or it could overrule the forced
+    /// grant that the operator types next at the other site.
+    fn force_revoke(&mut self, name: &TicketName) -> Result<LogIndex, Refusal> {
+        let f = self.working_site()?;
+        let ticket = f.docket.ticket_named(name).ok_or_else(|| no_such(name))?;
+        let Some((_, site, _)) = ticket.holder() else {
+            return not_now(format!("{name} is not held by any site"), "tierce tickets list");
+        };
+        if *site != self.settings.name {
+            let next = format!("at {site}: tierce tickets revoke {name} --force");
+            return not_now(format!("{site} holds {name}, and only {site} can stop it"), next);
+        }
+        let (ticket, index) = (ticket.id, f.docket.applied());
+        if let Some(h) = self.holder_mut() {
+            h.withhold(ticket, true);
+        }
+        Ok(index)
+    }
+
+    /// Both sites of a pair may have forced. Neither may give out numbers that the other one could
+    /// use for something else, or stop a service for a site that is away.
+    fn needs_both_sites(&self, command: &Command) -> Option<Refusal> {
+        let docket = self.docket()?;
+        let other = &docket.configuration().left_behind()?.1.name;
+        let refused = match command {
+            Command::SetTicket { name, .. } => docket.ticket_named(name).is_none(),
+            Command::Admit { name, .. } => name != other,
+            Command::Grant { to, .. } | Command::Move { to, .. } => to == other,
+            Command::RemoveTicket { .. } => true,
+            _ => false,
+        };
+        refused.then(|| {
+            let what = format!("{other} has not rejoined since a forced grant");
+            let next = format!("wait for it; if it is gone for good: tierce sites remove {other}");
+            refuse(RefusalCode::NotNow, what, next)
+        })
+    }
+
+    fn working_site(&self) -> Result<&Formed, Refusal> {
+        match (&self.formed, &self.standing) {
+            (None, _) => not_now("this member has no cluster yet", "tierce status"),
+            (_, Standing::Out(why)) => {
+                not_now(format!("this member takes no part: {why}"), "tierce status")
+            }
+            _ if self.settings.role != Role::Site => {
+                not_now("an arbitrator cannot go on alone", "ask the agent of a site")
+            }
+            (Some(f), _) => Ok(f),
+        }
+    }
+
+    /// This site's lease from the others must be over, and so must its promises to them.
+    fn leases_ended(&self, now: Now, f: &Formed) -> Result<(), Refusal> {
+        let own = f.holder.as_ref().and_then(Holder::deadline_d).filter(|_| !f.has_forced());
+        let own = own.map(|d| d.since(now.holder));
         let others = f.docket.open_sessions().filter(|(_, s)| s.site != self.settings.name);
         let others =
             others.map(|(id, _)| f.promises.free_at(FenceTarget::Session(id)).since(now.voter));
-        if let Some(left) = others.chain(own).max().filter(|left| !left.is_zero()) {
+        others.chain(own).max().filter(|left| !left.is_zero()).map_or(Ok(()), |left| {
             let what = format!("a lease of the old cluster may still run for {}", show(left));
-            return no(what, "ask again after that");
-        }
-        // An entry that is not known to be final may be final all the same.
-        let mut docket = f.docket.clone();
-        for entry in f.ledger.entries_between(docket.applied().next(), f.ledger.last_index()) {
-            docket.apply_signed(entry, &*self.signing.scheme);
-        }
-        let Some(docket) = docket.of_one(f.me, now.wall_ms) else {
-            return no("this member does not vote".to_owned(), "tierce sites list");
+            not_now(what, "ask again after that")
+        })
+    }
+
+    /// Replaces the ledger by one that begins with this docket.
+    fn begin_generation(&mut self, now: Now, docket: Option<Docket>) -> Result<LogIndex, Refusal> {
+        let (Some(docket), Some((_, me))) = (docket, self.identity()) else {
+            return not_now("this member does not vote", "tierce sites list");
         };
-        let (index, ballot) = (docket.applied(), Ballot(f.ledger.ballot().0 + 1));
+        let (index, ballot) = (docket.applied(), docket.configuration().generation.first_ballot());
         let snapshot = Snapshot {
             last_index: index,
             last_ballot: ballot,
@@ -62,13 +169,16 @@ impl Member {
         };
         let hard = HardState { ballot, voted_for: None, commit: index };
         let durable = LedgerDurable { hard, snapshot: Some(snapshot), entries: Vec::new() };
-        let settings = self.ledger_settings(f.me, &docket.configuration().timing);
+        let settings = self.ledger_settings(me, &docket.configuration().timing);
         if let Some(f) = &mut self.formed {
             // Its first effect replaces the docket.
             f.ledger = Ledger::new(settings, durable, now.voter);
-            f.steward = Steward::default();
+            f.ledger.campaign_now(now.voter);
+            f.steward.lead(now.voter, None);
             f.led_from = None;
+            f.holder.iter_mut().for_each(Holder::forget_promises);
         }
+        self.set_leader(None);
         // Writes that are under way say nothing of the new ledger. One write has all of it.
         self.ledger_records = 0;
         for batch in &mut self.batches {
@@ -77,5 +187,51 @@ impl Member {
         self.standing = Standing::TakingPart;
         self.checkpoint = true;
         Ok(index)
+    }
+
+    /// Gives the site that a forced grant left behind its vote back, once it has caught up.
+    pub(super) fn reunite(&mut self, now: Now) {
+        let Some(f) = self.formed.as_mut().filter(|f| f.in_charge()) else { return };
+        let Some((other, _)) = f.ledger.configuration().0.left_behind() else { return };
+        let caught_up = f.ledger.follower_progress(other).is_some_and(|p| p.0 >= f.ledger.commit());
+        if caught_up && !self.commands.has_admission() {
+            let mut whole = f.ledger.configuration().0.clone();
+            whole.voters.append(&mut whole.learners);
+            // A refusal means "not yet" (R11).
+            let _ = f.ledger.propose_configuration(now.voter, now.wall_ms, whole);
+        }
+    }
+
+    /// Asks the leader to record the revokes that this site has carried out alone.
+    pub(super) fn record_revokes(&mut self, now: Now) {
+        let (Some(docket), Some(holder)) = (self.docket(), self.holder()) else { return };
+        let tickets = holder.withheld().filter_map(|id| docket.ticket(id));
+        let open = tickets.filter(|t| matches!(t.holding, Holding::Held { handover: None, .. }));
+        let names: Vec<TicketName> = open.map(|t| t.name.clone()).collect();
+        for name in names {
+            let note = "revoked with --force".to_owned();
+            self.internal_command(now, Command::Revoke { name, note });
+        }
+    }
+}
+
+impl Formed {
+    fn is_pair(&self) -> bool {
+        self.ledger.configuration().0.is_pair() && self.ledger.committed_configuration().0.is_pair()
+    }
+
+    /// Whether this site decides alone since a forced grant.
+    pub(super) fn has_forced(&self) -> bool {
+        self.ledger.configuration().0.left_behind().is_some_and(|(other, _)| other != self.me)
+    }
+
+    /// The docket with all entries in the log: one that is not known to be final may be final.
+    fn newest_docket(&self, scheme: &dyn Scheme) -> Docket {
+        let mut docket = self.docket.clone();
+        for entry in self.ledger.entries_between(docket.applied().next(), self.ledger.last_index())
+        {
+            docket.apply_signed(entry, scheme);
+        }
+        docket
     }
 }

@@ -107,11 +107,7 @@ pub(super) fn refuse(
 
 impl Member {
     pub(super) fn local_command(&mut self, now: Now, request: RequestId, command: Command) {
-        if command == Command::GoAlone {
-            let outcome = match self.go_alone(now) {
-                Ok(index) => Outcome::Done { index, term: None },
-                Err(refusal) => Outcome::Refused(refusal),
-            };
+        if let Some(outcome) = self.decide_alone(now, &command) {
             return self.finish(Origin::Local(request), outcome);
         }
         if self.commands.full() {
@@ -167,8 +163,7 @@ impl Member {
                 let outcome = if w.sent_to.is_some() {
                     Outcome::Unknown { why: "the leader did not answer in time".to_owned() }
                 } else {
-                    let next = "tierce status shows who is missing; decisions need a majority; if the \
-                                others are gone for good: tierce sites go-alone";
+                    let next = self.way_without_majority();
                     Outcome::Refused(refuse(
                         RefusalCode::NoQuorum,
                         "no leader was found in time",

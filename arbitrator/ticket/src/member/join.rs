@@ -20,6 +20,7 @@ use crate::command::{Outcome, Refusal, RefusalCode};
 use crate::configuration::{Configuration, MemberInfo, Role};
 use crate::durable::{Durable, Record};
 use crate::entry::{Entry, Payload};
+use crate::generation::GAP;
 use crate::ids::{
     Ballot, ClusterId, ConfigIndex, Generation, Incarnation, LogIndex, MemberId, MemberName,
     StoreId,
@@ -133,6 +134,10 @@ impl Member {
             peer.cluster = cluster;
             self.compare_files(from, hello);
             self.compare_clocks(now, from, hello);
+            if cluster != ClusterId::default() && self.identity().is_some_and(|i| i.0 != cluster) {
+                let alarm = Alarm::OtherCluster { member: from.clone() };
+                self.alarm_once(&format!("other cluster {from}"), alarm);
+            }
             self.try_to_found(now); // first: the answer below leaves with the standing after it
         }
         // What a hello tells is remembered, be it an answer or not: what is said next may rest on it.
@@ -166,7 +171,12 @@ impl Member {
     /// that is as new as all that is known here, this member was removed while it heard nothing.
     fn hear_of_removal(&mut self, cluster: ClusterId, at: ConfigIndex) {
         let known = |f: &Formed| f.cluster == cluster && at >= f.ledger.configuration().1;
-        if self.standing == Standing::TakingPart && self.formed.as_ref().is_some_and(known) {
+        // A member that has just started must not form a majority of an older generation first.
+        let overtaken = |f: &Formed| at.0 >= f.ledger.last_index().0 + GAP / 2;
+        let listens = self.standing == Standing::TakingPart
+            || (self.standing == Standing::Confirming
+                && self.formed.as_ref().is_some_and(overtaken));
+        if listens && self.formed.as_ref().is_some_and(known) {
             self.out(Alarm::Removed);
         }
     }
@@ -217,8 +227,8 @@ impl Member {
 
     // ----- founding ----------------------------------------------------------------------
 
-    fn try_to_found(&mut self, now: Now) {
-        if self.formed.is_some() {
+    pub(super) fn try_to_found(&mut self, now: Now) {
+        if self.standing != Standing::Unformed {
             return;
         }
         let Some(plan) = &self.settings.plan else { return };

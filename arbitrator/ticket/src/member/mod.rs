@@ -380,6 +380,9 @@ impl Member {
                 member.out(Alarm::OlderStore { own, seen, by });
             }
             member.pump(now);
+        } else {
+            member.try_to_found(now); // a cluster of one gets no hello
+            member.pump(now);
         }
         Ok(member)
     }

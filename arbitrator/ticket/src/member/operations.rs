@@ -67,7 +67,7 @@ impl Member {
                 Ok(ops)
             }
             Command::Signed { statements, note } => self.signed_ops(now, statements, &note),
-            Command::GoAlone => {
+            Command::GoAlone | Command::ForceGrant { .. } | Command::ForceRevoke { .. } => {
                 let next = "ask the agent of the site that is left";
                 Err(refuse(RefusalCode::Invalid, "no other member can decide this", next))
             }
@@ -158,6 +158,9 @@ impl Member {
     fn grant_ops(&self, now: Now, name: &TicketName, to: &MemberName) -> Result<Vec<Op>, Refusal> {
         self.check_site(to)?;
         let t = self.ticket(name)?;
+        if let Some(why) = self.docket().and_then(|d| d.second_copy(t, to)) {
+            return Err(refuse(RefusalCode::Unsafe, format!("{name} could run at two sites"), why));
+        }
         if let Some((_, site, _)) = t.holder() {
             let next = format!("tierce tickets move {name} --to {to}");
             return Err(refuse(RefusalCode::NotNow, format!("{site} holds {name}"), next));

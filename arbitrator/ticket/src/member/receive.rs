@@ -142,6 +142,10 @@ impl Member {
             verdict: Verdict::Refused(why),
         };
         let Some(f) = &mut self.formed else { return refuse(Refused::NotReady) };
+        // A forced grant counts once it is on disk, and until a greater generation is heard.
+        if f.has_forced() && !f.in_charge() {
+            return refuse(Refused::NotReady);
+        }
         let (configuration, index) = f.ledger.configuration();
         let promise = configuration.timing.promise;
         f.promises.renew(now.voter, renew, &f.docket, index, promise)

@@ -108,7 +108,8 @@ impl Member {
 
     /// Begins the rule if every voter has offered a key over its present connection.
     fn enforce_signatures(&mut self, now: Now, own: PublicKey) {
-        let Some(f) = &mut self.formed else { return };
+        // After a forced grant the other site will vote again, so its key is needed too.
+        let Some(f) = self.formed.as_mut().filter(|f| !f.has_forced()) else { return };
         let keys = f.ledger.configuration().0.voters.iter().map(|(id, info)| {
             let offer = self.peers.get(&info.name).and_then(|p| p.key);
             let (from, key) = if *id == f.me { (f.me, own) } else { offer? };

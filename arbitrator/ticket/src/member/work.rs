@@ -41,6 +41,7 @@ impl Member {
                     self.run_silence(now);
                     busy |= self.run_holder(now);
                     busy |= self.run_admission(now);
+                    self.reunite(now);
                 }
             }
             self.run_commands(now);
@@ -382,7 +383,10 @@ impl Member {
 
     pub(super) fn holder_request(&mut self, now: Now, request: &Request) {
         match *request {
-            Request::Renew(renew) => self.renew_everywhere(now, renew),
+            Request::Renew(renew) => {
+                self.renew_everywhere(now, renew);
+                self.record_revokes(now);
+            }
             // An opening must name the session of the process before, or that one's tickets would
             // only be lost with it.
             Request::Open(_) if !self.knew_the_present => {}

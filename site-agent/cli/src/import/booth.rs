@@ -280,6 +280,16 @@ impl Import<'_> {
         first.map_or("", |m| m.name.as_str())
     }
 
+    fn is_pair(&self) -> bool {
+        self.members.len() == 2 && self.members.iter().all(|m| m.entry.key == "site")
+    }
+
+    /// Whether the ticket outlives a cut. The tickets of a cluster do so together or not at all.
+    fn freezes(&self, ticket: &Ticket) -> bool {
+        let all = self.file.tickets.iter().all(|t| t.manual);
+        self.is_pair() && ticket.manual && (all || self.args.manager == Manager::None)
+    }
+
     fn budget(&self, ticket: &Ticket) -> Option<Duration> {
         let time = self.time_to_stop(ticket);
         (!time.is_zero() && time < self.timing.stop_budget).then_some(time)
@@ -353,6 +363,10 @@ impl Import<'_> {
         page.line("[[ticket]]");
         page.key("name", ticket.name.as_str());
         page.key("mode", if ticket.manual { "manual" } else { "auto" });
+        if self.freezes(ticket) {
+            page.line("# It keeps running when the other site is away: docs/two-sites.md.");
+            page.key("loss-policy", "freeze");
+        }
         if !ticket.manual {
             page.line("# booth moves a ticket whenever it is lost; without this line, once an hour at the most.");
             page.key("one-move-per", "0s");
@@ -373,7 +387,8 @@ impl Import<'_> {
 
     fn compare(&self, ticket: &Ticket) -> Compared {
         let budget = self.budget(ticket).unwrap_or(self.timing.stop_budget);
-        let after = Worth::here(&self.timing, budget, ticket.manual);
+        let mut after = Worth::here(&self.timing, budget, ticket.manual || self.is_pair());
+        after.cut.take_if(|_| self.freezes(ticket));
         Compared { name: ticket.name.clone(), before: Worth::with_booth(ticket), after }
     }
 }

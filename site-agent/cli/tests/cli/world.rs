@@ -11,11 +11,18 @@ use tempfile::TempDir;
 use super::support::{Run, tierce, tierce_at};
 
 pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
+const SITES: [&str; 2] = ["paris", "rome"];
 
 /// A daemon that ends with the test.
 pub(crate) struct Daemon(Child);
 
 impl Daemon {
+    /// Sends it a signal, by name.
+    pub(crate) fn signal(&self, signal: &str) {
+        let kill = format!("kill -{signal} {}", self.0.id());
+        assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+    }
+
     fn start(args: &[&str], log: &Path) -> Self {
         let log = std::fs::File::create(log).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_tierce"))
@@ -58,6 +65,13 @@ impl Cluster {
     /// Forms it, with these lines on tickets in both files; `{site}` and `{dir}` are filled in.
     /// `prepare` puts into the directory what they need.
     pub(crate) fn form(tickets: &str, prepare: impl FnOnce(&Path)) -> Self {
+        let cluster = Self::of(3, tickets, prepare);
+        until("the cluster", || tierce_at(&cluster.paris, &["status", "--linear"]));
+        cluster
+    }
+
+    /// The same with the first `members` of paris, rome and zurich.
+    pub(crate) fn of(members: usize, tickets: &str, prepare: impl FnOnce(&Path)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         prepare(dir.path());
         let at = |name: &str| dir.path().join(name);
@@ -80,14 +94,14 @@ impl Cluster {
         let add = ["arbitrator", "tenant", "add", "shop", "--data", text(&z)];
         tierce(&[&add[..], &["--member-dir", text(&zm)]].concat()).ok();
         let (paris, rome) = (at("paris/control.sock"), at("rome/control.sock"));
-        let sites = ["paris", "rome"].map(|name| {
-            let file = site(dir.path(), name, ports, tickets);
-            let log = at(&format!("{name}.log"));
-            Some(Daemon::start(&["agent", "run", "--config", text(&file)], &log))
-        });
-        let mut cluster = Self { ports, paris, rome, sites, arbitrator: None, dir };
-        cluster.start_arbitrator();
-        until("the cluster", || tierce_at(&cluster.paris, &["status", "--linear"]));
+        let mut cluster = Self { ports, paris, rome, sites: [None, None], arbitrator: None, dir };
+        for (n, name) in SITES.into_iter().enumerate().take(members) {
+            site(cluster.dir.path(), name, &ports[..members], tickets);
+            cluster.start_site(n);
+        }
+        if members == 3 {
+            cluster.start_arbitrator();
+        }
         until("the ticket", || tierce_at(&cluster.paris, &["tickets", "show", "web"]));
         cluster
     }
@@ -96,9 +110,9 @@ impl Cluster {
         self.dir.path().join(name)
     }
 
-    pub(crate) fn start_paris(&mut self) {
-        let (file, log) = (self.at("paris.toml"), self.at("paris.log"));
-        self.sites[0] = Some(Daemon::start(&["agent", "run", "--config", text(&file)], &log));
+    pub(crate) fn start_site(&mut self, n: usize) {
+        let [file, log] = ["toml", "log"].map(|end| self.at(&format!("{}.{end}", SITES[n])));
+        self.sites[n] = Some(Daemon::start(&["agent", "run", "--config", text(&file)], &log));
     }
 
     pub(crate) fn start_arbitrator(&mut self) {
@@ -116,7 +130,7 @@ impl Cluster {
 }
 
 /// A file for a site. There is no guard: the words are tested here.
-fn site(dir: &Path, name: &str, ports: [u16; 3], tickets: &str) -> PathBuf {
+fn site(dir: &Path, name: &str, ports: &[u16], tickets: &str) -> PathBuf {
     let port = if name == "paris" { ports[0] } else { ports[1] };
     let root = dir.display();
     let mut file = format!(
@@ -124,7 +138,7 @@ fn site(dir: &Path, name: &str, ports: [u16; 3], tickets: &str) -> PathBuf {
          listen = \"127.0.0.1:{port}\"\nprofile = \"metro-fast\"\nrecorder = \"{root}/rec\"\n\
          ocf-root = \"{root}/ocf\"\nguard = {{ last-resort = \"off\" }}\n"
     );
-    for (port, member) in ports.into_iter().zip(["paris", "rome", "zurich"]) {
+    for (port, member) in ports.iter().zip(["paris", "rome", "zurich"]) {
         let role = if member == "zurich" { "arbitrator" } else { "site" };
         let _ = write!(
             file,

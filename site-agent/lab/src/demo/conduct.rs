@@ -6,6 +6,8 @@
 //! is one period of the client. The allowance is added to all of them alike: the demo shares its
 //! machine with whatever else runs there.
 
+mod disaster;
+
 use std::time::Duration;
 
 use tierce_ticket::timing::{Profile, Timing};
@@ -88,6 +90,7 @@ impl Conductor {
                     self.cut().await?;
                     self.heal().await?;
                 }
+                Fault::Disaster => self.disaster().await?,
                 Fault::Move => self.planned().await?,
                 Fault::ArbitratorLost => self.arbitrator_lost().await?,
                 Fault::Kill => self.agent_killed().await?,

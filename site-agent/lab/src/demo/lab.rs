@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, geteuid};
+use tierce_link::pki::MemberDir;
 use tierce_link::{Ca, Name, Role, Tenant};
 use tierce_ticket::timing::Profile;
 
@@ -131,21 +132,65 @@ impl Lab {
     /// Certificates, the resource agent, one file per site, and the arbitrator's tenant.
     pub(super) fn write(&self, wiring: &Wiring) -> Result<(), Trouble> {
         let tenant = Tenant::new(&self.tenant).map_err(trouble("the tenant"))?;
-        let ca = Ca::init(&self.path("ca"), &tenant).map_err(trouble("the authority"))?;
-        for (member, role) in NAMES.into_iter().zip([Role::Site, Role::Site, Role::Arbitrator]) {
-            let dir = if role == Role::Site {
-                self.path(member).join("pki")
-            } else {
-                self.path("arbitrator-pki")
-            };
-            let name = Name::new(member).map_err(trouble("a member's name"))?;
-            ca.issue_to(role, &name, &dir).map_err(trouble("a certificate"))?;
+        Ca::init(&self.authority(0), &tenant).map_err(trouble("the authority"))?;
+        for member in 0..MEMBERS {
+            self.certify(member, 0)?;
         }
+        self.copy_authority(0, 1).map_err(trouble("the authority's backup"))?;
         self.write_agent().map_err(trouble("the resource agent"))?;
         for (site, name) in SITES.iter().enumerate() {
             let path = self.path(&format!("{name}.toml"));
             fs::write(&path, self.file(site, wiring)).map_err(trouble("a site's file"))?;
         }
+        Ok(())
+    }
+
+    /// Each site has a copy of the authority's folder, so that either can be the last one.
+    fn authority(&self, site: usize) -> PathBuf {
+        self.path(&format!("ca-{}", SITES[site]))
+    }
+
+    fn copy_authority(&self, from: usize, to: usize) -> std::io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(self.authority(to))?;
+        for file in fs::read_dir(self.authority(from))? {
+            let file = file?;
+            fs::copy(file.path(), self.authority(to).join(file.file_name()))?;
+        }
+        Ok(())
+    }
+
+    /// Whether a member has stored a list that revokes its own certificate.
+    pub(super) fn has_list(&self, member: usize) -> bool {
+        let mut dir = self.path(NAMES[member]);
+        if member == THIRD {
+            dir = dir.join("tenants").join(&self.tenant);
+        }
+        MemberDir::load(&dir.join("pki")).is_ok_and(|member| member.is_revoked())
+    }
+
+    /// Deletes the data of a member that is down. The authority at site `by` certifies it anew.
+    pub(super) fn wipe(&self, member: usize, by: usize) -> Result<(), Trouble> {
+        let data = self.path(NAMES[member]);
+        if member == THIRD {
+            fs::remove_dir_all(data).map_err(trouble("the arbitrator's old data"))?;
+            return self.certify(member, by);
+        }
+        for folder in ["store", "index", "pki"] {
+            fs::remove_dir_all(data.join(folder)).map_err(trouble("a site's old data"))?;
+        }
+        self.certify(member, by)?;
+        self.copy_authority(by, member).map_err(trouble("the authority's backup"))
+    }
+
+    fn certify(&self, member: usize, by: usize) -> Result<(), Trouble> {
+        let ca = Ca::open(&self.authority(by)).map_err(trouble("the authority"))?;
+        let name = Name::new(NAMES[member]).map_err(trouble("a member's name"))?;
+        let issue =
+            |role, dir: PathBuf| ca.issue_to(role, &name, &dir).map_err(trouble("a certificate"));
+        if member != THIRD {
+            return issue(Role::Site, self.path(NAMES[member]).join("pki")).map(drop);
+        }
+        issue(Role::Arbitrator, self.path("arbitrator-pki"))?;
         // A folder that is there keeps its owner. One that is made would belong to the user tierce, who may
         // not enter the folder around it.
         fs::create_dir(self.path(ARBITRATOR)).map_err(trouble("the arbitrator's folder"))?;
@@ -181,12 +226,13 @@ impl Lab {
         let mut text = format!(
             "# Written by tierce demo.\n\
              tenant = \"{tenant}\"\nsite = \"{name}\"\ndata = {data}\nlisten = \"{listen}\"\n\
-             profile = \"{profile}\"\nocf-root = {ocf}\nrecorder = {recorder}\n\n\
+             profile = \"{profile}\"\nca = {ca}\nocf-root = {ocf}\nrecorder = {recorder}\n\n\
              [guard]\nlast-resort = \"kill\"\nprogram = [{exe}, \"guard\"]\n",
             tenant = self.tenant,
             data = quoted(&self.path(name)),
             listen = self.listens[site],
             profile = w.profile,
+            ca = quoted(&self.authority(site)),
             ocf = quoted(&self.path("ocf")),
             recorder = quoted(&self.path(&format!("recorder-{name}"))),
             exe = quoted(&self.exe),

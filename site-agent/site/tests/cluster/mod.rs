@@ -3,6 +3,7 @@
 mod changes;
 mod machines;
 mod pacemaker;
+mod pair;
 mod redis;
 mod service;
 mod sites;

@@ -86,6 +86,10 @@ impl Import<'_> {
         let profile = self.profile;
         match entry.key {
             "ticket" => info("a [[ticket]]; it is free until somebody grants it, as with booth"),
+            "mode" if self.freezes(ticket) => info(
+                "mode = \"manual\" and loss-policy = \"freeze\": the holder keeps it through a cut, as \
+                 with booth; if its agent restarts while it is alone, it needs a forced grant",
+            ),
             "mode" if ticket.manual => warning(
                 "mode = \"manual\"; with booth such a ticket never expires, here a site that is cut off from \
                  the majority stops what depends on it",
@@ -171,14 +175,22 @@ impl Import<'_> {
         let mut found = Vec::new();
         let mut say =
             |key: &str, (level, what): Said| found.push(Finding::new(None, key, level, what));
-        if self.members.len() == 2 {
-            say(
-                "arbitrator",
-                warning(
-                    "there is none: of two members neither has a majority alone, so each cut between them stops \
-                     what depends on tickets at both, manual ones as well; run an arbitrator at a third place",
-                ),
+        if self.is_pair() {
+            let cut = if self.file.tickets.iter().all(|t| self.freezes(t)) {
+                "the holder keeps running through a cut"
+            } else {
+                "each cut stops the tickets without loss-policy freeze: make all tickets manual, or \
+                 run an arbitrator at a third place"
+            };
+            let what = format!(
+                "there is none, so nothing fails over by itself; {cut}; when a site is lost: \
+                 tierce tickets grant TICKET --to SITE --force (docs/two-sites.md)"
             );
+            say("arbitrator", warning(what));
+        } else if self.members.len() == 2 {
+            let what = "the only site stops its services whenever the arbitrator is away; add a \
+                        second site, or leave the arbitrator out";
+            say("arbitrator", warning(what));
         }
         if self.file.one("authfile").is_none() {
             let what = format!(

@@ -254,6 +254,23 @@ ticket = web\n";
 }
 
 #[test]
+fn manual_tickets_of_two_sites_outlive_a_cut_unless_their_cluster_has_automatic_ones() {
+    let pair = "site = 192.0.2.1\nsite = 192.0.2.2\nticket = nfs\nmode = manual\n";
+    for (more, manager, frozen) in [
+        ("", "pacemaker", true),
+        ("ticket = web\n", "none", true),
+        ("ticket = web\n", "tierce", false),
+    ] {
+        let words = format!("b.conf --site 192.0.2.1 --manager {manager}");
+        let made = imported(&format!("{pair}{more}"), &words);
+        assert_eq!(made.text.contains("loss-policy = \"freeze\""), frozen, "{}", made.text);
+        assert_eq!(made.tickets[0].after.cut.is_none(), frozen);
+        assert!(made.tickets.iter().all(|t| t.after.takeover.is_none()));
+        assert!(made.findings.iter().any(|f| f.what.contains("--force")));
+    }
+}
+
+#[test]
 fn a_file_goes_to_booth_and_comes_back_the_same_with_every_profile() {
     for profile in ["metro-fast", "lan", "wan", "cautious"] {
         let first =

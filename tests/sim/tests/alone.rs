@@ -267,6 +267,8 @@ fn a_site_with_an_empty_disk_is_admitted_after_a_forced_grant() {
     let (store, addresses) = (StoreId::default(), vec!["a:1".to_owned()]);
     w.done(1, Command::Admit { name: name("a"), role: Role::Site, store, addresses });
     whole(&mut w);
+    w.done(1, grant("db", "a"));
+    runs(&mut w, DB, &[0], 1_000);
 }
 
 #[test]
@@ -388,5 +390,25 @@ fn an_old_majority_that_reaches_the_survivor_stops_even_without_the_authority() 
         w.run_for(5_000);
         let standing = w.nodes[0].member.as_ref().map(Member::standing);
         assert!(matches!(standing, Some(Standing::Out(_))), "{}", tail(&w.log));
+    }
+}
+
+#[test]
+fn the_service_runs_on_while_the_lost_members_are_admitted_anew() {
+    for seed in seeds() {
+        let mut w = World::with_ticket(seed, 2, 1, Mode::Auto);
+        recover(&mut w, 1, &[0, 2]);
+        w.log.clear();
+        for i in if seed % 2 == 0 { [0, 2] } else { [2, 0] } {
+            w.wipe(i);
+            w.start(i);
+            pause(&mut w, 100..2_000);
+            let (name, role) = (w.nodes[i].name.clone(), w.nodes[i].role);
+            w.done(1, Command::Admit { name, role, store: StoreId::default(), addresses: vec![] });
+        }
+        w.run_for(2_000);
+        assert!(!w.log.contains("Stop {"), "{}", tail(&w.log));
+        w.power_off(1);
+        runs(&mut w, WEB, &[0], 3_000);
     }
 }

@@ -321,6 +321,12 @@ impl Holder {
         voters: BTreeSet<MemberId>,
         timing: Timing,
     ) {
+        // A second voter has promised nothing yet. The deadline stays valid meanwhile: each majority
+        // of the two includes the first one.
+        if self.voters.len() == 1 && voters.len() == 2 && self.voters.is_subset(&voters) {
+            self.cap_frozen();
+            self.inherited = self.deadline;
+        }
         self.config_index = index;
         self.name_configuration(index);
         self.leases.retain(|v, _| voters.contains(v));

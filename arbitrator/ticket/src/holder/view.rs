@@ -141,7 +141,7 @@ impl Holder {
     }
 
     /// What a new session inherits is not for tickets that are being taken back.
-    fn cap_frozen(&mut self) {
+    pub(super) fn cap_frozen(&mut self) {
         let capped = |(id, h): (&TicketId, &HeldTicket)| {
             let frozen = !h.frozen.is_empty() && h.capped.is_none();
             frozen.then(|| (*id, self.ticket_deadline(h).unwrap_or_default()))

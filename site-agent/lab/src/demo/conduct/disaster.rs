@@ -27,9 +27,7 @@ impl Conductor {
 
     async fn go_alone(&mut self, lost: usize) -> Result<(), Trouble> {
         let what = "the holder and the arbitrator are lost";
-        let mut begun = self.begin_unplanned("disaster", what).await?;
-        begun.phase.predicted.most += self.timing().election + ASK_EVERY;
-        begun.phase.predicted.why.push_str(", and an operator who types at once");
+        let begun = self.begin_unplanned("disaster", what).await?;
         self.jitter().await;
         for member in [THIRD, lost] {
             self.lab.kill(member)?;

@@ -66,7 +66,7 @@ impl Scene {
         let severity =
             if !all.is_empty() && all.len() == tickets.len() { Degraded } else { Unknown };
         let text = format!("no majority is reached: {}", f.why_not_quorate());
-        all.push(general(severity, Cause::NoMajority, text, next_alone(&f.standing)));
+        all.push(general(severity, Cause::NoMajority, text, next_alone(f)));
         all
     }
 

@@ -162,10 +162,14 @@ pub(crate) fn verdict(findings: &[Finding]) -> &'static str {
     findings.first().map_or("ok", |worst| worst.severity.word())
 }
 
-pub(super) fn next_alone(standing: &Standing) -> String {
-    match standing {
-        Standing::Unformed => "start the other members; tierce sites list shows which are missing",
-        Standing::Out(_) => "tierce sites list at another member",
+pub(super) fn next_alone(facts: &crate::facts::Facts) -> String {
+    match (&facts.standing, &facts.configuration) {
+        (Standing::Unformed, _) => "start the other members; tierce sites list shows which are missing",
+        (Standing::Out(_), _) => "tierce sites list at another member",
+        (_, Some(members)) if members.is_pair() => {
+            "bring the other site back; for a ticket that neither site runs: \
+             tierce tickets grant TICKET --to SITE --force"
+        }
         _ => {
             "tierce status at another member; if all others are gone for good: tierce sites go-alone"
         }

@@ -11,10 +11,11 @@ use super::sites::{plan, served, wait};
 
 fn cut_force_and_heal(manager: Manager) {
     let (sites, place) = served(&Plan { pair: true, ..plan(0, manager) });
+    let starts = sites.witness("web").lives().len();
     sites.cut(0, true);
     std::thread::sleep(Duration::from_secs(10)); // beyond every lease
     assert_eq!(sites.places("web"), [place], "{}", sites.tails());
-    assert_eq!(sites.witness("web").lives().len(), 1, "it was stopped{}", sites.tails());
+    assert_eq!(sites.witness("web").lives().len(), starts, "it was stopped{}", sites.tails());
     let force = Ask::ForceGrant { name: "web".into(), wait_ms: 30_000 };
     for site in [0, 1] {
         let done = sites.ask(sites.acting(site).unwrap().0, &force);

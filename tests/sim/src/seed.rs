@@ -284,6 +284,7 @@ fn prove_down(w: &mut World, id: TicketId, t: u64) {
         w.power_off(i);
         w.start(i);
         assert!(w.run_until(15 * t, World::all_take_part), "a restarted site comes back");
+        w.run_for(t); // a site signs only for a session that it has seen end (R21)
         let note = "it was cut from power".to_owned();
         let confirm = Command::ConfirmDown { site, proof: Proof::Fenced, note };
         let outcome = w.decide(0, confirm);

@@ -48,3 +48,14 @@ fn fails(seed: u64, faults: usize) -> Option<String> {
         lines.join("\n")
     ))
 }
+
+#[test]
+fn a_liar_that_leads_forges_entries_and_nothing_breaks() {
+    let forged = |seed| {
+        let setting = Setting::of(seed);
+        let plan = tierce_sim::lies::with_a_liar(seed, &setting, draw(seed, &setting, 20));
+        let shown = run(seed, &plan, false).unwrap_or_else(|e| panic!("seed {seed}: {}", e.what));
+        shown.faults.contains_key("forged-entry")
+    };
+    assert!((1..30).any(forged));
+}

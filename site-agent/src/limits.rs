@@ -38,6 +38,10 @@ pub const ROOM_EVERY: Duration = Duration::from_secs(1);
 /// What it asks of its service manager each time, so that it is not taken for one that hangs.
 pub const ROOM_PATIENCE: Duration = Duration::from_secs(30);
 
+/// A command looks this long for the agent that acts: a hand-over fits into it.
+pub const RELAY_PATIENCE: Duration = Duration::from_secs(3);
+/// An agent that hands over to another node waits at most this long for one more renewal.
+pub const LAST_RENEWAL: Duration = Duration::from_secs(1);
 /// An agent that stands by tries so often to reach its node again.
 pub const TURN_RETRY: Duration = Duration::from_millis(100);
 /// Writes to the site's journal that may be under way: as many as a member may have.

@@ -162,9 +162,14 @@ impl Line {
         Ok(Self { endpoint, conn })
     }
 
+    /// A new stream; nothing: the connection has ended.
+    pub(crate) async fn stream(&self) -> Option<(quinn::SendStream, quinn::RecvStream)> {
+        self.conn.open_bi().await.ok()
+    }
+
     /// One question on a stream of its own; nothing: the connection has ended, or the answer is too large.
     pub(crate) async fn ask(&self, request: &[u8], largest: usize) -> Option<Vec<u8>> {
-        let (mut send, mut recv) = self.conn.open_bi().await.ok()?;
+        let (mut send, mut recv) = self.stream().await?;
         send.write_all(request).await.ok()?;
         send.finish().ok()?;
         recv.read_to_end(largest).await.ok()

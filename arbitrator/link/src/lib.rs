@@ -34,6 +34,7 @@ pub mod lease;
 pub mod limits;
 pub mod link;
 pub mod pki;
+pub mod relay;
 pub mod report;
 mod sync;
 mod tls;

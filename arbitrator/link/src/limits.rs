@@ -64,6 +64,8 @@ pub const MAX_REPORT_BYTES: usize = 64 << 20;
 pub const MAX_FOLLOWERS: usize = 128;
 /// Time for one of their questions, on either side, and for a new connection.
 pub const LEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time to connect to the agent that acts, for a command that another node passes on.
+pub const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest question and answer: 10,000 tickets fit.
 pub const MAX_LEASE_BYTES: usize = 2 << 20;
 /// Whoever waits for an answer shows this often that he is there: the shortest profile ends

@@ -34,6 +34,7 @@ use crate::join::JOIN_ALPN;
 use crate::lease::LEASE;
 use crate::limits::TenantQuota;
 use crate::pki::{CertInfo, Crl, Fingerprint, MemberDir, PkiError, identity_of};
+use crate::relay::RELAY;
 use crate::report::REPORT;
 use crate::sync::{lock, read, write};
 use crate::verdict::VERDICT;
@@ -161,7 +162,7 @@ pub(crate) fn server_config(
     config.alpn_protocols = alpns
         .iter()
         .cloned()
-        .chain([JOIN_ALPN, VERDICT.alpn, REPORT.alpn, LEASE.alpn].map(Vec::from))
+        .chain([JOIN_ALPN, VERDICT.alpn, REPORT.alpn, LEASE.alpn, RELAY.alpn].map(Vec::from))
         .collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -75,3 +75,24 @@ async fn a_node_that_stands_by_tells_its_part_and_is_no_member() {
     assert!(told.starts_with(b"n2 to rome: "));
     drop((acting, standing_by));
 }
+
+#[tokio::test]
+async fn only_a_node_of_the_same_site_reaches_the_control_socket_of_the_agent_that_acts() {
+    use tierce_link::relay::Relay;
+    use tokio::io::AsyncReadExt as _;
+
+    let world = World::new("acme");
+    let (rome, socket) = (world.site("rome"), world.path("control"));
+    let echo = tokio::net::UnixListener::bind(&socket).unwrap();
+    tokio::spawn(async move {
+        let (mut from, mut to) = echo.accept().await.unwrap().0.into_split();
+        tokio::io::copy(&mut from, &mut to).await
+    });
+    rome.link.relay_to(&socket);
+    let idle = Link::stand_by(loopback(), &world.path("rome"), teller("n2")).unwrap();
+    let at = [idle.local_addr().unwrap().to_string(), rome.addr().to_string()];
+    assert!(Relay::open(&world.path("rome"), &at[..1]).await.is_err());
+    assert!(Relay::open(&world.member(Role::Site, "paris"), &at).await.is_err());
+    let mut relay = Relay::open(&world.path("rome"), &at).await.unwrap();
+    assert_eq!(relay.ask(b"?").await.unwrap().read_u8().await.unwrap(), b'?');
+}

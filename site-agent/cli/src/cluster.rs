@@ -1,5 +1,6 @@
 //! `tierce cluster`: the nodes of this site and what runs on them, looked at and changed.
 
+mod daily;
 mod keygen;
 mod push;
 
@@ -12,7 +13,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use tierce_cib::xml::{Document, Element};
 use tierce_site::State;
-use tierce_site::commands::call;
+use tierce_site::commands::{Edit, call, edit};
 use tierce_site::control::{ControlError, Question, USUAL_SOCKET, ask, fencings, state};
 use tierce_site::view::FencingView;
 
@@ -110,6 +111,8 @@ pub(crate) enum ClusterCommand {
     /// Nodes that were switched off, or should have been: by whom, why, and what proves it. Each
     /// node of a site knows the last ones of all.
     Fencings,
+    #[command(flatten)]
+    Daily(daily::Command),
     /// Forgets failures, and looks anew how resources are.
     Cleanup {
         /// Of this resource; without it, of all.
@@ -171,9 +174,10 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
         ClusterCommand::Push { file, dry_run, force } => {
             push::push(ctx, socket, file, *dry_run, *force)
         }
+        ClusterCommand::Daily(command) => daily::run(ctx, socket, command),
         ClusterCommand::Keygen { to } => keygen::keygen(ctx, to),
         ClusterCommand::Start { resource } => {
-            agent("crm_resource", &["-r", resource, "--meta", "--delete-parameter", ROLE])?;
+            edit(socket, Edit::Enable(resource)).map_err(|why| refused(&why))?;
             done(ctx, &format!("{} may run; tierce cluster status shows it", plain(resource)))
         }
         ClusterCommand::Stop { resource } => {
@@ -246,6 +250,7 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
 /// What does the same with Pacemaker's nodes.
 fn of_pacemaker(command: &ClusterCommand) -> Option<String> {
     Some(match command {
+        ClusterCommand::Daily(command) => command.of_pacemaker(),
         ClusterCommand::Keygen { .. } => return None,
         ClusterCommand::Status => "crm_mon -1, or pcs status".to_owned(),
         ClusterCommand::Cib => "cibadmin --query".to_owned(),

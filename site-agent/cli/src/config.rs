@@ -88,12 +88,20 @@ fn check_node(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
     let inspect = format!("tierce config check {}", path.display());
     let file = NodeFile::read(path)
         .map_err(|e| Failure::sentence(codes::CONFIG, &e.to_string(), &inspect))?;
+    let absent =
+        file.check_ring().map_err(|why| Failure::sentence(codes::CONFIG, &why, &inspect))?;
     if ctx.out.is_json() {
-        ctx.out.json(&json!({ "path": path, "sound": true, "node": file.node }))?;
+        ctx.out.json(
+            &json!({ "path": path, "sound": true, "node": file.node, "missingKeys": absent }),
+        )?;
     } else {
         let (path, nodes) = (path.display(), file.nodes.len());
         let line = format!("{path}: sound, for tierce-site-node on {}, one of {nodes}", file.node);
         ctx.out.line(&plain(&line))?;
+        for key in absent {
+            let next = "copy it from another node, or make the first with tierce cluster keygen";
+            ctx.out.line(&plain(&format!("warning: {} is missing: {next}", key.display())))?;
+        }
     }
     Ok(Exit::Ok)
 }

@@ -1,14 +1,17 @@
 //! One transition after the other, and the releases of lost tickets between them.
 
+mod slow;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use tierce_cib::values::INFINITY;
 use tierce_scheduler::history::Change;
 use tierce_scheduler::{Job, Operation, Release, Remains, Work};
 
+use crate::families::{Families, Family};
 use crate::graph::Graph;
-use crate::limits::{LEAVING, Limits, SLACK};
+use crate::limits::{LEAVING, Limits, SLACK, SLOW};
+use slow::{Tail, is_owed};
 
 /// An order that was given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,6 +61,8 @@ pub struct Planned {
     pub look_again: Option<Duration>,
     /// Nodes that are not switched off, whatever the jobs say: what waits for that goes on waiting.
     pub spared: BTreeSet<String>,
+    /// Which resources can affect each other.
+    pub families: Families,
 }
 
 /// What the driver has to do.
@@ -174,6 +179,8 @@ struct Call {
     what: String,
     fences: Option<(String, String)>,
     until: Duration,
+    /// When it begins to count as slow; none: it does.
+    slow_at: Option<Duration>,
     interrupted: bool,
 }
 
@@ -191,7 +198,8 @@ impl Call {
     /// Whether the next plan waits for it. No plan waits for a fencing: a device may take minutes to fail.
     fn holds_plan(&self) -> bool {
         let fences = self.fences.as_ref().is_some_and(|(_, action)| action != "on");
-        !self.only_tells() && !fences
+        let slow = self.subject.is_some() && self.slow_at.is_none();
+        !self.only_tells() && !fences && !slow
     }
 }
 
@@ -212,6 +220,10 @@ pub struct Controller {
     look_again: Option<Duration>,
     /// Fencings that failed, since the last change.
     failed: BTreeMap<String, u32>,
+    families: Families,
+    /// Families that the running plan leaves alone.
+    held: BTreeSet<Family>,
+    tails: Vec<Tail>,
     effects: VecDeque<Effect>,
 }
 
@@ -230,6 +242,9 @@ impl Controller {
             spared: BTreeSet::new(),
             look_again: None,
             failed: BTreeMap::new(),
+            families: Families::default(),
+            held: BTreeSet::new(),
+            tails: Vec::new(),
             effects: VecDeque::new(),
         }
     }
@@ -251,6 +266,7 @@ impl Controller {
             Input::Tick => {}
         }
         self.expire(now);
+        self.follow_slow(now);
         self.advance(now);
     }
 
@@ -261,7 +277,9 @@ impl Controller {
 
     /// When to call [`Self::step`] at the latest.
     pub fn poll_deadline(&self) -> Option<Duration> {
-        self.calls.values().map(|call| call.until).chain(self.look_again).min()
+        let next =
+            |call: &Call| call.slow_at.filter(|_| self.stale.is_some()).unwrap_or(call.until);
+        self.calls.values().map(next).chain(self.look_again).min()
     }
 
     /// Whether nothing goes on and nothing is to be planned.
@@ -286,10 +304,13 @@ impl Controller {
         }
         self.limits = planned.limits;
         self.spared = planned.spared;
+        self.families = planned.families;
         self.gone.clear();
         self.look_again = planned.look_again.map(|after| now + after);
         if planned.releases.is_empty() {
-            self.run = Run::Regular(Graph::new(planned.jobs, None));
+            let mut graph = Graph::new(planned.jobs, None);
+            self.hold_back(&mut graph);
+            self.run = Run::Regular(graph);
             return;
         }
         let steps = planned.releases.iter().flat_map(|(_, release)| &release.steps);
@@ -304,6 +325,9 @@ impl Controller {
         }
         if !ok {
             return self.outdated(format!("{} did not end as planned", call.what));
+        }
+        for tail in &mut self.tails {
+            tail.succeeded(id);
         }
         if let (Some(at), Run::Regular(graph) | Run::Release(graph, _)) = (call.job, &mut self.run)
         {
@@ -329,10 +353,16 @@ impl Controller {
     fn gone(&mut self, node: &str) {
         self.calls.retain(|_, call| call.node.as_deref() != Some(node));
         self.gone.insert(node.to_owned());
+        for tail in &mut self.tails {
+            tail.gone.insert(node.to_owned());
+        }
         self.outdated(format!("{node} is gone"));
     }
 
     fn expire(&mut self, now: Duration) {
+        for call in self.calls.values_mut() {
+            call.slow_at = call.slow_at.filter(|at| now < *at);
+        }
         let late: Vec<CallId> =
             self.calls.iter().filter(|(_, call)| call.until <= now).map(|(id, _)| *id).collect();
         for id in late {
@@ -358,6 +388,7 @@ impl Controller {
                         return;
                     }
                     let why = self.stale.take().unwrap_or_default();
+                    self.held.clear();
                     let lost = self.lost.iter().cloned().collect();
                     self.effects.push_back(Effect::Plan { lost, why });
                     self.run = Run::Planning;
@@ -397,8 +428,7 @@ impl Controller {
     /// are done already: copies hear of a promotion, whatever has changed meanwhile. Whether the graph is over.
     fn regular(&mut self, now: Duration, mut graph: Graph) -> bool {
         let (holds, gone) = (self.stale.is_none(), self.gone.clone());
-        let there = |job: &Job| job.node.as_ref().is_none_or(|node| !gone.contains(node));
-        let counts = |job: &Job| holds || job.priority >= INFINITY && there(job);
+        let counts = |job: &Job| holds || is_owed(job, &gone);
         loop {
             graph.settle(counts);
             if holds {
@@ -407,18 +437,17 @@ impl Controller {
             let may = |at: &usize| counts(graph.job(*at)) && self.may_begin(graph.job(*at));
             let Some(at) = graph.ready().find(may) else { break };
             graph.begin(at);
-            if self.order(now, at, graph.job(at)) {
+            if self.order(now, Some(at), graph.job(at)) {
                 graph.done(at);
             }
         }
-        if graph.is_done() && holds {
+        if graph.is_done() && holds && self.held.is_empty() {
             self.effects.push_back(Effect::Tell(Told::Settled));
             return true;
         }
         // Without anything under way nothing would ever go on: it waits for a change.
-        let told = || !self.calls.values().any(Call::holds_plan) && !graph.has_waiting(counts);
-        if self.calls.is_empty() || !holds && told() {
-            self.leave_behind();
+        if self.calls.is_empty() || !holds && !self.calls.values().any(Call::holds_plan) {
+            self.keep_tail(graph);
             return true;
         }
         self.run = Run::Regular(graph);
@@ -499,7 +528,7 @@ impl Controller {
                     continue;
                 }
                 graph.begin(at);
-                if self.order(now, at, &job) {
+                if self.order(now, Some(at), &job) {
                     graph.done(at);
                 }
                 begun = true;
@@ -554,11 +583,12 @@ impl Controller {
     }
 
     /// Gives the order for a job. Whether it is done with that.
-    fn order(&mut self, now: Duration, at: usize, job: &Job) -> bool {
+    fn order(&mut self, now: Duration, at: Option<usize>, job: &Job) -> bool {
         let call = CallId(self.last_call + 1);
         let node = job.node.clone().unwrap_or_default();
         let mut order = Call {
-            job: Some(at),
+            job: at,
+            slow_at: Some(now + SLOW),
             node: Some(node.clone()),
             subject: None,
             what: job.what.clone(),

@@ -8,6 +8,8 @@ use tierce_scheduler::{Job, Work};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Waits,
+    /// It never begins in this graph.
+    Held,
     Begun,
     Done,
 }
@@ -76,6 +78,18 @@ impl Graph {
             *state == State::Waits && !matches!(job.work, Work::Nothing) && counts(job)
         };
         self.jobs.iter().zip(&self.state).any(waits)
+    }
+
+    /// These jobs never begin, nor do those that wait for them.
+    pub(crate) fn hold(&mut self, which: impl Fn(&Job) -> bool) {
+        for at in 0..self.jobs.len() {
+            if which(&self.jobs[at]) {
+                self.state[at] = State::Held;
+                self.waits[at] += 1;
+                let rank = self.rank(at);
+                self.ready.remove(&rank);
+            }
+        }
     }
 
     pub(crate) fn begin(&mut self, at: usize) {

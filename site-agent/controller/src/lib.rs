@@ -15,6 +15,7 @@
 //! |---|---|
 //! | `graph` | jobs, and which of them may begin |
 //! | `controller` | one transition after the other, and releases between them |
+//! | `families` | which resources wait for a slow operation, and which do not |
 //! | `limits` | every bound |
 //!
 //! Invariants:
@@ -27,8 +28,10 @@
 #![forbid(unsafe_code)]
 
 mod controller;
+mod families;
 mod graph;
 pub mod limits;
 
 pub use controller::{CallId, Controller, Effect, Input, Planned, Told};
+pub use families::Families;
 pub use limits::Limits;

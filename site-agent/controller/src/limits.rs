@@ -12,6 +12,8 @@ pub const PER_NODE: usize = 8;
 pub const FENCINGS: u32 = 10;
 /// A node that has not answered so long after an operation's own timeout is not going to.
 pub const SLACK: Duration = Duration::from_secs(10);
+/// A new plan waits for an operation until it is this old. Quick operations cost no extra plan.
+pub const SLOW: Duration = Duration::from_millis(200);
 /// Longest time of a fencing, where `stonith-timeout` does not say.
 pub const FENCING: Duration = Duration::from_mins(1);
 /// Longest time in which a node leaves by itself (`shutdown-escalation`).

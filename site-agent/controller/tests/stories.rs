@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::site::Site;
+use crate::site::{Order, Site};
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_controller::{Effect, Input, Told};
@@ -144,6 +144,8 @@ fn nothing_begins_that_was_planned_before_a_change_and_what_is_never_answered_co
     let begun = site.log.len();
     site.step(Input::Changed { why: "an attribute".to_owned() });
     assert_eq!(site.log.len(), begun);
+    pass(&mut site);
+    assert!(!site.log.iter().any(|l| l.starts_with("start web")), "{:?}", site.log);
     // The node never answers.
     site.now = site.controller.poll_deadline().unwrap() + Duration::from_secs(1);
     site.controller.step(site.now, Input::Tick);
@@ -195,4 +197,70 @@ fn a_copy_that_waits_for_a_dead_leader_keeps_nobody_from_a_new_plan() {
     site.write(&[Change::Node { node: "n2".to_owned(), presence: Presence::Lost }]);
     site.step(Input::NodeGone { node: "n2".to_owned() });
     assert!(site.log.contains(&"reboot n2".to_owned()), "{:?}", site.log);
+}
+
+/// So much time passes that all operations under way count as slow.
+fn pass(site: &mut Site) {
+    site.now += tierce_controller::limits::SLOW;
+    site.step(Input::Tick);
+}
+
+/// Answers all orders but those of one kind, such as `start slow`.
+fn all_but(site: &mut Site, hangs: &str) {
+    let quick = |order: &Order| match order {
+        Order::Operation(o) => format!("{} {}", o.record.task, o.record.rsc) != hangs,
+        _ => true,
+    };
+    pass(site);
+    while let Some(call) = site.orders.iter().find(|(_, o)| quick(o)).map(|(call, _)| *call) {
+        site.answer(call);
+        pass(site);
+    }
+}
+
+fn count(site: &Site, order: &str) -> usize {
+    site.log.iter().filter(|line| line.starts_with(order)).count()
+}
+
+/// The site gets the ticket while an operation hangs.
+fn granted_beside(more: &str, constraints: &str, hangs: &str) -> Site {
+    let mut site = site(more, constraints);
+    lose(&mut site);
+    all_but(&mut site, hangs);
+    assert!(!site.orders.is_empty() && count(&site, "start web") == 0, "{:?}", site.log);
+    site.log.clear();
+    let (ticket, attribute) = ("t".to_owned(), "granted".to_owned());
+    site.write(&[Change::Ticket { ticket, attribute, value: Some("true".to_owned()) }]);
+    site.step(Input::Changed { why: "a grant".to_owned() });
+    all_but(&mut site, hangs);
+    site
+}
+
+#[test]
+fn a_takeover_waits_for_no_slow_operation_of_an_unrelated_resource() {
+    for hangs in ["start slow", "monitor slow", "start power", "monitor power"] {
+        let mut site = granted_beside(SLOW, "", hangs);
+        assert_eq!((count(&site, "start web"), site.log.len()), (1, 1), "{hangs}: {:?}", site.log);
+        all_but(&mut site, "");
+        assert!(site.controller.is_idle() && count(&site, hangs) == 0, "{hangs}: {:?}", site.log);
+    }
+}
+
+#[test]
+fn a_takeover_waits_for_a_slow_operation_that_it_depends_on() {
+    for hangs in ["start slow", "monitor slow"] {
+        let mut site =
+            granted_beside(SLOW, r#"<rsc_order id="f" first="slow" then="web"/>"#, hangs);
+        assert_eq!(count(&site, "start web"), 0, "{hangs}");
+        all_but(&mut site, "");
+        assert_eq!(count(&site, "start web"), 1, "{hangs}");
+    }
+}
+
+#[test]
+fn copies_hear_of_a_slow_start_that_a_takeover_has_overtaken() {
+    let mut site = granted_beside(COPIES, "", "start db");
+    assert_eq!((count(&site, "start web"), count(&site, "notify db")), (1, 0), "{:?}", site.log);
+    all_but(&mut site, "");
+    assert_eq!(count(&site, "notify db"), 2, "{:?}", site.log);
 }

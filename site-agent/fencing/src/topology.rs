@@ -79,6 +79,16 @@ struct Pattern {
     levels: Levels,
 }
 
+/// What a fencing of each of these nodes would do. No device is asked.
+pub fn plans(
+    devices: Vec<Device>,
+    levels: Vec<Level>,
+    nodes: &[&str],
+) -> Result<Vec<Plan>, FencingError> {
+    let layout = Layout::new(devices, levels)?;
+    Ok(nodes.iter().map(|node| layout.plan(node)).collect())
+}
+
 impl Layout {
     pub(crate) fn new(devices: Vec<Device>, levels: Vec<Level>) -> Result<Self, FencingError> {
         let wrong = |what: String| Err(FencingError::Configuration { what });

@@ -398,8 +398,7 @@ fn tickets(live: &Document, after: &Document) -> Vec<Finding> {
     }
     let owned = |names: BTreeSet<&str>| names.into_iter().map(str::to_owned).collect::<Vec<_>>();
     let untied: BTreeSet<&str> = lost.values().flatten().copied().collect();
-    let free = now.values().filter(|tied| tied.tickets.is_empty() && !untied.contains(tied.top));
-    let free: BTreeSet<&str> = free.map(|tied| tied.top).collect();
+    let free = &tierce_cib::views::ties::untied(after) - &untied;
     let has = |all: &BTreeMap<&str, Tied<'_>>| all.values().any(|tied| !tied.tickets.is_empty());
     let states = live.root().child("status").and_then(|status| status.child("tickets"));
     let known = states.is_some_and(|tickets| tickets.child("ticket_state").is_some());

@@ -120,6 +120,16 @@ pub enum Input {
         /// Its term: under a newer one it stays as it is. None: whatever it is.
         term: Option<u64>,
     },
+    /// The agent that acts starts a service again under a term that it has given back to the nodes
+    /// only: it has stopped the service, and kept the ticket.
+    Reopen {
+        /// The caller's number, given back with [`Effect::Answer`].
+        number: u64,
+        /// The ticket.
+        ticket: String,
+        /// When the agent asked, on [`Clock::since`].
+        at: Duration,
+    },
     /// An agent of the site is here and waits for its turn to act, with a random identity for a journal that has
     /// none yet; or it is gone, and does nothing any more. One that is there again after its death is told as there.
     Agent(Option<[u8; 16]>),
@@ -234,8 +244,8 @@ pub enum Refused {
         /// The one that counts.
         known: u64,
     },
-    /// What was given back is over for good.
-    #[error("term {term} was given back, and is never used again; nothing was changed")]
+    /// Only the agent that acts can reopen what was given back.
+    #[error("term {term} was given back; nothing was changed")]
     Released {
         /// The term that was named.
         term: u64,

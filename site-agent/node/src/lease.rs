@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::limits::{DRIFT, HEAD_START};
+use crate::limits::{DRIFT, HEAD_START, OPEN_PULLS};
 
 /// Times by the node's own clock.
 #[derive(Debug, Default)]
@@ -18,9 +18,11 @@ pub(crate) struct Leases {
     own: BTreeMap<String, (u64, Duration)>,
     /// What the holder's answers allow.
     allowed: BTreeMap<String, (u64, Duration)>,
-    /// The last question, and when it was asked.
-    asked: Option<(u64, Duration)>,
+    /// The last questions, and when each was asked.
+    asked: BTreeMap<u64, Duration>,
     questions: u64,
+    /// When a process on this node last gave each ticket back.
+    pub(crate) released_at: BTreeMap<String, Duration>,
 }
 
 /// What is left of a ticket: name, term, time.
@@ -36,18 +38,23 @@ impl Leases {
     pub(crate) fn end(&mut self, ticket: &str) {
         self.own.remove(ticket);
         self.allowed.remove(ticket);
+        // An old answer must not bring back a time that is over.
+        self.asked = self.asked.split_off(&self.questions);
     }
 
-    /// Number of a new question; one that is still open counts no more.
+    /// Number of a new question. Earlier ones stay open, for a busy ring answers late.
     pub(crate) fn ask(&mut self, now: Duration) -> u64 {
         self.questions += 1;
-        self.asked = Some((self.questions, now));
+        self.asked.insert(self.questions, now);
+        if self.asked.len() > OPEN_PULLS {
+            self.asked.pop_first();
+        }
         self.questions
     }
 
     /// When the last question was asked.
     pub(crate) fn asked(&self) -> Option<Duration> {
-        self.asked.map(|(_, at)| at)
+        self.asked.last_key_value().map(|(_, at)| *at)
     }
 
     /// What this node can answer.
@@ -61,10 +68,7 @@ impl Leases {
 
     /// An answer, which never shortens what an earlier one of its term allowed.
     pub(crate) fn answered(&mut self, question: u64, left: Vec<Left>) {
-        let Some((last, asked)) = self.asked else { return };
-        if last != question {
-            return;
-        }
+        let Some(asked) = self.asked.get(&question).copied() else { return };
         for (ticket, term, left) in left {
             let until = asked + left.saturating_sub(left / DRIFT);
             match self.allowed.get_mut(&ticket) {
@@ -108,13 +112,13 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_older_questions_and_of_older_terms_count_for_nothing() {
+    fn an_answer_counts_from_its_own_question_and_an_older_term_not_at_all() {
         let mut other = Leases::default();
         let left = |term| vec![("t".to_owned(), term, ms(1_000))];
         let old = other.ask(ms(0));
         let new = other.ask(ms(100));
         other.answered(old, left(7));
-        assert_eq!(other.until("t", 7), None);
+        assert_eq!(other.until("t", 7), Some(ms(980)));
         other.answered(new, left(8));
         let until = other.until("t", 8);
         let late = other.ask(ms(900));

@@ -17,6 +17,10 @@ pub const BOOT: std::time::Duration = std::time::Duration::from_mins(2);
 pub const PUSHES: u32 = 50;
 /// A node asks so often how much time a ticket has left.
 pub const PULL: std::time::Duration = std::time::Duration::from_millis(250);
+/// It asks more often when little time is left, but not more often than this.
+pub const QUICK_PULL: std::time::Duration = std::time::Duration::from_millis(50);
+/// Answers to so many of its last questions count.
+pub const OPEN_PULLS: usize = 32;
 /// A node's clock may be faster or slower than the holder's by a part in so many; it counts on its safe side.
 pub const DRIFT: u32 = 50;
 /// An order waits so long for news of its ticket's time; much less than its coordinator waits for the answer.

@@ -19,7 +19,7 @@ use tierce_scheduler::history::Change;
 use crate::io::{Clock, Effect, Input, Role};
 use crate::journal::{Agency, Journal, Write};
 use crate::lease::Leases;
-use crate::limits::{DIGEST_EVERY, PIECE, PULL, PUSHES, UNTIMELY};
+use crate::limits::{DIGEST_EVERY, PIECE, PUSHES, UNTIMELY};
 use crate::message::{Card, Message, Order, Stamp};
 use crate::replica::{Held, Replica};
 use crate::roster::Roster;
@@ -175,7 +175,7 @@ impl Node {
     pub fn poll_deadline(&self) -> Option<Duration> {
         let controller = self.controller.as_ref().and_then(Controller::poll_deadline);
         let timed = self.timed().filter_map(|(ticket, term)| self.leases.ends(ticket, term));
-        let pull = self.timed().next().map(|_| self.leases.asked().unwrap_or_default() + PULL);
+        let pull = self.next_pull();
         let waits = self.untimely.iter().map(|(until, ..)| *until);
         controller.into_iter().chain(timed).chain(pull).chain(waits).min()
     }
@@ -213,7 +213,11 @@ impl Node {
             Input::Status { number, changes } => self.status(number, changes),
             Input::RequestFencing { number, node } => self.request_fencing(clock, number, node),
             Input::Hold { number, held } => self.hold(number, &held),
-            Input::Release { number, ticket, term } => self.release(number, ticket, term),
+            Input::Release { number, ticket, term } => {
+                self.leases.released_at.insert(ticket.clone(), clock.since);
+                self.release(number, ticket, term);
+            }
+            Input::Reopen { number, ticket, at } => self.reopen(number, &ticket, at, clock.since),
             Input::Agent(store) => self.agent(store),
             Input::Write { number, write } => self.write(number, &write),
             Input::Whole => {
@@ -224,6 +228,7 @@ impl Node {
             Input::Forget { number } => self.forget(number),
             Input::Nodes(roster, votes) => {
                 (self.fences.roster, self.fences.votes) = (roster, votes);
+                self.changed(clock, "the list of nodes was read again".to_owned());
             }
             Input::Leave => {
                 let leaves = Message::Leaves { node: self.name.clone() };

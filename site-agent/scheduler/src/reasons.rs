@@ -24,6 +24,8 @@ pub struct Explanation {
     pub active_on: Vec<String>,
     /// What it is now: `Stopped`, `Started`, `Unpromoted`, `Promoted`.
     pub role: &'static str,
+    /// Whether it has failed and is not recovered yet.
+    pub failed: bool,
     /// What it will be.
     pub next_role: &'static str,
     /// The node that it was assigned to.
@@ -264,6 +266,7 @@ impl Plan<'_> {
             resource: r.id.clone(),
             active_on: c.running_nodes(rsc).iter().map(name).collect(),
             role: c.role_of(rsc, true).word(),
+            failed: r.failed,
             next_role: c.role_of(rsc, false).word(),
             assigned: assigned.as_ref().map(name),
             verdict,

@@ -12,9 +12,9 @@ use tierce_scheduler::{Ending, Operation};
 use time::OffsetDateTime;
 use tokio::time::sleep;
 
+use crate::error::SiteError;
 use crate::limits::SHORTEST_INTERVAL;
 use crate::settings::File;
-use crate::task::SiteError;
 
 /// The feature set that agents are told: they ask it which options the commands have.
 const FEATURES: &str = "3.19.0";

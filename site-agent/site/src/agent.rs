@@ -6,8 +6,8 @@
 //! ([`FromNode::Written`]). When the connection ends it has to end, too, and to begin anew.
 //!
 //! Invariants:
-//! - `one-here`: one agent on a node, by a lock that it holds as long as it lives: whoever connects proves that the one
-//!   before is dead, and a node that starts waits until an agent that it does not know of has ended.
+//! - `one-here`: one agent on a node, by a lock that it holds as long as it may act: whoever connects proves that the one
+//!   before has ended, and a node that starts waits until an agent that it does not know of has ended.
 
 use std::fs::File;
 use std::io;

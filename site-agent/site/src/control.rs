@@ -18,9 +18,10 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use crate::agent;
+use crate::error::SiteError;
 use crate::limits::{ANSWER, MAX_ASK_BYTES};
-use crate::task::{Ask, Site, SiteError, State};
-use crate::view::{FencingView, MembershipView};
+use crate::task::{Ask, Site, State};
+use crate::view::{FencingView, MembershipView, Trial};
 
 /// What a node is asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,12 +49,21 @@ pub enum Question {
     Status(Vec<Change>),
     /// Switch a node of the site off and on again, as soon as it can be.
     Fence(String),
+    /// Switch a node on that is down.
+    PowerOn(String),
+    /// Try all fence devices without switching anything: [`Trial`]s.
+    TryDevices,
+    /// The guard has stopped these resources on this node.
+    Stopped(Vec<String>),
     /// Hold these tickets for the site; times are on `CLOCK_BOOTTIME`.
     Hold(Vec<Held>),
     /// Whether anything may run under a ticket, or still does: `true` or `false`.
     Uses(String),
     /// Give a ticket back; answered when nothing runs under it any more. With a term: under a newer one it stays.
     Release(String, Option<u64>),
+    /// The agent that acts may hold a ticket again under the term that it has released. With the
+    /// time of the request, on `CLOCK_BOOTTIME`.
+    Reopen(String, Duration),
     /// Give up the journal of the site's agent.
     Forget,
     /// Which nodes of the site were switched off: [`FencingView`]s, the newest last.
@@ -146,6 +156,11 @@ pub fn fencings(path: &Path) -> Result<Vec<FencingView>, ControlError> {
     read(path, &Question::Fencings)
 }
 
+/// Has the node at a socket try all fence devices.
+pub fn try_devices(path: &Path) -> Result<Vec<Trial>, ControlError> {
+    read(path, &Question::TryDevices)
+}
+
 fn read<T: DeserializeOwned>(path: &Path, question: &Question) -> Result<T, ControlError> {
     let text = ask(path, question)?;
     serde_json::from_str(&text).map_err(|e| ControlError::Refused(e.to_string()))
@@ -206,11 +221,17 @@ async fn answer(site: &Site, question: Question) -> Result<Result<String, String
             done(Ok(()))
         }
         Question::Fence(node) => done(site.answer(|tell| Ask::Fence(node, tell)).await?),
+        Question::PowerOn(node) => done(site.answer(|tell| Ask::PowerOn(node, tell)).await?),
+        Question::TryDevices => written(&site.answer(Ask::TryDevices).await?),
+        Question::Stopped(resources) => done(site.ask(Ask::Stopped(resources)).await.map(Ok)?),
         Question::Uses(ticket) => written(&site.answer(|tell| Ask::Uses(ticket, tell)).await?),
         Question::Fencings => written(&site.answer(Ask::Fencings).await?),
         Question::Down { node, by, note, although_on } => {
             let said = Confirmation { node, by, note, although_on };
             done(site.answer(|tell| Ask::Down(said, tell)).await?)
+        }
+        Question::Reopen(ticket, at) => {
+            done(site.answer(|tell| Ask::Reopen(ticket, at, tell)).await?)
         }
         Question::Forget => done(site.answer(Ask::Forget).await?),
         Question::Release(ticket, term) => {

@@ -7,7 +7,14 @@ use tierce_cib::nvset::Pairs;
 use tierce_cib::rules::Situation;
 use tierce_cib::values::is_true;
 use tierce_cib::xml::{Document, Element};
-use tierce_fencing::{Device, FencingError, Level, Target};
+use tierce_fencing::{
+    Action, Device, Fencer, FencingError, Level, Request, Settings, Target, Verdict,
+};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::limits::BY_HAND;
+use crate::view::Trial;
 
 /// All devices that can be used, the topology, and what is wrong with the others.
 pub(crate) fn of(doc: &Document) -> (Vec<Device>, Vec<Level>, Vec<String>) {
@@ -61,6 +68,64 @@ pub(crate) fn wanted(doc: &Document) -> bool {
     let named =
         |e: &Element<'_>| matches!(e.attr("name"), Some("stonith-enabled" | "fencing-enabled"));
     pairs.find(named).is_none_or(|pair| is_true(pair.attr("value")))
+}
+
+/// Asks each device whether it works, and for the power of each node. `nodes`: their names, and
+/// whether they run. It uses fencers of its own, so that no real fencing waits behind it.
+pub(crate) async fn try_all(
+    settings: Settings,
+    doc: Document,
+    nodes: Vec<(String, bool)>,
+) -> Vec<Trial> {
+    let (devices, levels, wrong) = of(&doc);
+    let mut all: Vec<Trial> =
+        wrong.into_iter().map(|why| Trial::new("configuration", Err(why))).collect();
+    let fencer = || Fencer::new(settings.clone(), devices.clone(), levels.clone());
+    // Two, because a question about power would interrupt a monitor.
+    let (monitors, plugs) = match (fencer(), fencer()) {
+        (Ok(monitors), Ok(plugs)) => (monitors, plugs),
+        (Err(e), _) | (_, Err(e)) => return vec![Trial::new("configuration", Err(e.to_string()))],
+    };
+    let mut tries = JoinSet::new();
+    for device in &devices {
+        let (fencer, name) = (monitors.clone(), device.name().to_owned());
+        tries.spawn(async move {
+            let said = match timeout(BY_HAND, fencer.monitor(&name)).await {
+                Ok(Ok(Ok(()))) => Ok("it answers".to_owned()),
+                Ok(Ok(Err(failure))) => Err(failure.to_string()),
+                Ok(Err(e)) => Err(e.to_string()),
+                Err(_) => Err(format!("no answer within {BY_HAND:?}")),
+            };
+            Trial::new(&format!("device {name}"), said)
+        });
+    }
+    for (node, runs) in nodes {
+        let fencer = plugs.clone();
+        tries.spawn(async move {
+            Trial::new(&format!("node {node}"), power(&fencer, &node, runs).await)
+        });
+    }
+    all.extend(tries.join_all().await);
+    all.sort_by(|a, b| a.of.cmp(&b.of));
+    all
+}
+
+async fn power(fencer: &Fencer, node: &str, runs: bool) -> Result<String, String> {
+    if !fencer.plan(node).proves {
+        return Err("no device could prove that it is off".to_owned());
+    }
+    let outcome = fencer.fence(Request::new(node, Action::Status, "a test", BY_HAND)).await;
+    match outcome.verdict {
+        Verdict::Alive(seen) => Ok(format!("it has power, says {}", seen.device)),
+        Verdict::Dead(_) if runs => {
+            Err("it runs, but its plug is off: the device is for another machine".to_owned())
+        }
+        Verdict::Dead(_) => Ok("it is off".to_owned()),
+        Verdict::Unknown(_) => {
+            let failed = outcome.tries.iter().rfind(|tried| tried.said.is_err());
+            Err(failed.map_or_else(|| "no device tells its power".to_owned(), ToString::to_string))
+        }
+    }
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@
 //! | `arbitrator` | has it decided whether this half of the site goes on |
 //! | [`control`] | the socket on which it is asked |
 //! | [`commands`] | Pacemaker's command names, which agents call |
+//! | [`concerns`] | what is wrong in a cluster, for `tierce status` |
 //! | [`store`] | the CIB on disk: whole after any crash, ten versions |
 //! | [`metrics`] | what a scraper is told |
 //! | [`settings`] | a node's file |
@@ -27,6 +28,7 @@
 
 pub mod agent;
 pub mod commands;
+pub mod concerns;
 pub mod control;
 pub mod limits;
 pub mod metrics;
@@ -37,6 +39,7 @@ pub mod view;
 mod actions;
 mod arbitrator;
 mod devices;
+mod error;
 mod guard;
 mod installed;
 mod journal;
@@ -44,6 +47,7 @@ mod task;
 mod under;
 
 pub use actions::attempt;
+pub use error::SiteError;
 pub use installed::installed;
-pub use task::{Ask, Site, SiteError, State};
+pub use task::{Ask, Site, State};
 pub use under::stop_ticket;

@@ -16,6 +16,22 @@ pub const ATTEMPTS: usize = 20;
 pub const FENCING: Duration = Duration::from_secs(50);
 /// Devices say within this time whether a machine has power, before a person's word counts.
 pub const LOOK: Duration = Duration::from_secs(10);
+/// The same for devices that the site has asked in vain already.
+pub const GLANCE: Duration = Duration::from_secs(1);
+/// A device answers a person's command within this time, which is less than [`ANSWER`].
+pub const BY_HAND: Duration = Duration::from_secs(18);
+/// A fence device without a monitor operation is checked this often.
+pub const DEVICE_CHECK: Duration = Duration::from_mins(1);
+/// A node compares its health with what the CIB says of it this often.
+pub const HEALTH: Duration = Duration::from_secs(1);
+/// An agent that is away for so long is missing. A restart takes less.
+pub const AGENT_AWAY: Duration = Duration::from_secs(3);
+/// A node that leaves waits at most this long for another node's agent to take over.
+pub const HAND_OVER: Duration = Duration::from_secs(4);
+/// Of that time, its own agent has this much for one more renewal.
+pub const LAST_RENEWAL: Duration = Duration::from_secs(1);
+/// The guard's stop command waits at most this long for the node, which may be frozen.
+pub const TELL_NODE: Duration = Duration::from_millis(20);
 /// Shortest pause between two runs of a recurring operation, whatever the CIB says.
 pub const SHORTEST_INTERVAL: Duration = Duration::from_millis(100);
 /// Writes of the site's agent that may be under way, and words that wait for it.

@@ -129,6 +129,12 @@ fn run(path: &Path) -> Result<(), Failure> {
         let (mut terminate, mut hangup) =
             (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
         let room = Arc::new(Semaphore::new(ASKS));
+        // The socket is served until the end: the agent renews leases, and stop actions call it.
+        let mut left = std::pin::pin!(async {
+            terminate.recv().await;
+            notify(NotifyState::Stopping);
+            let _ = site.answer(Ask::Leave).await;
+        });
         notify(NotifyState::Ready);
         loop {
             tokio::select! {
@@ -145,11 +151,7 @@ fn run(path: &Path) -> Result<(), Failure> {
                     Ok(()) => tracing::info!("the file was read again"),
                     Err(error) => tracing::error!(%error, "the file was not taken in"),
                 },
-                _ = terminate.recv() => {
-                    notify(NotifyState::Stopping);
-                    let _ = site.answer(Ask::Leave).await;
-                    return Ok(());
-                }
+                () = &mut left => return Ok(()),
             }
         }
     })

@@ -164,7 +164,34 @@ impl File {
         if let Some(open) = file.metrics.filter(|at| !at.ip().is_loopback()) {
             return Err(SettingsError::Open(open));
         }
-        file.id().map(|_| file)
+        file.id()?;
+        file.check().map_err(wrong)?;
+        Ok(file)
+    }
+
+    /// Finds what would fail only at the start of the ring, or at the first takeover.
+    fn check(&self) -> Result<(), String> {
+        for (at, node) in self.nodes.iter().enumerate() {
+            let same = |other: &&One| other.id == node.id || other.name == node.name;
+            if let Some(other) = self.nodes[..at].iter().find(same) {
+                return Err(format!("{} and {} have the same name or id", other.name, node.name));
+            }
+        }
+        if self.guard.last_resort != "off" {
+            let resort = self.guard.last_resort.parse::<tierce_guard::ResortSpec>();
+            resort.map_err(|e| format!("last-resort: {e}"))?;
+        }
+        Ok(())
+    }
+
+    /// Whether a ring can work with this file. Returns the keys that are not on this machine.
+    pub fn check_ring(&self) -> Result<Vec<PathBuf>, String> {
+        let (keys, absent): (Vec<_>, Vec<_>) =
+            self.keys.iter().cloned().partition(|key| key.exists());
+        let mut settings = Self { keys, ..self.clone() }.membership().map_err(|e| e.to_string())?;
+        settings.keys.extend(absent.iter().filter_map(|_| SiteKey::new(&[1; 32]).ok()));
+        settings.check().map_err(|e| e.to_string())?;
+        Ok(absent)
     }
 
     /// That of a machine that is in no site, for agents that are run there by hand.

@@ -2,22 +2,23 @@
 
 mod acting;
 mod fencing;
+mod health;
+mod leaving;
 mod orders;
 mod underway;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 use tierce_cib::time::Moment;
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
-use tierce_fencing::{Confirmation, Device, Fencer, Level};
-use tierce_membership::{Event, Events, Membership, MembershipError, Message};
+use tierce_fencing::{Action as Power, Confirmation, Device, Fencer, Level};
+use tierce_membership::{Event, Events, Membership, Message};
 use tierce_node::{Clock, Effect, Finding, Held, Input, Kept, Node, Role};
 use tierce_scheduler::history::Change;
 use tierce_scheduler::{Ending, Operation};
@@ -30,53 +31,20 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use crate::actions::Agents;
 use crate::agent::{self, FromNode, ToNode};
 use crate::arbitrator::Arbitrator;
+use crate::error::SiteError;
 use crate::guard::Guard;
 use crate::journal::Disk;
-use crate::limits::{AGENT_NEWS, ASKS, IDLE, MAX_WRITES};
+use crate::limits::{AGENT_NEWS, ASKS, HEALTH, IDLE, MAX_WRITES};
 use crate::metrics::Fencings;
-use crate::settings::{File, SettingsError};
-use crate::store::{Rule, Store, StoreError};
+use crate::settings::File;
+use crate::store::{Rule, Store};
 use crate::under;
-use crate::view::{FencingView, MembershipView};
+use crate::view::{FencingView, MembershipView, Trial};
+use health::Health;
+use leaving::Leaving;
 use underway::Underway;
 
 pub(crate) use underway::Place;
-
-/// Why a node does not run.
-#[derive(Debug, Error)]
-pub enum SiteError {
-    /// Its file is wrong.
-    #[error(transparent)]
-    Settings(#[from] SettingsError),
-    /// Its CIB cannot be read or kept.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The journal of the site's agent cannot be read.
-    #[error(
-        "{0}; nothing was started; move the folder \"journal\" away, and this node takes the others' copy"
-    )]
-    Journal(tierce_store::StoreError),
-    /// It cannot join the ring.
-    #[error(transparent)]
-    Membership(#[from] MembershipError),
-    /// Agents cannot be run.
-    #[error("{0}; nothing was started")]
-    Executor(#[from] tierce_executor::Error),
-    /// The node's guard cannot be spoken to.
-    #[error("the guard: {0}; nothing was started")]
-    Guard(std::io::Error),
-    /// The commands that agents call cannot be made.
-    #[error("{}: {source}; agents could not speak to the cluster, so nothing was started", .folder.display())]
-    Commands {
-        /// Where they should be.
-        folder: PathBuf,
-        /// What the system said.
-        source: std::io::Error,
-    },
-    /// It has ended.
-    #[error("this node of the site has ended; see its log")]
-    Ended,
-}
 
 /// How a node is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,12 +96,20 @@ pub enum Ask {
     Status(Vec<Change>, oneshot::Sender<Result<(), String>>),
     /// Somebody requests the fencing of a node. Answered when the site knows it, or with the reason why not.
     Fence(String, oneshot::Sender<Result<(), String>>),
+    /// Switch a node on. Answered when a device has done it.
+    PowerOn(String, oneshot::Sender<Result<(), String>>),
+    /// Try all fence devices. Nothing is switched.
+    TryDevices(oneshot::Sender<Vec<Trial>>),
+    /// The guard has stopped these resources on this node.
+    Stopped(Vec<String>),
     /// A process here holds a ticket for the site. Answered when the site has it.
     Hold(Held, oneshot::Sender<Result<(), String>>),
     /// Whether anything may run under a ticket, or still does.
     Uses(String, oneshot::Sender<bool>),
     /// The site gives a ticket back. Answered when nothing runs under it any more.
     Release(String, Option<u64>, oneshot::Sender<Result<(), String>>),
+    /// The agent asked at this time to use a released term again.
+    Reopen(String, Duration, oneshot::Sender<Result<(), String>>),
     /// The site's agent is here, and hears this way; answered with a number for its connection.
     Agent(mpsc::Sender<FromNode>, oneshot::Sender<u64>),
     /// It has said something.
@@ -211,6 +187,8 @@ impl Site {
             unkept: false,
             mend_at: Duration::ZERO,
             leaving: None,
+            health: Health::default(),
+            fencing: BTreeMap::new(),
         };
         tokio::spawn(task.run(events, asked, writes));
         Ok(Self { asks })
@@ -282,6 +260,12 @@ enum Done {
         operation: Arc<Operation>,
         ending: Ending,
     },
+    /// A fence device was checked.
+    Checked {
+        device: String,
+        every: Duration,
+        failure: Option<&'static str>,
+    },
     AgentEnded {
         number: u64,
     },
@@ -339,8 +323,10 @@ struct Task {
     unkept: bool,
     /// When a disk that took something not is tried again.
     mend_at: Duration,
-    /// Who waits for this node to have left.
-    leaving: Option<oneshot::Sender<()>>,
+    leaving: Option<Leaving>,
+    health: Health,
+    /// The nodes that this one is fencing, by the number of the order.
+    fencing: BTreeMap<u64, String>,
 }
 
 fn clock() -> Clock {
@@ -360,7 +346,10 @@ impl Task {
     ) {
         let mut news = interval(AGENT_NEWS);
         news.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut health = interval(HEALTH);
+        health.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            self.go_on_leaving();
             self.carry_out().await;
             self.mend_disk();
             let now = clock().since;
@@ -391,6 +380,7 @@ impl Task {
                 Some(write) = writes.recv() => self.written(&write),
                 verdict = self.arbitrator.next() => drop(self.membership.tell(verdict).await),
                 _ = news.tick(), if self.node.acts() => self.prolong().await,
+                _ = health.tick() => self.tell_health(),
                 () = sleep(until) => self.node.step(clock(), Input::Tick),
             }
             if self.node.has_left() {
@@ -443,10 +433,14 @@ impl Task {
                 Input::Done { call, ok }
             }
             Done::Fenced { call, ok, said } => {
+                self.fencing.remove(&call);
                 self.fencings.count(ok);
                 let (number, changes) = (self.awaited(None), vec![said.change(Some(call))]);
                 self.node.step(clock(), Input::Status { number, changes });
                 Input::Done { call, ok }
+            }
+            Done::Checked { device, every, failure } => {
+                return self.checked(device, every, failure);
             }
             Done::AgentEnded { .. } => return, // taken by the loop
             Done::Looked { word, proved, tell } => {
@@ -504,6 +498,10 @@ impl Task {
                 let number = self.awaited(Some(tell));
                 self.node.step(clock(), Input::Release { number, ticket, term });
             }
+            Ask::Reopen(ticket, at, tell) => {
+                let number = self.awaited(Some(tell));
+                self.node.step(clock(), Input::Reopen { number, ticket, at });
+            }
             Ask::Said(number, said) => {
                 if self.agent.as_ref().is_some_and(|agent| agent.number == number) {
                     let input = match said {
@@ -529,6 +527,10 @@ impl Task {
                 if let Err(why) = self.may_prove(&node) {
                     return drop(tell.send(Err(why)));
                 }
+                // No plan fences a node that is down already.
+                if crate::concerns::is_down(self.node.cib(), &node) {
+                    return self.switch(&node, Power::Reboot, tell);
+                }
                 let number = self.awaited(Some(tell));
                 self.node.step(clock(), Input::RequestFencing { number, node });
             }
@@ -540,15 +542,10 @@ impl Task {
                 let number = self.awaited(Some(tell));
                 self.node.step(clock(), Input::Forget { number });
             }
-            Ask::Leave(tell) => {
-                self.end_agent("this node leaves the site");
-                self.leaving = Some(tell);
-                let (node, name) = (self.file.node.clone(), "shutdown".to_owned());
-                let value = Some(OffsetDateTime::now_utc().unix_timestamp().to_string());
-                let changes = vec![Change::Attribute { node, name, value }];
-                let number = self.awaited(None);
-                self.node.step(clock(), Input::Status { number, changes });
-            }
+            Ask::Leave(tell) => self.begin_leaving(tell),
+            Ask::PowerOn(node, tell) => self.switch(&node, Power::On, tell),
+            Ask::TryDevices(tell) => self.try_devices(tell),
+            Ask::Stopped(resources) => self.stopped_by_guard(resources),
         }
     }
 
@@ -655,6 +652,7 @@ impl Task {
 
     /// kept-first: answers come after this effect.
     fn keep(&mut self) {
+        self.end_needless_fencings();
         self.devices_due = true;
         let written = self.store.write(self.node.cib(), Rule::Any);
         let before = std::mem::replace(&mut self.unkept, written.is_err());

@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use tierce_executor::turn;
 use tierce_scheduler::{Ending, Operation};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::actions::{self, Agents};
-use crate::limits::GONE_LOOK;
+use crate::control::{Question, question};
+use crate::limits::{GONE_LOOK, TELL_NODE};
 use crate::settings::File;
 use crate::task::Place;
 
@@ -54,7 +55,7 @@ pub(crate) fn ended(folder: &Path, rsc: &str, task: &str) {
 }
 
 /// Whether any of it may run under a ticket.
-fn noted(folder: &Path, rsc: &str) -> bool {
+pub(crate) fn noted(folder: &Path, rsc: &str) -> bool {
     let (notes, _) = places(folder);
     [true, false].iter().any(|promoted| notes.join(name(rsc, *promoted)).exists())
 }
@@ -128,7 +129,7 @@ async fn until_gone(folder: &Path, agents: &Agents, operation: &Operation) -> En
 /// has so long to end. The error says what may still run.
 pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), String> {
     let agents = Agents::new(file, patience).map_err(|e| e.to_string())?;
-    let mut remains = Vec::new();
+    let (mut stopped, mut remains) = (Vec::new(), Vec::new());
     let under = |operation: &Operation| operation.tickets.iter().any(|t| t == ticket);
     let until = tokio::time::Instant::now() + patience;
     for mut operation in all(&file.folder).into_iter().filter(under) {
@@ -142,9 +143,14 @@ pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Resul
         let ending = actions::run(&agents, &operation).await;
         if ending.rc == 0 {
             ended(&file.folder, &rsc, "stop");
+            stopped.push(rsc.clone());
         } else {
             remains.push(format!("{rsc} ({}: {})", ending.rc, ending.reason));
         }
+    }
+    if !stopped.is_empty() {
+        // A frozen node reads it when it wakes. A dead one probes everything at its start.
+        let _ = timeout(TELL_NODE, question(&file.control, &Question::Stopped(stopped))).await;
     }
     if remains.is_empty() { Ok(()) } else { Err(format!("not stopped: {}", remains.join(", "))) }
 }

@@ -88,7 +88,29 @@ pub struct FencingView {
     pub tries: Vec<String>,
 }
 
+/// The result of one harmless test of fencing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    /// What was tested: `device NAME`, `node NAME` or `configuration`.
+    pub of: String,
+    /// Whether it works.
+    pub works: bool,
+    /// What was found.
+    pub found: String,
+}
+
+impl Trial {
+    pub(crate) fn new(of: &str, said: Result<String, String>) -> Self {
+        Self { of: of.to_owned(), works: said.is_ok(), found: said.unwrap_or_else(|why| why) }
+    }
+}
+
 impl FencingView {
+    /// Whether it failed because a device says that the node still has power.
+    pub(crate) fn saw_power(&self) -> bool {
+        self.result.contains("has power")
+    }
+
     /// Of the node `by`, now.
     pub(crate) fn new(by: &str, outcome: &Outcome, reason: &str) -> Self {
         Self {

@@ -77,7 +77,11 @@ impl Agent {
             }
         };
         self.shared.runner.shutdown().await;
-        let _ = timeout(MEMBER_ENDS, self.shared.member.shutdown()).await;
+        let ended = timeout(MEMBER_ENDS, self.shared.member.shutdown()).await;
+        // The rest can take a second, which the next agent needs for its session.
+        if let Some(turn) = self.turn.take().filter(|_| ended.is_ok()) {
+            turn.give_up();
+        }
         self.shared.host.shutdown("the agent ends").await;
         let shared = self.shared.clone();
         let _ = tokio::task::spawn_blocking(move || shared.history.close()).await;

@@ -43,7 +43,7 @@ use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
 use tierce_trace::Redactor;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
 use crate::config::{Cluster, Config};
@@ -125,8 +125,8 @@ struct Agent {
     devices: Vec<power::Devices>,
     /// What takes secrets out of reasons that other members read.
     redactor: Redactor,
-    /// Why this agent's turn has ended, at a site of many nodes.
-    turn: Option<oneshot::Receiver<String>>,
+    /// This agent's turn, at a site of many nodes.
+    turn: Option<turn::Acting>,
 }
 
 /// The signals that are heard.
@@ -216,11 +216,13 @@ pub(crate) async fn run(
 }
 
 /// Comes back when the turn has ended, if there is one.
-async fn over(turn: &mut Option<oneshot::Receiver<String>>) -> String {
-    match turn {
-        Some(ended) => ended.await.unwrap_or_default(),
-        None => std::future::pending().await,
-    }
+async fn over(turn: &mut Option<turn::Acting>) -> End {
+    let Some(turn) = turn else { return std::future::pending().await };
+    let Some(at) = turn.ends_at else {
+        return End::Moved((&mut turn.ended).await.unwrap_or_default());
+    };
+    let _ = tokio::time::timeout_at(at, &mut turn.ended).await;
+    End::AtOnce { asked: true }
 }
 
 impl Agent {
@@ -275,7 +277,9 @@ impl Agent {
                 biased;
                 heard = signals.next() => match heard {
                     // Another node goes on, with the tickets.
-                    Heard::End if self.turn.is_some() => return End::AtOnce { asked: true },
+                    Heard::End if self.turn.is_some() => {
+                        self.turn.iter_mut().for_each(turn::Acting::end_soon);
+                    }
                     Heard::End if self.leave_by.is_some() => return End::AtOnce { asked: false },
                     Heard::End => self.begin_leaving(),
                     Heard::Reload => match self.reload().await {
@@ -283,7 +287,7 @@ impl Agent {
                         Err(why) => self.shared.alarm(format!("the reload was refused: {why}")),
                     },
                 },
-                why = over(&mut self.turn) => return End::Moved(why),
+                end = over(&mut self.turn) => return end,
                 event = self.member_events.recv() => match event {
                     Some(MemberEvent::Fatal(why)) => return End::Fatal(why),
                     Some(event) => self.member_event(event).await,

@@ -40,6 +40,9 @@ impl Agent {
             }
             Order::Lease { deadline } => {
                 self.deadline = deadline;
+                if let Some(turn) = &mut self.turn {
+                    turn.renewed();
+                }
                 RunnerOrder::Lease { deadline }
             }
             Order::TicketLease { ticket, deadline } => {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use sd_notify::NotifyState;
-use tierce_link::pki::CERT_FILE;
+use tierce_link::pki::{CERT_FILE, MemberDir};
 use tierce_link::{Ca, Settings, TenantQuota};
 use tierce_member::{Host, HostError, HostOptions, MemberOptions, OLDER_STORE, PeerAddress};
 use tierce_store::{check_room, secret};
@@ -43,8 +43,8 @@ pub(crate) enum StartError {
     #[error("another agent uses {}: two of them must never run; stop it first", .0.display())]
     Locked(PathBuf),
     /// This node cannot act for its site.
-    #[error("this node has no certificate of its site: {} is missing", .0.display())]
-    Uncertified(PathBuf),
+    #[error("this node has no certificate of its site: {0}")]
+    Uncertified(String),
     /// The system.
     #[error("{what}: {source}; nothing was started; check the path, its owner and the disk")]
     Io {
@@ -145,7 +145,15 @@ pub(super) async fn room(config: &Config, signals: &mut Signals) -> bool {
 /// Whether this node has what it needs to act for its site: it would show when the others are lost.
 pub(super) fn certified(config: &Config) -> Result<(), StartError> {
     let file = config.pki_dir().join(CERT_FILE);
-    if file.exists() { Ok(()) } else { Err(StartError::Uncertified(file)) }
+    let why = match MemberDir::load(&config.pki_dir()).map(|dir| dir.info.identity) {
+        Ok(who) if who.name.as_str() == config.site && who.tenant.as_str() == config.tenant => {
+            return Ok(());
+        }
+        Ok(who) => format!("{} belongs to {who}", file.display()),
+        Err(_) if !file.exists() => format!("{} is missing", file.display()),
+        Err(e) => e.to_string(),
+    };
+    Err(StartError::Uncertified(why))
 }
 
 /// The file as it is now: an agent may have stood by for months. One that cannot be used is told of.
@@ -211,6 +219,9 @@ pub(super) async fn start(
     shared.host.link().tell_reports(Arc::new(move |_| {
         known.upgrade().map(|shared| report::packed(&shared.config())).unwrap_or_default()
     }));
+    if shared.config().cluster().is_some() {
+        shared.host.link().relay_to(&socket);
+    }
     if let Some(Cluster::Pacemaker { .. }) = shared.config().cluster() {
         let nodes = shared.runner.nodes();
         shared.host.link().lease_to_nodes(Arc::new(move |question| nodes.answer(question)));

@@ -5,7 +5,6 @@
 //! a process, so that nothing of the turn is left.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use tierce_member::{MemberHandle, SiteJournal, SiteWritten, ToSite};
 use tierce_site::agent::{FromNode, Journal, Listener, Place, Record, Speaker, ToNode, Write};
@@ -13,9 +12,6 @@ use tierce_store::OwnedRecord;
 use tierce_ticket::durable::Age;
 use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
-use tierce_wire::control::Reply;
-use tokio::io::AsyncReadExt as _;
-use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -24,8 +20,8 @@ use super::door::Door;
 use super::start::{StartError, bind_metrics, notify};
 use super::{Heard, Signals};
 use crate::config::Config;
-use crate::control::{self, answer};
-use crate::limits::{TURN_QUEUE, TURN_RETRY};
+use crate::control::{self, relay};
+use crate::limits::{LAST_RENEWAL, TURN_QUEUE, TURN_RETRY};
 use crate::metrics;
 
 /// The site's journal, and the connection on which it is kept.
@@ -55,7 +51,8 @@ pub(super) async fn wait(
     Ok(turn)
 }
 
-/// What an agent does for people while another node acts for the site: it says so, and has a part in reports.
+/// What an agent does for people while another node acts for the site: it passes their commands
+/// on, and has a part in reports.
 pub(super) struct Standby {
     door: Door,
     serving: Vec<JoinHandle<()>>,
@@ -70,8 +67,7 @@ impl Standby {
         let status = format!("standing by: another node may act for {}", config.site);
         notify(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status(&status)]);
         tracing::info!(site = config.site, "standing by");
-        let site: Arc<str> = Arc::from(config.site.as_str());
-        let mut serving = vec![tokio::spawn(say_so(bound, site, inspect))];
+        let mut serving = vec![tokio::spawn(relay::serve(bound, config.clone(), inspect))];
         let (tenant, site) = (config.tenant.clone(), config.site.clone());
         let scraped = bind_metrics(config).await?;
         serving.extend(scraped.map(|at| tokio::spawn(metrics::stand_by(at, tenant, site))));
@@ -143,12 +139,38 @@ pub(super) struct Carrier {
     written: mpsc::Sender<SiteWritten>,
 }
 
+/// This agent acts for its site.
+pub(super) struct Acting {
+    /// Why its turn has ended.
+    pub(super) ended: oneshot::Receiver<String>,
+    /// It was told to end, and does so then.
+    pub(super) ends_at: Option<Instant>,
+    /// Holds the place until it is aborted, or the process ends.
+    carrier: JoinHandle<()>,
+}
+
+impl Acting {
+    /// Ends right after the next renewal, which leaves the next agent the most time.
+    pub(super) fn end_soon(&mut self) {
+        self.ends_at.get_or_insert(Instant::now() + LAST_RENEWAL);
+    }
+
+    pub(super) fn renewed(&mut self) {
+        self.ends_at = self.ends_at.map(|_| Instant::now());
+    }
+
+    /// Lets the next agent begin. Member and runner must have ended.
+    pub(super) fn give_up(self) {
+        self.carrier.abort();
+    }
+}
+
 impl Carrier {
     /// Goes on until the turn ends; then it tells why.
-    pub(super) fn run(self, member: MemberHandle) -> oneshot::Receiver<String> {
+    pub(super) fn run(self, member: MemberHandle) -> Acting {
         let Self { mut speaker, mut listener, mut writes, written } = self;
         let (tell, ended) = oneshot::channel();
-        tokio::spawn(async move {
+        let carrier = tokio::spawn(async move {
             let speak = async {
                 while let Some(what) = writes.recv().await {
                     if let Err(e) = speaker.say(&to_node(what)).await {
@@ -178,11 +200,11 @@ impl Carrier {
             };
             let why = tokio::select! { why = speak => why, why = hear => why };
             let _ = tell.send(why);
-            // The place is this agent's until the process ends.
+            // The place is this agent's until it does nothing any more.
             let _speaker = speaker;
             std::future::pending::<()>().await;
         });
-        ended
+        Acting { ended, ends_at: None, carrier }
     }
 }
 
@@ -194,34 +216,5 @@ fn to_node(what: ToSite) -> ToNode {
             let records = records.map(|OwnedRecord { kind, payload }| Record { kind, payload });
             ToNode::Write { number, write: Write { checkpoint, records: records.collect() } }
         }
-    }
-}
-
-/// Whoever asks hears that another node has the answers.
-async fn say_so(listener: UnixListener, site: Arc<str>, inspect: String) {
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(TURN_RETRY).await;
-            continue;
-        };
-        let error = answer::error(
-            answer::code::UNAVAILABLE,
-            format!("the agent of this node stands by: another node acts for {site}"),
-            "nothing has changed; this agent reads its file when it begins to act",
-            inspect.clone(),
-            "ask on the node that acts for the site: tierce cluster status names it",
-        );
-        tokio::spawn(async move {
-            let (mut reader, mut writer) = stream.into_split();
-            let until = Instant::now() + crate::limits::REQUEST_WAIT;
-            let mut byte = [0];
-            // The request is read, or its sender would see a broken pipe and no answer.
-            while let Ok(Ok(1)) = tokio::time::timeout_at(until, reader.read(&mut byte)).await {
-                if byte == *b"\n" {
-                    let _ = control::send(&mut writer, &Reply::Error(error)).await;
-                    return;
-                }
-            }
-        });
     }
 }

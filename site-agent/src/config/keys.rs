@@ -31,6 +31,12 @@ pub fn check_keys(config: &Config, file: &Path) -> Vec<Finding> {
             let what = format!("{} has the certificate of {who}", pki.display());
             say(Level::Error, "pki", what, "put this site's own folder there".to_owned());
         }
+        Err(_) if config.cluster().is_some() && matches!(key.try_exists(), Ok(false)) => {
+            let what = "this node has no certificate: its agent does not start".to_owned();
+            let next =
+                format!("copy {} from a node of this site, or tierce pki join", pki.display());
+            say(Level::Warning, "pki", what, next);
+        }
         Err(PkiError::Damaged { path, what }) => {
             let next = if path.ends_with(CRL_FILE) {
                 "delete that file: the agent fetches the list again"

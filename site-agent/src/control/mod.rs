@@ -6,6 +6,7 @@
 
 pub(crate) mod answer;
 mod ask;
+pub(crate) mod relay;
 mod wait;
 
 use std::os::unix::fs::PermissionsExt as _;
@@ -41,6 +42,14 @@ pub(crate) fn bind(path: &Path) -> std::io::Result<UnixListener> {
 
 /// Serves clients until the runtime ends.
 pub(crate) async fn serve(listener: UnixListener, shared: Arc<Shared>) {
+    accept(listener, |reader, writer| client(reader, writer, shared.clone())).await;
+}
+
+/// Gives each client that is welcome a task.
+async fn accept<F>(listener: UnixListener, client: impl Fn(OwnedReadHalf, OwnedWriteHalf) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
     let places = Arc::new(Semaphore::new(MAX_CLIENTS));
     loop {
         let stream = match listener.accept().await {
@@ -55,21 +64,21 @@ pub(crate) async fn serve(listener: UnixListener, shared: Arc<Shared>) {
             tracing::warn!("a client of another user was refused");
             continue;
         }
-        let (place, shared) = (places.clone().try_acquire_owned(), shared.clone());
+        let (reader, mut writer) = stream.into_split();
+        let Ok(place) = places.clone().try_acquire_owned() else {
+            let e = answer::error(
+                code::RETRY,
+                format!("{MAX_CLIENTS} clients are served already"),
+                "nothing has changed",
+                "ps: which tierce commands wait",
+                "try again when one of them has ended",
+            );
+            tokio::spawn(async move { send(&mut writer, &Reply::Error(e)).await });
+            continue;
+        };
+        let served = client(reader, writer);
         tokio::spawn(async move {
-            let (reader, mut writer) = stream.into_split();
-            if place.is_err() {
-                let e = answer::error(
-                    code::RETRY,
-                    format!("{MAX_CLIENTS} clients are served already"),
-                    "nothing has changed",
-                    "ps: which tierce commands wait",
-                    "try again when one of them has ended",
-                );
-                let _ = send(&mut writer, &Reply::Error(e)).await;
-                return;
-            }
-            client(reader, writer, &shared).await;
+            served.await;
             drop(place);
         });
     }
@@ -79,23 +88,31 @@ fn is_welcome(stream: &UnixStream) -> bool {
     stream.peer_cred().is_ok_and(|c| c.uid() == 0 || c.uid() == Uid::effective().as_raw())
 }
 
-/// One client: one request, its progress, its answer.
-async fn client(reader: OwnedReadHalf, mut writer: OwnedWriteHalf, shared: &Arc<Shared>) {
+/// Reads a client's request, and returns it with its bytes. A bad one is answered here.
+async fn request(
+    reader: &mut OwnedReadHalf,
+    writer: &mut OwnedWriteHalf,
+) -> Option<(Ask, Vec<u8>)> {
     let mut reader = BufReader::new(reader.take(MAX_REQUEST_BYTES));
     let mut line = Vec::new();
-    match timeout(REQUEST_WAIT, reader.read_until(b'\n', &mut line)).await {
-        Ok(Ok(n)) if n > 0 => {}
-        _ => return,
-    }
-    let ask = match parse(&line) {
-        Ok(ask) => ask,
-        Err(e) => {
-            let _ = send(&mut writer, &Reply::Error(*e.0)).await;
-            return;
-        }
+    let Ok(Ok(1..)) = timeout(REQUEST_WAIT, reader.read_until(b'\n', &mut line)).await else {
+        return None;
     };
+    match parse(&line) {
+        Ok(ask) => Some((ask, line)),
+        Err(e) => {
+            let _ = send(writer, &Reply::Error(*e.0)).await;
+            None
+        }
+    }
+}
+
+/// One client: one request, its progress, its answer.
+async fn client(mut reader: OwnedReadHalf, mut writer: OwnedWriteHalf, shared: Arc<Shared>) {
+    let Some((ask, _)) = request(&mut reader, &mut writer).await else { return };
+    let mut reader = reader.take(MAX_REQUEST_BYTES);
     let (progress, mut told) = mpsc::channel(4);
-    let work = ask::answer(shared, ask, progress);
+    let work = ask::answer(&shared, ask, progress);
     tokio::pin!(work);
     let mut rest = [0u8; 64];
     loop {

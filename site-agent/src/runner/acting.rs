@@ -379,6 +379,9 @@ impl Service {
             }
         }
         self.tasks.abort_all();
+        // The nodes of a site go on without this agent, so they must have its last lease.
+        self.prolonging = false;
+        self.prolong();
         while self.tasks.join_next().await.is_some() {}
         while let Some(event) = self.take_event() {
             if self.events.try_send(event).is_err() {

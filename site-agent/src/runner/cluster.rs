@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
+use tierce_scheduler::history::{self, Change};
 use tierce_site::commands::call;
+use tierce_site::concerns::{self, Manager};
 use tierce_site::control::{Held, Question, question};
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
@@ -41,7 +43,15 @@ pub(super) async fn act(
 /// Returns when all that depends on the ticket runs, or cannot.
 async fn start(socket: &Path, held: Held, time: Duration) -> Verdict {
     let (until, tickets) = (Instant::now() + time, [held.ticket.clone()]);
-    let done = ask(socket, Action::Start, held, CLUSTER_ANSWER).await;
+    let reopen =
+        Question::Reopen(held.ticket.clone(), Duration::from_nanos(super::now().as_nanos()));
+    let mut done = ask(socket, Action::Start, held.clone(), CLUSTER_ANSWER).await;
+    // After a short cut the service was stopped, and the site still has the ticket in the same term.
+    if done != Verdict::Ok
+        && matches!(timeout(CLUSTER_ANSWER, question(socket, &reopen)).await, Ok(Ok(_)))
+    {
+        done = ask(socket, Action::Start, held, CLUSTER_ANSWER).await;
+    }
     if done != Verdict::Ok {
         return done;
     }
@@ -94,10 +104,43 @@ pub(super) async fn look(socket: &Path, tickets: &[String], last: Look) -> Resul
     if text.is_empty() {
         return Ok(last);
     }
+    // Planning takes a while, and this thread renews the lease.
+    let tickets = tickets.to_vec();
+    spawn_blocking(move || read(text, &tickets, last)).await.map_err(|e| e.to_string())?
+}
+
+fn read(text: String, tickets: &[String], last: Look) -> Result<Look, String> {
     let mut doc = Document::parse(text).map_err(|e| format!("the CIB: {e}"))?;
     let version = Version::of(doc.root()).map_err(|e| e.to_string())?.to_string();
-    let tickets = pacemaker::runs(&mut doc, tickets, pacemaker::moment()?)?;
-    Ok(Look { version, tickets, ..last })
+    let mut concerns = concerns::of(&doc, Manager::Tierce, tickets);
+    let tickets = pacemaker::runs(&mut doc.clone(), tickets, pacemaker::moment()?)?;
+    let elsewhere = tickets.iter().filter(|(_, seen)| seen.used && !seen.granted);
+    let elsewhere: Vec<String> = elsewhere.map(|(name, _)| name.clone()).collect();
+    concerns.extend(could_not_start(&mut doc, &elsewhere)?);
+    Ok(Look { version, tickets, concerns, ..last })
+}
+
+/// The tickets under which nothing would start if this site got them.
+fn could_not_start(
+    doc: &mut Document,
+    tickets: &[String],
+) -> Result<Vec<(String, String)>, String> {
+    if tickets.is_empty() {
+        return Ok(Vec::new());
+    }
+    let grant = |ticket: &String| Change::Ticket {
+        ticket: ticket.clone(),
+        attribute: "granted".to_owned(),
+        value: Some("true".to_owned()),
+    };
+    history::write(doc, &tickets.iter().map(grant).collect::<Vec<_>>());
+    let seen = pacemaker::runs(doc, tickets, pacemaker::moment()?)?.into_iter();
+    // A grant clears old failures.
+    let idle = seen.filter(|(_, seen)| seen.failed.is_none()).filter_map(|(ticket, seen)| {
+        let what = format!("a takeover of {ticket} would start nothing: {}", seen.idle?);
+        Some((what, "tierce cluster status".to_owned()))
+    });
+    Ok(idle.collect())
 }
 
 /// Asks the node of a cluster of Tierce's own.

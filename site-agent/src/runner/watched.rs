@@ -11,7 +11,7 @@ use super::nodes::Nodes;
 use super::pacemaker::{self, Look, Seen};
 use super::service::{Done, Service};
 use super::settings::Setting;
-use super::{clock, cluster};
+use super::{Concern, clock, cluster};
 use crate::config::{Cluster, Config};
 
 /// What is known of the cluster of the site's nodes.
@@ -68,7 +68,26 @@ impl Watched {
             let name = &setting.name;
             return Some(format!("no resource depends on it: add an rsc_ticket for {name}"));
         }
-        seen.idle.clone()
+        let revoked = || {
+            (seen.used && !seen.granted)
+                .then(|| "the site's nodes do not have the ticket".to_owned())
+        };
+        seen.idle.clone().or_else(|| seen.missing.clone()).or_else(revoked)
+    }
+
+    /// What is wrong in the cluster.
+    pub(super) fn concerns(&self) -> Vec<Concern> {
+        let mut all = self.look.concerns.clone();
+        if self.acts() == Some(true) {
+            let heard = self.nodes.heard(self.patience, clock::now());
+            let others = self.look.online.iter().filter(|node| **node != self.look.node);
+            all.extend(others.filter(|node| heard.get(*node) != Some(&None)).map(|node| {
+                let next =
+                    format!("on {node}: tierce config check; systemctl restart tierce-agent");
+                (format!("node {node} has no agent with a guard, so no service runs there"), next)
+            }));
+        }
+        all.into_iter().map(|(what, next)| Concern { what, next }).collect()
     }
 
     /// Why a ticket is of no use in this cluster.

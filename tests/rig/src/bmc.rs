@@ -106,6 +106,12 @@ impl Bmc {
         told.map_err(RigError::system("a BMC"))
     }
 
+    /// Takes the machine's power so that its BMC knows it.
+    pub fn power_off(&self) -> Result<()> {
+        self.machine().power_off();
+        fs::write(self.asks.with_file_name("power"), "0").map_err(RigError::system("a BMC"))
+    }
+
     /// It stops to answer, or goes on.
     pub fn hang(&self, hangs: bool) -> Result<()> {
         let signal = if hangs { Signal::SIGSTOP } else { Signal::SIGCONT };

@@ -3,9 +3,10 @@
 
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
-use std::io::Write as _;
+use std::io::{BufReader, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -388,10 +389,29 @@ impl Sites {
 
     /// The machine whose agent acts for a site, as far as it says so.
     pub fn acting(&self, site: usize) -> Option<(usize, StatusView)> {
-        machines(site).find_map(|n| match self.ask(n, &Ask::Status { linear: false })? {
-            Reply::Status(status) if status.standing == "taking-part" => Some((n, *status)),
-            _ => None,
+        machines(site).filter(|n| self.has_turn(*n)).find_map(|n| {
+            match self.ask(n, &Ask::Status { linear: false })? {
+                Reply::Status(status) if status.standing == "taking-part" => Some((n, *status)),
+                _ => None,
+            }
         })
+    }
+
+    /// Whether a machine's agent answers by itself. The others pass questions on.
+    fn has_turn(&self, n: usize) -> bool {
+        if self.manager == Manager::Pacemaker {
+            return n.is_multiple_of(NODES);
+        }
+        let state = || {
+            let socket = self.nodes[n].machine().file("/run/tierce/site.sock")?;
+            let mut stream = UnixStream::connect(socket).ok()?;
+            stream.set_read_timeout(Some(std::time::Duration::from_secs(2))).ok()?;
+            stream.write_all(b"\"State\"").ok()?;
+            stream.shutdown(std::net::Shutdown::Write).ok()?;
+            let said: serde_json::Value = serde_json::from_reader(BufReader::new(stream)).ok()?;
+            serde_json::from_str::<serde_json::Value>(said["Ok"].as_str()?).ok()
+        };
+        state().is_some_and(|state| state["acting"] == state["node"])
     }
 
     /// Asks the agent on a machine.

@@ -27,6 +27,7 @@ use crate::join::{JOIN_ALPN, server};
 use crate::lease::{self, LEASE};
 use crate::limits::{MAX_OPEN_HANDSHAKES, RETRY_FROM_OPEN_HANDSHAKES};
 use crate::pki::CertInfo;
+use crate::relay::{self, RELAY};
 use crate::report::{self, REPORT};
 use crate::sync::lock;
 use crate::tls::TenantTls;
@@ -151,6 +152,14 @@ async fn welcome(
             report::serve(quic, site, teller).await;
             Ok(())
         }
+        Admitted::Operator => {
+            let socket = inner.relay.get().ok_or_else(|| turn(Refusal::StandsBy, None))?;
+            let permit = inner.follower_permits.try_acquire();
+            let _permit = permit.map_err(|_| turn(Refusal::TooManyHandshakes, None))?;
+            drop(guard);
+            let _ = relay::serve(quic, socket).await; // the other node tells its client
+            Ok(())
+        }
         Admitted::Node { site } => {
             let lessor = inner.lessor.get().cloned();
             let lessor = lessor.ok_or_else(|| turn(Refusal::NoCommonVersion, None))?;
@@ -181,6 +190,8 @@ enum Admitted {
     Reader {
         site: Identity,
     },
+    /// A command that another node of this member's own site passes on.
+    Operator,
     /// Another node of this member's own site.
     Node {
         site: Identity,
@@ -206,7 +217,7 @@ fn admit(inner: &Inner, quic: &quinn::Connection) -> Result<Admitted, (Refusal, 
         (Some(alpn), shown) if alpn == JOIN_ALPN => Ok(Admitted::Joiner { tenant, shown }),
         (Some(_), None) => Err((Refusal::NoCertificate, None)),
         (Some(alpn), Some(info))
-            if ![REPORT.alpn, LEASE.alpn].contains(&&alpn[..])
+            if ![REPORT.alpn, LEASE.alpn, RELAY.alpn].contains(&&alpn[..])
                 && info.identity.name == tls.info.identity.name =>
         {
             Err((Refusal::NameMismatch, Some(info.identity)))
@@ -220,9 +231,10 @@ fn admit(inner: &Inner, quic: &quinn::Connection) -> Result<Admitted, (Refusal, 
             site if site.role == Role::Site => Ok(Admitted::Reader { site }),
             other => Err((Refusal::NameMismatch, Some(other))),
         },
-        (Some(alpn), Some(peer)) if alpn == LEASE.alpn => match peer.identity {
+        (Some(alpn), Some(peer)) if alpn == LEASE.alpn || alpn == RELAY.alpn => match peer.identity
+        {
             site if site == tls.info.identity && site.role == Role::Site => {
-                Ok(Admitted::Node { site })
+                Ok(if alpn == RELAY.alpn { Admitted::Operator } else { Admitted::Node { site } })
             }
             other => Err((Refusal::NameMismatch, Some(other))),
         },

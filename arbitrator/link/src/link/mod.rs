@@ -311,6 +311,11 @@ impl Link {
         let _ = self.inner.lessor.set(lessor);
     }
 
+    /// Connects the other nodes of this member's own site to a control socket, from now on.
+    pub fn relay_to(&self, socket: &Path) {
+        let _ = self.inner.relay.set(socket.to_owned());
+    }
+
     /// No longer serves joins for the tenant.
     pub fn stop_joins(&self, tenant: &Tenant) {
         lock(&self.inner.joins).remove(tenant);

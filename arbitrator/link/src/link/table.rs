@@ -48,6 +48,8 @@ pub(super) struct Inner {
     pub(super) teller: OnceLock<Teller>,
     pub(super) report_permits: Semaphore,
     pub(super) lessor: OnceLock<Lessor>,
+    /// The control socket that the other nodes of this site may use.
+    pub(super) relay: OnceLock<std::path::PathBuf>,
     pub(super) follower_permits: Semaphore,
     pub(super) dial_permits: Semaphore,
     pub(super) open_handshakes: Arc<AtomicUsize>,
@@ -118,6 +120,7 @@ impl Inner {
             teller: OnceLock::new(),
             report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
             lessor: OnceLock::new(),
+            relay: OnceLock::new(),
             follower_permits: Semaphore::new(MAX_FOLLOWERS),
             dial_permits: Semaphore::new(MAX_CONCURRENT_DIALS),
             open_handshakes: Arc::default(),

@@ -5,7 +5,7 @@
 //! where it is, what starts after it. Who asks what runs at a site without a ticket wants none of
 //! these named.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::constraints::{Constraint, Pair, Role, Says, Set, Subject, constraints, tagged};
 use super::resources::{Kind, Resource, resources};
@@ -54,6 +54,27 @@ pub fn ties(doc: &Document) -> BTreeMap<&str, Tied<'_>> {
         view.constrain(&constraint);
     }
     view.follow()
+}
+
+/// A meta-attribute. With the value `none`, a resource runs without a ticket on purpose.
+pub const TICKET: &str = "tierce-ticket";
+
+/// The resources that have a meta-attribute with such a value, and all that is in them.
+pub fn marked<'a>(doc: &'a Document, name: &str, fits: impl Fn(&str) -> bool) -> BTreeSet<&'a str> {
+    let section = doc.root().child("configuration").and_then(|c| c.child("resources"));
+    let has = |e: &Element<'_>| {
+        let mut pairs = e.children_named("meta_attributes").flat_map(Element::children);
+        pairs.any(|pair| pair.attr("name") == Some(name) && pair.attr("value").is_some_and(&fits))
+    };
+    let found = section.into_iter().flat_map(Element::descendants).filter(has);
+    found.flat_map(|e| e.descendants().chain([e])).filter_map(Element::id).collect()
+}
+
+/// The top-level resources of which a part needs no ticket, unless that is on purpose.
+pub fn untied(doc: &Document) -> BTreeSet<&str> {
+    let meant = marked(doc, TICKET, |value| value == "none");
+    let free = ties(doc).into_iter().filter(|(id, t)| t.tickets.is_empty() && !meant.contains(id));
+    free.map(|(_, tied)| tied.top).collect()
 }
 
 struct View<'i, 'a> {

@@ -37,7 +37,12 @@ pub(super) fn verify(ctx: &Ctx, args: &VerifyArgs) -> Result<Exit, Failure> {
             "a CIB whose validate-with names a schema of Pacemaker",
         )
     })?;
-    let (fit, unasked) = match agents::fit(&of_today(doc)) {
+    let doc = of_today(doc);
+    let has_tickets =
+        doc.root().descendants().any(|e| matches!(e.name(), "rsc_ticket" | "ticket_state"));
+    let mut untied = tierce_cib::views::ties::untied(&doc);
+    untied.retain(|_| has_tickets);
+    let (fit, unasked) = match agents::fit(&doc) {
         Ok(fit) => (fit, None),
         Err(why) => (Fit::default(), Some(why)),
     };
@@ -71,6 +76,7 @@ pub(super) fn verify(ctx: &Ctx, args: &VerifyArgs) -> Result<Exit, Failure> {
             "older": report.older,
             "problems": problems,
             "notInstalled": fit.absent,
+            "withoutTicket": untied,
             "agentsNotAsked": unasked,
         }))?;
     } else {
@@ -80,7 +86,10 @@ pub(super) fn verify(ctx: &Ctx, args: &VerifyArgs) -> Result<Exit, Failure> {
             text.push('\n');
         }
         let unasked = unasked.map(|why| format!("no agent was asked for its parameters: {why}"));
-        for line in absent.into_iter().chain(unasked) {
+        let untied = untied.iter().map(|id| {
+            format!("{id} depends on no ticket, so every site runs it: add an rsc_ticket")
+        });
+        for line in untied.chain(absent).chain(unasked) {
             text.push_str(&(plain(&line) + "\n"));
         }
         let verdict = if sound { "valid" } else { "not valid" };

@@ -7,6 +7,7 @@
 //! `look` does the looking, this file says what it means.
 
 mod look;
+mod nodes;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -90,6 +91,7 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
     all.push(disk(&look::disk(&config.data), &config));
     all.push(ways(&look::ways(&config)));
     all.extend(look::devices(&config)?.into_iter().map(device));
+    all.extend(nodes::fencing(&config));
     all.sort_by_key(|found| std::cmp::Reverse(found.grade));
     let worst = all.iter().map(|found| found.grade).max().unwrap_or(Grade::Good);
     if ctx.out.is_json() {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use tierce_cib::xml::Document;
+use tierce_scheduler::history::{self, Change, Presence};
 use tierce_scheduler::simulate::{self, Outcome, Request};
 
 use crate::Ctx;
@@ -135,11 +136,39 @@ pub(crate) fn simulate(ctx: &Ctx, args: &SimulateArgs) -> Result<Exit, Failure> 
 }
 
 /// The answer, and what is to be said before it.
-fn ask(doc: Document, name: &str, request: &Request) -> Result<(String, Outcome), Failure> {
+fn ask(mut doc: Document, name: &str, request: &Request) -> Result<(String, Outcome), Failure> {
     crate::simulate::valid(name, &doc)?;
+    if assume_status(&mut doc) {
+        eprintln!(
+            "note: this CIB has no status; assuming that all nodes are up and empty, and that all tickets are granted"
+        );
+    }
     let first = first_of_all(&doc);
     let outcome = simulate::run_document(doc, request, crate::simulate::clock()?).map_err(|e| {
         Failure::sentence(codes::CONFIG, &format!("{name}: {e}"), "tierce cib verify FILE")
     })?;
     Ok((first, outcome))
+}
+
+/// Gives a bare configuration the status of a fresh cluster. Without one, every node counts as lost.
+fn assume_status(doc: &mut Document) -> bool {
+    let root = doc.root();
+    let status = root.child("status");
+    if status.is_some_and(|status| status.children().any(|part| part.name() != "fencings")) {
+        return false;
+    }
+    let changes = root.descendants().filter_map(|e| match e.name() {
+        "node" if e.attr("type") != Some("remote") => {
+            Some(Change::Node { node: e.attr("uname")?.to_owned(), presence: Presence::Member })
+        }
+        "rsc_ticket" => Some(Change::Ticket {
+            ticket: e.attr("ticket")?.to_owned(),
+            attribute: "granted".to_owned(),
+            value: Some("true".to_owned()),
+        }),
+        _ => None,
+    });
+    let changes: Vec<Change> = changes.chain([Change::Quorum(true)]).collect();
+    history::write(doc, &changes);
+    true
 }

@@ -163,7 +163,7 @@ fn every_command_reads_what_an_old_pacemaker_has_left() {
         (&["cib", "verify", packed][..], "translated from pacemaker-1.2"),
         (&["cib", "resources", packed], "ocf:heartbeat:Dummy"),
         (&["cib", "explain", "web", packed], "web"),
-        (&["plan", packed], "Nothing is to be done."),
+        (&["plan", packed], "start web on n1"),
         (&["simulate", packed, "--what-if", "node n1 up"], "web"),
         (&["crm-simulate", "-x", packed, "-S"], "web"),
         (&["config", "import", "cib", packed], "stop-budget"),

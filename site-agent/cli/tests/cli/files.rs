@@ -100,7 +100,7 @@ fn an_unknown_key_is_78_with_its_line_and_the_word_that_was_meant() {
 fn the_file_of_a_node_is_checked_as_what_it_is() {
     let dir = tempdir().unwrap();
     let file = dir.path().join("site.toml");
-    let node = "node = \"n1\"\nfolder = \"/x\"\ncontrol = \"/x.sock\"\nkeys = []\n
+    let node = "node = \"n1\"\nfolder = \"/x\"\ncontrol = \"/x.sock\"\nkeys = [\"/x.key\"]\n
 [[nodes]]\nname = \"n1\"\nid = 1\naddresses = [\"10.0.0.1:5411\"]\n";
     std::fs::write(&file, node).unwrap();
     let run = tierce(&["config", "check", text(&file)]).ok();

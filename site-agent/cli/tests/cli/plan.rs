@@ -186,3 +186,16 @@ fn a_plan_names_the_ticket_that_something_stops_for() {
     let same = tierce(&["crm-simulate", "-S", "-x", &lost]).ok().out;
     assert!(same.contains("due to node availability") && !same.contains("ticket T is"), "{same}");
 }
+
+#[test]
+fn a_configuration_without_a_status_is_planned_for_a_fresh_cluster() {
+    let (files, whole) = (Files::new(), cib(""));
+    let more = r#"<primitive id="bmc" class="stonith" type="fence_dummy"/>
+<primitive id="cron" class="ocf" provider="pacemaker" type="Dummy"/></resources>"#;
+    let bare = whole.split("<status>").next().unwrap().replace("false", "true");
+    let file = files.file("bare.xml", &(bare.replace("</resources>", more) + "</cib>"));
+    let out = tierce(&["plan", &file]).ok().out;
+    assert!(out.contains("start web on") && !out.to_lowercase().contains("fence"), "{out}");
+    let out = tierce(&["cib", "verify", &file]).out;
+    assert!(out.contains("cron depends on no ticket") && !out.contains("db depends"), "{out}");
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
-use tierce_controller::{CallId, Controller, Effect, Input, Limits, Planned, Told};
+use tierce_controller::{CallId, Controller, Effect, Families, Input, Limits, Planned, Told};
 use tierce_scheduler::history::{self, Change, Ended};
 use tierce_scheduler::{Ending, Operation, schedule};
 
@@ -63,7 +63,8 @@ impl Site {
                 let releases = lost.into_iter().map(|t| (t.clone(), plan.release(&t))).collect();
                 let limits = Limits::of(&plan);
                 let jobs = plan.jobs();
-                let planned = Planned { jobs, releases, limits, ..Planned::default() };
+                let families = Families::of(&self.doc);
+                let planned = Planned { jobs, families, releases, limits, ..Planned::default() };
                 self.controller.step(self.now, Input::Planned(planned));
             }
             Effect::Execute { call, node, operation } => {

@@ -10,7 +10,7 @@ use tierce_scheduler::Operation;
 use tierce_scheduler::history::Change;
 
 use crate::io::{Effect, Held, Refused};
-use crate::limits::PULL;
+use crate::limits::{PULL, QUICK_PULL, UNTIMELY};
 use crate::message::{Message, Order};
 
 use super::Node;
@@ -21,7 +21,7 @@ const TIMED: &str = "timed";
 const REST: &str = "rest";
 /// Attribute of a ticket that is given back, until nothing runs under it.
 const RELEASING: &str = "releasing";
-/// Attribute of a ticket: the last term that was given back, which is never used again (R17).
+/// Attribute of a ticket: the last term that was given back. No late renewal revives it (R17).
 const RELEASED: &str = "released";
 
 fn change(ticket: &str, attribute: &str, value: Option<String>) -> Change {
@@ -91,6 +91,16 @@ impl Node {
         ];
         self.submit(&Message::Status(changes), Guarantee::Agreed);
         self.releases.entry(ticket).or_default().push(asked);
+    }
+
+    /// A request that was on its way while the ticket was given back must not undo that (R17).
+    pub(super) fn reopen(&mut self, asked: u64, ticket: &str, at: Duration, now: Duration) {
+        let overtaken = self.leases.released_at.get(ticket).is_some_and(|released| at <= *released);
+        if overtaken || at + UNTIMELY < now || !self.acts() {
+            let why = "the request is late, or no agent acts here; nothing was changed";
+            return self.answer(asked, Err(why.to_owned()));
+        }
+        self.status(asked, vec![change(ticket, RELEASED, None)]);
     }
 
     /// Whether anything may run under a ticket, or still does.
@@ -169,6 +179,16 @@ impl Node {
         self.submit(&Message::Answer { call, ok: false, changes }, Guarantee::Agreed);
     }
 
+    /// When to ask again how much time is left. A renewal at the last moment must not be missed.
+    pub(super) fn next_pull(&self) -> Option<Duration> {
+        let due = |(ticket, term)| {
+            let Some(asked) = self.leases.asked() else { return Duration::ZERO };
+            let left = self.leases.ends(ticket, term).map(|end| end.saturating_sub(asked));
+            asked + left.map_or(PULL, |left| (left / 3).clamp(QUICK_PULL, PULL))
+        };
+        self.timed().map(due).min()
+    }
+
     /// Looks whether time is over, asks how much is left, begins what has waited for it.
     pub(super) fn watch(&mut self, now: Duration) {
         let over = |(ticket, term): &(&str, u64)| {
@@ -181,8 +201,7 @@ impl Node {
             let lost = vec![change(&ticket, "granted", Some("false".to_owned()))];
             self.submit(&Message::Status(lost), Guarantee::Agreed);
         }
-        let due = self.leases.asked().is_none_or(|asked| asked + PULL <= now);
-        if due && self.view.is_some() && self.timed().next().is_some() {
+        if self.view.is_some() && self.next_pull().is_some_and(|due| due <= now) {
             let question = self.leases.ask(now);
             self.submit(&Message::Pull { node: self.name.clone(), question }, Guarantee::Agreed);
         }

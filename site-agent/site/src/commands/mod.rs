@@ -14,9 +14,11 @@
 //! | `resource` | `crm_resource` |
 //! | `ticket` | `crm_ticket` |
 //! | `look` | `crm_mon`, `crm_node`, `cibadmin`, `pacemakerd --version` |
+//! | `edit` | the changes that `tierce cluster` makes |
 //! | `pairs` | sets of names and values in a configuration |
 
 mod attribute;
+mod edit;
 mod look;
 mod pairs;
 mod resource;
@@ -35,6 +37,8 @@ use time::OffsetDateTime;
 use crate::control::{ControlError, Question, USUAL_SOCKET, ask, state};
 use crate::limits::ATTEMPTS;
 use crate::task::State;
+
+pub use edit::{Edit, Scope, edit};
 
 /// Where agents find the node's control socket.
 pub const SOCKET: &str = "TIERCE_SITE_SOCKET";

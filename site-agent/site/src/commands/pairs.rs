@@ -69,7 +69,7 @@ impl Place {
 }
 
 /// An id may not have every character that a name has.
-fn clean(id: &str) -> String {
+pub(super) fn clean(id: &str) -> String {
     let allowed = |c: char| c.is_alphanumeric() || "._-".contains(c);
     id.chars().map(|c| if allowed(c) { c } else { '.' }).collect()
 }

@@ -99,11 +99,11 @@ fn all(doc: &Document) -> impl Iterator<Item = Element<'_>> {
 }
 
 /// An element and all that is in it.
-fn whole(element: Element<'_>) -> impl Iterator<Item = Element<'_>> {
+pub(super) fn whole(element: Element<'_>) -> impl Iterator<Item = Element<'_>> {
     std::iter::once(element).chain(element.descendants())
 }
 
-fn known<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, Wrong> {
+pub(super) fn known<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, Wrong> {
     let missing = || Wrong::Missing(format!("there is no resource {id:?}"));
     all(doc).find(|e| e.id() == Some(id)).ok_or_else(missing)
 }

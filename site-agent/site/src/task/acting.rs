@@ -34,6 +34,7 @@ impl Task {
 
     /// Until when the agent may act. Only in the ring that the node knows of: another one may have another agent.
     pub(super) async fn prolong(&mut self) {
+        self.health.acted_at = Some(clock().since);
         if let Ok(Some((ring, until))) = self.membership.lend().await
             && self.view.as_ref().is_some_and(|view| view.ring == ring)
         {
@@ -50,6 +51,11 @@ impl Task {
         let connection = self.awaited(None);
         self.agent = Some(Agent { tell, number: connection });
         let _ = number.send(connection);
+        if self.leaving.is_some() {
+            // The agent before this one is dead, so its place is free.
+            self.end_agent("this node leaves the site");
+            return self.agent_has_ended(connection).await;
+        }
         if self.disk.is_broken() {
             return self.end_agent("this node's disk does not take the journal");
         }

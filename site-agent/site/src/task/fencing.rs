@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use tierce_fencing::{Action as Power, Confirmation, Fencer, Request};
+use tierce_fencing::{
+    Action as Power, Confirmation, FailureKind, Fencer, Request, Settings, Verdict,
+};
 use tierce_scheduler::Operation;
 use tokio::sync::oneshot;
 
 use super::{Done, Task};
-use crate::devices;
-use crate::limits::{FENCING, LOOK};
-use crate::view::FencingView;
+use crate::limits::{BY_HAND, DEVICE_CHECK, FENCING, GLANCE, LOOK, SHORTEST_INTERVAL};
+use crate::view::{FencingView, Trial};
+use crate::{concerns, devices};
 
 impl Task {
     /// A fence device is started where it is watched; it can be used from everywhere.
@@ -26,6 +28,13 @@ impl Task {
             "start" | "monitor" => None,
             _ => Some(0),
         };
+        if known.is_none() {
+            let every = match operation.record.interval {
+                0 => DEVICE_CHECK,
+                ms => Duration::from_millis(ms).max(SHORTEST_INTERVAL),
+            };
+            self.checked(rsc.clone(), every, None);
+        }
         let fencer = self.fencer();
         self.work.spawn(async move {
             let ending = |rc, reason| crate::actions::ending(rc, None, reason, Duration::ZERO);
@@ -34,6 +43,10 @@ impl Task {
                 None => ending(1, "the fence devices are not configured rightly".to_owned()),
                 Some(fencer) => match fencer.monitor(&rsc).await {
                     Ok(Ok(())) => ending(0, String::new()),
+                    // A fencing needed the device. The next check tells how it is.
+                    Ok(Err(failure)) if failure.kind == FailureKind::Interrupted => {
+                        ending(0, String::new())
+                    }
                     Ok(Err(failure)) => ending(1, failure.to_string()),
                     Err(e) => ending(1, e.to_string()),
                 },
@@ -61,12 +74,7 @@ impl Task {
         for what in wrong {
             self.alarm(what);
         }
-        let mut settings =
-            tierce_fencing::Settings { node: self.file.node.clone(), ..Default::default() };
-        if let Some(folder) = &self.file.fence_agents {
-            settings.folders.fence.clone_from(folder);
-        }
-        self.fencer = match Fencer::new(settings, found.clone(), levels.clone()) {
+        self.fencer = match Fencer::new(self.fencer_settings(), found.clone(), levels.clone()) {
             Ok(fencer) => Some((fencer, (found, levels))),
             Err(e) => {
                 self.alarm(e.to_string());
@@ -112,6 +120,12 @@ impl Task {
         }
         tracing::warn!(node = %said.node, by = %said.by, note = %said.note, "somebody says that this node is down");
         let fencer = self.fencer();
+        // Devices that have been silent since the node was lost get only a moment to object.
+        let all = FencingView::all(self.node.cib());
+        let its = all.iter().rev().filter(|one| one.node == said.node);
+        let failed: Vec<_> = its.take_while(|one| !one.dead).collect();
+        let silent = !failed.is_empty() && !failed.iter().take(2).any(|one| one.saw_power());
+        let within = if silent { GLANCE } else { LOOK };
         let word = FencingView::word(&self.file.node, &said);
         self.work.spawn(async move {
             let proved = match fencer {
@@ -120,7 +134,7 @@ impl Task {
                         &said.node,
                         Power::Status,
                         "a person says that it is down",
-                        LOOK,
+                        within,
                     );
                     fencer.fence(look).await;
                     fencer.confirm(said).await.map(drop).map_err(|e| e.to_string())
@@ -129,6 +143,67 @@ impl Task {
             };
             Done::Looked { word, proved, tell }
         });
+    }
+
+    fn fencer_settings(&self) -> Settings {
+        let mut settings = Settings { node: self.file.node.clone(), ..Settings::default() };
+        if let Some(folder) = &self.file.fence_agents {
+            settings.folders.fence.clone_from(folder);
+        }
+        settings
+    }
+
+    /// A person has told another node that a machine is off. A fencing that went on here could hit
+    /// that machine after its repair.
+    pub(super) fn end_needless_fencings(&self) {
+        let Some((fencer, _)) = &self.fencer else { return };
+        for node in self.fencing.values().filter(|node| concerns::is_down(self.node.cib(), node)) {
+            let last = FencingView::all(self.node.cib()).into_iter().rfind(|one| one.node == *node);
+            if let Some(FencingView { node, by, reason: note, dead: true, .. }) = last {
+                let (fencer, by) = (fencer.clone(), format!("an operator on {by}"));
+                let said = Confirmation { node, by, note, although_on: true };
+                tokio::spawn(async move { fencer.confirm(said).await });
+            }
+        }
+    }
+
+    /// Switches a node that is down on, or off and on.
+    pub(super) fn switch(
+        &mut self,
+        node: &str,
+        action: Power,
+        tell: oneshot::Sender<Result<(), String>>,
+    ) {
+        // Power that comes back during a fencing would make its proof false.
+        let down = concerns::is_down(self.node.cib(), node);
+        let Some(fencer) = self.fencer().filter(|_| down) else {
+            let why = if down {
+                "this site has no fence device; nothing was changed; press the power button"
+                    .to_owned()
+            } else {
+                format!(
+                    "{node} is not known to be off; nothing was changed; see tierce cluster status"
+                )
+            };
+            return drop(tell.send(Err(why)));
+        };
+        let request = Request::new(node, action, "an operator asks for it", BY_HAND);
+        tokio::spawn(async move {
+            let outcome = fencer.fence(request).await;
+            tell.send(match (action, &outcome.verdict) {
+                (Power::On, Verdict::Alive(_)) | (Power::Reboot, Verdict::Dead(_)) => Ok(()),
+                _ => Err(format!("no device has switched {}; it may still be off; tierce cluster devices says why", outcome.node)),
+            })
+        });
+    }
+
+    pub(super) fn try_devices(&self, tell: oneshot::Sender<Vec<Trial>>) {
+        let members = self.state().members;
+        let nodes =
+            self.file.nodes.iter().map(|node| (node.name.clone(), members.contains(&node.name)));
+        let tried =
+            devices::try_all(self.fencer_settings(), self.node.cib().clone(), nodes.collect());
+        tokio::spawn(async move { tell.send(tried.await) });
     }
 
     /// proof-or-nothing.
@@ -143,6 +218,9 @@ impl Task {
             return self.answer(call, false);
         };
         tracing::warn!(%node, ?action, reason, "fencing");
+        if action != Power::Unfence {
+            self.fencing.insert(call, node.clone());
+        }
         let by = self.file.node.clone();
         self.work.spawn(async move {
             let outcome = fencer.fence(Request::new(&node, action, &reason, FENCING)).await;

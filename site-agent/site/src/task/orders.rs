@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_node::{Held, Input, Order};
+use tierce_scheduler::history::Change;
 use tierce_scheduler::{Ending, Operation};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -41,11 +42,7 @@ impl Task {
         let record = &operation.record;
         tracing::debug!(call, rsc = record.rsc, task = record.task, record.interval, "ordered");
         if record.task == "stop" {
-            let of = |key: &Key| key.0 == record.rsc;
-            let ended: Vec<Key> = self.recurring.keys().filter(|key| of(key)).cloned().collect();
-            for key in ended {
-                self.recurring.remove(&key).iter().for_each(AbortHandle::abort);
-            }
+            self.end_watching(&record.rsc);
         }
         let mut place = self.underway.begin(call, &record.rsc, &record.task);
         if record.class == "stonith" {
@@ -83,6 +80,32 @@ impl Task {
                 None => Done::Answered { call, ok: false },
             }
         });
+    }
+
+    fn end_watching(&mut self, rsc: &str) {
+        let ended: Vec<Key> = self.recurring.keys().filter(|key| key.0 == rsc).cloned().collect();
+        for key in ended {
+            self.recurring.remove(&key).iter().for_each(AbortHandle::abort);
+        }
+    }
+
+    /// The cluster forgets that these resources ran here, and probes them. That is no failure.
+    pub(super) fn stopped_by_guard(&mut self, mut resources: Vec<String>) {
+        // What is noted has been started again since.
+        resources.retain(|rsc| !under::noted(&self.file.folder, rsc));
+        let mut changes = Vec::new();
+        for rsc in resources {
+            self.alarm(format!("the guard has stopped {rsc}: its lease ran out"));
+            self.end_watching(&rsc);
+            changes.push(Change::Forget {
+                node: self.file.node.clone(),
+                instance: rsc.clone(),
+                rsc,
+            });
+        }
+        self.guard.iter_mut().for_each(|guard| guard.look(&self.file.folder));
+        let number = self.awaited(None);
+        self.node.step(clock(), Input::Status { number, changes });
     }
 
     /// What begins under tickets is noted, and the guard has to know of it first.

@@ -1,6 +1,8 @@
 //! Sites of three machines with real agents, each machine on a real BMC that can switch it off.
 
 mod changes;
+mod daily;
+mod handover;
 mod machines;
 mod pacemaker;
 mod redis;

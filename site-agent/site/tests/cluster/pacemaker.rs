@@ -31,6 +31,10 @@ fn never_twice(sites: &Sites) {
 fn on_the_follower(sites: &Sites, site: usize) -> usize {
     let [acts, follows] = [machines(site).start, machines(site).start + 1];
     let name = tierce_rig::cluster::Cluster::name(follows);
+    wait(sites, "the follower passes questions on", || {
+        matches!(sites.ask(follows, &Ask::Status { linear: false })?, Reply::Status(_))
+            .then_some(())
+    });
     let moved = format!("crm_resource --resource web --move --node {name}");
     wait(sites, "the follower may run it", || {
         sites.shell(acts, &moved)?;

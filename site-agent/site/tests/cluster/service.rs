@@ -1,10 +1,12 @@
 //! A service whose machine dies: it is fenced, and the service goes on elsewhere.
 
+use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use tierce_cib::xml::Document;
 use tierce_rig::until;
-use tierce_site::control::{Question, ask, fencings};
+use tierce_site::concerns::{self, Manager};
+use tierce_site::control::{Question, ask, fencings, try_devices};
 use tierce_site::view::{FencingView, MembershipView};
 
 use super::machines::{Cluster, NODES, SOON, fence_devices, may_run, primitive};
@@ -222,13 +224,73 @@ fn people_have_a_node_switched_off_and_say_that_one_is_where_no_device_can() {
     };
     assert!(down().unwrap_err().to_string().contains("is in the ring"));
     cluster.machines.nodes[second].hang(true).unwrap();
-    cluster.machines.nodes[second].machine().power_off();
+    cluster.machines.nodes[second].power_off().unwrap();
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(places(&cluster), [0; 0], "nothing proves that it is off\n{}", cluster.logs());
+    let power_on = || ask(&socket(third), &Question::PowerOn(name(second)));
+    assert!(power_on().unwrap_err().to_string().contains("not known to be off"));
+    let typed = Instant::now();
     down().unwrap_or_else(|e| panic!("{e}\n{}", cluster.logs()));
     runs(&cluster, |place| place != second);
+    assert!(typed.elapsed() < Duration::from_secs(5), "{:?}\n{}", typed.elapsed(), cluster.logs());
     // Beside the fencing that had waited for this word.
     let said = |one: &FencingView| one.node == name(second) && one.reason == "pulled both cords";
     let all = fencings(&socket(third)).unwrap();
     assert!(all.iter().any(said), "{all:#?}");
+
+    cluster.machines.nodes[second].hang(false).unwrap();
+    power_on().unwrap_or_else(|e| panic!("{e}\n{}", cluster.logs()));
+    cluster.is_whole();
+
+    // No plan fences a node that has left, but the command does.
+    let processes = || cluster.machines.nodes[second].machine().processes().into_iter();
+    let daemon = || processes().find(|(_, name)| name.starts_with("tierce-site"));
+    until(SOON, || cluster.state(second).filter(|state| state["role"] == "member")).unwrap();
+    nix::sys::signal::kill(daemon().unwrap().0, nix::sys::signal::Signal::SIGTERM).unwrap();
+    let two = |state: &serde_json::Value| state["members"].as_array().unwrap().len() == 2;
+    until(SOON, || cluster.state(third).filter(two)).unwrap();
+    ask(&socket(third), &Question::Fence(name(second))).unwrap();
+    cluster.is_whole();
+}
+
+#[test]
+fn a_fence_device_that_breaks_later_is_reported_until_it_works_again() {
+    if !may_run(&[]) {
+        return;
+    }
+    let cluster = Cluster::new(0);
+    let (script, password) = (cluster.path("script"), cluster.path("password"));
+    std::fs::write(&script, format!("#!/bin/sh\ncat {}\n", password.display())).unwrap();
+    std::fs::set_permissions(&script, PermissionsExt::from_mode(0o700)).unwrap();
+    std::fs::write(&password, tierce_rig::bmc::USER.1).unwrap();
+    cluster.is_whole();
+    cluster.change(0, |doc| {
+        fence_devices(&cluster, doc);
+        for (id, name, value) in [
+            ("power-0-password", "name", "password_script"),
+            ("power-0-password", "value", script.to_str().unwrap()),
+            ("power-0-monitor", "interval", "300ms"),
+        ] {
+            let element = doc.root().descendants().find(|e| e.id() == Some(id)).unwrap().node_id();
+            doc.set(element, name, value);
+        }
+    });
+    let socket = cluster.machines.nodes[0].machine().file("/run/tierce/site.sock").unwrap();
+    let comes = |wanted: &dyn Fn(&Document) -> bool| {
+        let cib = || Document::parse(ask(&socket, &Question::Cib).ok()?).ok().filter(wanted);
+        assert!(until(SOON, cib).is_some(), "{}", cluster.logs());
+    };
+    let said = |cib: &Document| concerns::of(cib, Manager::Tierce, &[]);
+    comes(&|cib| {
+        cib.root()
+            .descendants()
+            .any(|op| op.id() == Some("power-0_monitor_300") && op.attr("rc-code") == Some("0"))
+    });
+    std::fs::write(&password, "wrong").unwrap();
+    comes(&|cib| said(cib).iter().any(|(what, _)| what.contains("power-0 does not work")));
+    let trials = try_devices(&socket).unwrap();
+    let bad: Vec<_> = trials.iter().filter(|trial| !trial.works).collect();
+    assert!(bad.len() == 2 && bad[0].of == "device power-0", "{trials:#?}");
+    std::fs::write(&password, tierce_rig::bmc::USER.1).unwrap();
+    comes(&|cib| said(cib).is_empty());
 }

@@ -24,8 +24,14 @@ pub fn plan(boot: u32, manager: Manager) -> Plan {
 
 /// Both sites are there, the first one has the ticket, and the service runs on this machine.
 pub fn served(plan: &Plan) -> (Sites, usize) {
+    served_with(plan, "", "")
+}
+
+/// The same with more resources and constraints.
+pub fn served_with(plan: &Plan, resources: &str, constraints: &str) -> (Sites, usize) {
     let sites = Sites::start(plan).unwrap();
     let (resource, constraint) = sites.witnessed("web");
+    let (resource, constraint) = (resource + resources, constraint + constraints);
     for site in 0..2 {
         sites.configure(site, &resource, &constraint).unwrap();
     }

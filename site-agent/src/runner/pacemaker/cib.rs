@@ -5,11 +5,14 @@
 //! attribute `tierce-TICKET`. A node has that attribute only while its own guard watches the lease.
 //! Whoever grants the ticket by hand starts nothing with it.
 
+mod whole;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use tierce_cib::time::Moment;
 use tierce_cib::values::INFINITY;
+use tierce_cib::views::ties::marked;
 use tierce_cib::xml::{Document, Element, escaped};
 use tierce_scheduler::{End, Explanation, Fate, NodeReason, Own, Plan, Why, schedule};
 
@@ -37,6 +40,8 @@ pub(in crate::runner) struct Seen {
     pub(in crate::runner) blamed: BTreeSet<String>,
     /// Nothing of it runs, and the cluster does not mean to change that.
     pub(in crate::runner) idle: Option<String>,
+    /// A part that clients need does not run at this moment.
+    pub(in crate::runner) missing: Option<String>,
 }
 
 /// A resource that depends on a ticket; with a role, only in that role.
@@ -160,13 +165,17 @@ fn planned<'a>(
     let states: Vec<_> = tickets.iter().map(state).collect();
     let known = Known {
         failures: failures(doc),
+        disabled: disabled(doc).into_iter().map(str::to_owned).collect(),
         pending: pending(doc),
         online: online(doc).into_iter().collect(),
     };
+    let needs = whole::Needs::of(doc);
     let plan = schedule(doc, now).map_err(|e| e.to_string())?;
     let states = states.into_iter().map(|(ticket, (granted, aside), resources)| {
         let used = !resources.is_empty();
-        (ticket, Seen { granted, aside, used, ..seen(&plan, &resources, &known) })
+        let mut seen = Seen { granted, aside, used, ..seen(&plan, &resources, &known) };
+        needs.judge(&ticket, &plan, &known, &mut seen);
+        (ticket, seen)
     });
     let states = states.collect();
     Ok((plan, states))
@@ -240,6 +249,8 @@ fn pending(doc: &Document) -> BTreeSet<String> {
 /// What the status says, beside the plan.
 struct Known {
     failures: BTreeSet<String>,
+    /// The plan does not name this reason on a node that has another one already.
+    disabled: BTreeSet<String>,
     pending: BTreeSet<String>,
     online: BTreeSet<String>,
 }
@@ -268,13 +279,11 @@ fn seen(plan: &Plan<'_>, resources: &[Dependent], known: &Known) -> Seen {
                 }));
             }
             seen.changing |= why.role != why.next_role || known.pending.contains(name);
-            let disabled = why.nodes.iter().flat_map(|node| &node.parts);
-            let disabled = disabled.into_iter().any(|part| part.why == Why::Own(Own::Stopped));
             if why.role != "Stopped" || why.next_role != "Stopped" {
                 if promoted && why.role != "Promoted" {
                     down.insert(format!("no copy of {name} is promoted"));
                 }
-            } else if disabled {
+            } else if known.disabled.contains(name) || is_disabled(&why) {
                 down.insert(format!(
                     "{name} is disabled (target-role); tierce cluster start {name} starts it"
                 ));
@@ -298,6 +307,14 @@ fn seen(plan: &Plan<'_>, resources: &[Dependent], known: &Known) -> Seen {
     let waits = waits.then(|| lost.into_iter().collect::<Vec<_>>().join(", "));
     (seen.failed, seen.idle) = (nothing(failed), waits.or(idle));
     seen
+}
+
+fn disabled(doc: &Document) -> BTreeSet<&str> {
+    marked(doc, "target-role", |role| role.eq_ignore_ascii_case("stopped"))
+}
+
+fn is_disabled(why: &Explanation) -> bool {
+    why.nodes.iter().flat_map(|node| &node.parts).any(|part| part.why == Why::Own(Own::Stopped))
 }
 
 /// What keeps a resource from every node, each reason once.
@@ -427,6 +444,34 @@ mod tests {
         assert_eq!(seen.failed, None);
         let idle = seen.idle.unwrap();
         assert!(idle.contains("tierce cluster start web"), "{idle}");
+    }
+
+    #[test]
+    fn a_service_of_which_one_part_is_down_is_not_served() {
+        // `web` runs under the ticket, and `app` needs it.
+        let with = |meta: &str, attributes: &str| {
+            let order = format!(r#"{WEB}<rsc_order id="then" first="web" then="app"/>"#);
+            let app = format!(
+                r#"<primitive id="app" class="ocf" provider="heartbeat" type="Dummy">
+<meta_attributes id="m">{meta}</meta_attributes></primitive></resources>"#
+            );
+            let text = cib(&order, &node(attributes, 0)).write().replacen("</resources>", &app, 1);
+            state(&mut Document::parse(text).unwrap())
+        };
+        let starts = with("", "");
+        assert!(
+            starts.changing && starts.missing.is_some() && starts.failed.is_none(),
+            "{starts:?}"
+        );
+        let count = r#"<nvpair id="f" name="fail-count-app#start_0" value="INFINITY"/>"#;
+        let failed = with("", count);
+        assert!(failed.failed.is_some() && failed.blamed.contains("app"), "{failed:?}");
+        let off = with(r#"<nvpair id="r" name="target-role" value="Stopped"/>"#, count);
+        assert!(off.failed.is_none() && off.missing.unwrap().contains("cluster start app"));
+        let minor = with(r#"<nvpair id="r" name="critical" value="false"/>"#, count);
+        assert_eq!((minor.failed, minor.missing), (None, None));
+        let pending = node("", 0).replace(r#"op-status="0""#, r#"op-status="-1""#);
+        assert!(state(&mut cib(WEB, &pending)).missing.is_some(), "its start is under way");
     }
 
     #[test]

@@ -20,6 +20,7 @@ use std::time::Duration;
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_scheduler::{End, schedule};
+use tierce_site::concerns::{self, Manager};
 use tierce_site::control::Held;
 use time::OffsetDateTime;
 use tokio::process::Command;
@@ -238,6 +239,8 @@ pub(super) struct Look {
     /// The CIB's version; while it is the same nothing else has changed.
     pub(super) version: String,
     pub(super) tickets: BTreeMap<String, Seen>,
+    /// What is wrong in the cluster, and what helps.
+    pub(super) concerns: Vec<(String, String)>,
     /// Nodes that are up.
     pub(super) online: Vec<String>,
     /// This one.
@@ -262,12 +265,13 @@ pub(super) async fn look(
     let node = node(until).await?;
     let mut doc = cib(until).await?;
     let online = cib::online(&doc);
+    let concerns = concerns::of(&doc, Manager::Pacemaker, tickets);
     let mut seen = BTreeMap::new();
     for (ticket, (state, ends)) in cib::look(&mut doc, tickets, &node, moment()?)? {
         here::note(data, &ticket, &ends).map_err(|e| format!("noting what runs here: {e}"))?;
         seen.insert(ticket, state);
     }
-    Ok(Look { version, tickets: seen, online, node })
+    Ok(Look { version, tickets: seen, concerns, online, node })
 }
 
 /// Somebody has granted a ticket that this site does not hold.

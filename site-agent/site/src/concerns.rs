@@ -1,0 +1,278 @@
+//! What is wrong in the cluster of a site's nodes, read from its CIB.
+
+use std::collections::BTreeMap;
+
+use tierce_cib::ids::Ids;
+use tierce_cib::rules::Situation;
+use tierce_cib::values::is_true;
+use tierce_cib::views::options::Options;
+use tierce_cib::views::ties::{TICKET, marked, untied};
+use tierce_cib::xml::{Document, Element};
+
+use crate::devices;
+use crate::view::FencingView;
+
+/// Begins the name of each attribute in which a node reports a fault.
+pub(crate) const FAULT: &str = "tierce-fault-";
+/// No agent stands by on the node.
+pub(crate) const NO_AGENT: &str = "tierce-fault-agent";
+/// Followed by the id of a fence device that has failed its last check.
+pub(crate) const DEVICE_FAULT: &str = "tierce-fault-device-";
+
+/// Who runs the nodes. The cures differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Manager {
+    /// `tierce-site-node`.
+    Tierce,
+    /// Pacemaker.
+    Pacemaker,
+}
+
+/// Each fault in a sentence, with the command that helps; the worst first. `tickets`: the site's.
+pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<(String, String)> {
+    let nodes = section(doc, "nodes").filter(|e| e.name() == "node");
+    let nodes = nodes.filter(|node| matches!(node.attr("type"), None | Some("member" | "normal")));
+    let nodes = nodes.filter_map(|node| node.attr("uname")).collect();
+    let mut look = Look { doc, manager, nodes, found: Vec::new() };
+    look.untied(tickets);
+    look.nodes();
+    look.fencing();
+    look.maintenance();
+    look.found
+}
+
+fn section<'a>(doc: &'a Document, name: &str) -> impl Iterator<Item = Element<'a>> + use<'a> {
+    let section = doc.root().child("configuration").and_then(|c| c.child(name));
+    section.into_iter().flat_map(Element::descendants)
+}
+
+fn state<'a>(doc: &'a Document, node: &str) -> Option<Element<'a>> {
+    doc.root().child("status")?.children().find(|state| state.attr("uname") == Some(node))
+}
+
+fn is_up(doc: &Document, node: &str) -> bool {
+    let said = |name| state(doc, node)?.attr(name);
+    ["in_ccm", "crmd"]
+        .into_iter()
+        .all(|name| !matches!(said(name), None | Some("false" | "offline" | "0")))
+}
+
+/// Whether a node has left in order or was fenced.
+pub(crate) fn is_down(doc: &Document, node: &str) -> bool {
+    !is_up(doc, node) && state(doc, node).is_some_and(|s| s.attr("expected") == Some("down"))
+}
+
+/// A node's transient attributes.
+pub(crate) fn attributes<'a>(doc: &'a Document, node: &str) -> BTreeMap<&'a str, &'a str> {
+    let sets = state(doc, node).and_then(|state| state.child("transient_attributes"));
+    let pairs = sets.into_iter().flat_map(Element::descendants);
+    pairs.filter_map(|pair| Some((pair.attr("name")?, pair.attr("value")?))).collect()
+}
+
+struct Look<'a> {
+    doc: &'a Document,
+    manager: Manager,
+    nodes: Vec<&'a str>,
+    found: Vec<(String, String)>,
+}
+
+impl Look<'_> {
+    fn say(&mut self, what: String, tierce: &str, pacemaker: &str) {
+        let next = if self.manager == Manager::Tierce { tierce } else { pacemaker };
+        self.found.push((what, next.to_owned()));
+    }
+
+    fn is_on(&self, option: &str) -> bool {
+        is_true(Options::of(self.doc, &Ids::of(self.doc), &Situation::default()).get(option))
+    }
+
+    fn untied(&mut self, tickets: &[String]) {
+        let ticket = match tickets {
+            [] => return,
+            [only] => only,
+            _ => "TICKET",
+        };
+        let disabled = marked(self.doc, "target-role", |role| role.eq_ignore_ascii_case("stopped"));
+        for id in &untied(self.doc) - &disabled {
+            self.say(
+                format!("{id} runs under no ticket, so it may run at two sites"),
+                &format!("tierce cluster tie {id} --ticket {ticket} (or --none, if that is meant)"),
+                &format!("pcs constraint ticket add {ticket} {id}, or pcs resource meta {id} {TICKET}=none"),
+            );
+        }
+    }
+
+    fn nodes(&mut self) {
+        let fencings = FencingView::all(self.doc);
+        for node in self.nodes.clone() {
+            if is_up(self.doc, node) {
+                if attributes(self.doc, node).contains_key(NO_AGENT) {
+                    let next =
+                        format!("on {node}: tierce config check; systemctl restart tierce-agent");
+                    self.found.push((format!("node {node} has no agent that stands by"), next));
+                }
+            } else if !is_down(self.doc, node) && devices::wanted(self.doc) {
+                self.say(
+                    format!("node {node} is lost and not known to be off"),
+                    &format!(
+                        "if you see that it is off: tierce cluster down {node} --note HOW_YOU_KNOW"
+                    ),
+                    &format!("if you see that it is off: stonith_admin --confirm {node}"),
+                );
+            } else {
+                // The record may be of an earlier day, so the other cure stands beside it.
+                let start = format!("on {node}: systemctl start tierce-site tierce-agent");
+                let (what, next) = if fencings.iter().any(|one| one.node == node && one.dead) {
+                    (
+                        format!("node {node} is down and may be off since it was fenced"),
+                        format!("tierce cluster power-on {node}, or {start}"),
+                    )
+                } else {
+                    (format!("node {node} is down"), start)
+                };
+                self.say(what, &next, &format!("on {node}: systemctl start pacemaker"));
+            }
+        }
+    }
+
+    fn fencing(&mut self) {
+        let edit = |what: &str| {
+            format!("tierce cluster cib > cib.xml; {what}; tierce cluster push cib.xml")
+        };
+        if !devices::wanted(self.doc) {
+            if self.nodes.len() > 1 {
+                let what = "fencing is off, so two nodes may run the same resource".to_owned();
+                self.say(
+                    what,
+                    &edit("set stonith-enabled=true"),
+                    "pcs property set stonith-enabled=true",
+                );
+            }
+            return;
+        }
+        let all = section(self.doc, "resources").filter(|e| e.attr("class") == Some("stonith"));
+        for id in all.filter_map(Element::id) {
+            self.device(id);
+        }
+        let (devices, levels, mut wrong) = devices::of(self.doc);
+        let plans = tierce_fencing::plans(devices, levels, &self.nodes);
+        wrong.extend(plans.as_ref().err().map(ToString::to_string));
+        let own = self.manager == Manager::Tierce;
+        // Pacemaker can fence in ways that are not known here.
+        if !own && (!wrong.is_empty() || self.is_on("have-watchdog")) {
+            return;
+        }
+        if !wrong.is_empty() {
+            let what = "the configuration of fencing has an error".to_owned();
+            self.found.push((what, "tierce cluster devices".to_owned()));
+        }
+        let plans = self.nodes.iter().zip(plans.unwrap_or_default());
+        let bare =
+            plans.filter(|(_, plan)| if own { !plan.proves } else { plan.levels.is_empty() });
+        let bare: Vec<&str> = bare.map(|(node, _)| *node).collect();
+        if !bare.is_empty() {
+            let what = format!("no fence device covers {}", bare.join(", "));
+            self.say(what, &edit("add a device"), "pcs stonith create --help");
+        }
+    }
+
+    fn device(&mut self, id: &str) {
+        let (fault, count) = (format!("{DEVICE_FAULT}{id}"), format!("fail-count-{id}#start_0"));
+        let told: Vec<_> = self.nodes.iter().map(|node| attributes(self.doc, node)).collect();
+        let what = if let Some(how) = told.iter().find_map(|all| all.get(fault.as_str())) {
+            format!("fence device {id} does not work ({how})")
+        } else if told.iter().any(|all| all.get(count.as_str()).is_some_and(|n| *n != "0")) {
+            format!("fence device {id} has failed to start")
+        } else {
+            return;
+        };
+        self.say(
+            what,
+            "tierce cluster devices",
+            &format!("repair it, then crm_resource --cleanup --resource {id}"),
+        );
+    }
+
+    fn maintenance(&mut self) {
+        let what = |who: &str| format!("{who} is in maintenance: nothing there starts or recovers");
+        let off = "tierce cluster maintenance off";
+        if self.is_on("maintenance-mode") {
+            self.say(what("the cluster"), off, "pcs property set maintenance-mode=false");
+        }
+        let pairs = section(self.doc, "nodes").chain(section(self.doc, "resources"));
+        let pairs =
+            pairs.filter(|e| e.attr("name") == Some("maintenance") && is_true(e.attr("value")));
+        for holder in pairs.filter_map(|pair| pair.parent()?.parent()) {
+            if let Some(node) = holder.attr("uname") {
+                self.say(
+                    what(&format!("node {node}")),
+                    &format!("{off} --node {node}"),
+                    &format!("pcs node unmaintenance {node}"),
+                );
+            } else if let Some(id) = holder.id() {
+                self.say(
+                    what(id),
+                    &format!("{off} --resource {id}"),
+                    &format!("pcs resource meta {id} maintenance="),
+                );
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WELL: &str = "<cib><configuration><crm_config><cluster_property_set id='o'><!--o-->
+        </cluster_property_set></crm_config><nodes><node id='1' uname='n1'><!--n--></node>
+        <node id='2' uname='n2'/></nodes><resources><primitive id='web' class='ocf'/>
+        <primitive id='ping' class='ocf'><meta_attributes><nvpair name='tierce-ticket' value='none'/>
+        </meta_attributes></primitive><primitive id='pdu' class='stonith' type='fence_apc'>
+        <instance_attributes id='p'><nvpair id='h' name='pcmk_host_list' value='n1 n2'/>
+        </instance_attributes></primitive></resources><constraints>
+        <rsc_ticket id='c' rsc='web' ticket='t'/></constraints></configuration><status>
+        <node_state uname='n1' in_ccm='true' crmd='online'><transient_attributes><!--a-->
+        </transient_attributes></node_state><node_state uname='n2' crmd='online' in_ccm='true'/>
+        </status></cib>";
+
+    #[test]
+    fn each_fault_is_said_once_with_its_cure() {
+        let found =
+            |text: String, manager| of(&Document::parse(text).unwrap(), manager, &["t".to_owned()]);
+        assert_eq!(found(WELL.to_owned(), Manager::Tierce), []);
+        assert_eq!(found(WELL.to_owned(), Manager::Pacemaker), []);
+        let pair =
+            |name: &str, value: &str| format!("<nvpair id='x' name='{name}' value='{value}'/>");
+        let up = "in_ccm='true'/>";
+        let fenced = "expected='down'/><fencings><fencing node='n2' dead='true'/></fencings>";
+        let serviced =
+            format!("<instance_attributes>{}</instance_attributes>", pair("maintenance", "on"));
+        for (old, new, what, next) in [
+            ("rsc='web'", "rsc='ping'", "web runs under no ticket", "tie web --ticket t"),
+            ("n1 n2", "n1", "no fence device covers n2", "add a device"),
+            (up, "expected='member'/>", "n2 is lost", "cluster down n2"),
+            (up, "expected='down'/>", "n2 is down", "systemctl start"),
+            (up, fenced, "fenced", "power-on n2"),
+            ("<!--a-->", &pair(NO_AGENT, "missing"), "n1 has no agent", "config check"),
+            ("<!--a-->", &pair("fail-count-pdu#start_0", "INFINITY"), "pdu has failed", "devices"),
+            (
+                "<!--a-->",
+                &pair("tierce-fault-device-pdu", "refused"),
+                "pdu does not work",
+                "devices",
+            ),
+            ("<!--o-->", &pair("stonith-enabled", "false"), "fencing is off", "push"),
+            ("<!--o-->", &pair("maintenance-mode", "true"), "the cluster is in", "maintenance off"),
+            ("<!--n-->", &serviced, "n1 is in maintenance", "off --node n1"),
+        ] {
+            let all = found(WELL.replace(old, new), Manager::Tierce);
+            assert!(
+                all.len() == 1 && all[0].0.contains(what) && all[0].1.contains(next),
+                "{what}: {all:?}"
+            );
+            let all = found(WELL.replace(old, new), Manager::Pacemaker);
+            assert!(all.len() == 1 && !all[0].1.contains("tierce cluster"), "{what}: {all:?}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Whether the whole service of a ticket runs.
+//!
+//! The service is every resource that cannot run without the ticket, unless it has `critical=false`.
+//! Of a clone, one instance is enough.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tierce_cib::values::is_true;
+use tierce_cib::views::ties::{Hold, marked, ties};
+use tierce_cib::xml::{Document, Element};
+use tierce_scheduler::{Explanation, Plan};
+
+use super::{Known, Seen, granted, is_disabled, obstacles};
+
+pub(super) struct Needs {
+    /// The resources of each ticket.
+    parts: BTreeMap<String, Vec<(String, Hold)>>,
+    /// Resources that are changing their role, and on which node.
+    between: BTreeSet<(String, String)>,
+}
+
+impl Needs {
+    pub(super) fn of(doc: &Document) -> Self {
+        let minor = marked(doc, "critical", |value| !is_true(Some(value)));
+        let mut parts: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        for (id, tied) in ties(doc) {
+            // What also needs a ticket of another site is not expected here.
+            if !minor.contains(id) && tied.tickets.keys().all(|ticket| granted(doc, ticket).0) {
+                for (ticket, hold) in tied.tickets {
+                    parts.entry(ticket.to_owned()).or_default().push((id.to_owned(), hold));
+                }
+            }
+        }
+        let changes = |op: &Element<'_>| {
+            op.attr("op-status") == Some("-1")
+                && matches!(op.attr("operation"), Some("start" | "stop" | "promote" | "demote"))
+        };
+        let between = doc.root().descendants().filter(changes).filter_map(|op| {
+            let rsc = op.parent()?.id()?.split(':').next()?;
+            let node =
+                std::iter::successors(Some(op), |e| e.parent()).find_map(|e| e.attr("uname"))?;
+            Some((rsc.to_owned(), node.to_owned()))
+        });
+        Self { parts, between: between.collect() }
+    }
+
+    /// Adds the parts that are down to what is known of a ticket.
+    pub(super) fn judge(&self, ticket: &str, plan: &Plan<'_>, known: &Known, seen: &mut Seen) {
+        let (mut missing, mut blamed, mut excused) = (Vec::new(), Vec::new(), false);
+        for (name, hold) in self.parts.get(ticket).into_iter().flatten() {
+            let copies: Vec<_> = plan.parts(name).iter().filter_map(|p| plan.explain(p)).collect();
+            let fits =
+                |role| if *hold == Hold::Promoted { role == "Promoted" } else { role != "Stopped" };
+            let steady = |node: &String| {
+                known.online.contains(node) && !self.between.contains(&(name.clone(), node.clone()))
+            };
+            let serves =
+                |c: &Explanation| fits(c.role) && !c.failed && c.active_on.iter().any(steady);
+            let Some(first) = copies.first().filter(|_| !copies.iter().any(serves)) else {
+                continue;
+            };
+            let mut places = copies.iter().flat_map(|copy| &copy.active_on);
+            let why = if let Some(node) = places.find(|node| !known.online.contains(*node)) {
+                excused = true;
+                format!("was on {node}, which is lost")
+            } else if known.disabled.contains(name) || copies.iter().any(is_disabled) {
+                excused = true;
+                format!("is disabled (target-role); tierce cluster start {name} starts it")
+            } else if known.pending.contains(name) || copies.iter().any(|c| c.role != c.next_role) {
+                seen.changing = true;
+                "is being started or stopped".to_owned()
+            } else if copies.iter().any(|copy| copy.failed) {
+                excused = true;
+                "has failed and is not recovered yet".to_owned()
+            } else if copies.iter().any(|copy| copy.role != "Stopped") {
+                "has no promoted copy".to_owned()
+            } else if known.failures.contains(name) {
+                blamed.push(name.clone());
+                "has failed, and its cluster does not start it again".to_owned()
+            } else {
+                format!("is stopped: {}", obstacles(first))
+            };
+            missing.push(format!("{name} {why}"));
+        }
+        seen.missing = (!missing.is_empty()).then(|| missing.join(", "));
+        if !blamed.is_empty() && !excused && !seen.changing {
+            seen.failed = seen.failed.take().or_else(|| seen.missing.clone());
+            seen.blamed.extend(blamed);
+        }
+    }
+}

@@ -35,6 +35,7 @@ use crate::lease::LEASE;
 use crate::limits::TenantQuota;
 use crate::link::revoked::REVOKED_ALPN;
 use crate::pki::{CertInfo, Crl, Fingerprint, MemberDir, PkiError, identity_of};
+use crate::relay::RELAY;
 use crate::report::REPORT;
 use crate::sync::{lock, read, write};
 use crate::verdict::VERDICT;
@@ -171,7 +172,8 @@ pub(crate) fn server_config(
     config.alpn_protocols = alpns
         .iter()
         .cloned()
-        .chain([JOIN_ALPN, REVOKED_ALPN, VERDICT.alpn, REPORT.alpn, LEASE.alpn].map(Vec::from))
+        .chain([JOIN_ALPN, REVOKED_ALPN].map(Vec::from))
+        .chain([VERDICT.alpn, REPORT.alpn, LEASE.alpn, RELAY.alpn].map(Vec::from))
         .collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -46,6 +46,9 @@ impl Agent {
             Order::Lease { deadline } => {
                 let deadline = self.own_lease().unwrap_or(deadline);
                 self.deadline = deadline;
+                if let Some(turn) = &mut self.turn {
+                    turn.renewed();
+                }
                 RunnerOrder::Lease { deadline }
             }
             Order::TicketLease { ticket, deadline } => {

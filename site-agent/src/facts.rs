@@ -38,6 +38,8 @@ pub(crate) struct PeerFacts {
     pub(crate) store: StoreId,
     pub(crate) digest: [u8; 16],
     pub(crate) wall_ms: u64,
+    /// Whether it belongs to a cluster.
+    pub(crate) formed: bool,
 }
 
 /// What the member knew.
@@ -92,7 +94,7 @@ impl Facts {
         let peers = names.chain(planned).filter_map(|name| {
             let hello = member.peer_hello(&name)?;
             let (store, digest, wall_ms) = (hello.store, hello.digest, hello.wall_ms);
-            Some((name, PeerFacts { store, digest, wall_ms }))
+            Some((name, PeerFacts { store, digest, wall_ms, formed: hello.config_index.0 > 0 }))
         });
         let promises = docket
             .into_iter()
@@ -137,6 +139,9 @@ impl Facts {
     /// Why this member says `unknown`.
     pub(crate) fn why_not_quorate(&self) -> String {
         match &self.standing {
+            Standing::Unformed if self.awaits_admission() => {
+                "the cluster does not know this member's store".to_owned()
+            }
             Standing::Unformed => "this member has no cluster yet".to_owned(),
             Standing::Confirming => "no other member has confirmed this store yet (R5)".to_owned(),
             Standing::Out(alarm) => alarm.to_string(),
@@ -158,6 +163,11 @@ impl Facts {
         let known = voters.filter(|m| m.name == *name).map(|m| m.store).next();
         let presented = self.peers.get(name).map(|p| p.store);
         known.zip(presented).is_some_and(|(known, presented)| known != presented)
+    }
+
+    /// Whether this member has no cluster while the others have one.
+    pub(crate) fn awaits_admission(&self) -> bool {
+        self.standing == Standing::Unformed && self.peers.values().any(|peer| peer.formed)
     }
 
     /// Voters that are not connected.

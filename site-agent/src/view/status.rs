@@ -163,6 +163,9 @@ pub(crate) fn verdict(findings: &[Finding]) -> &'static str {
 }
 
 pub(super) fn next_alone(facts: &crate::facts::Facts) -> String {
+    if facts.awaits_admission() {
+        return format!("at another site: tierce sites admit {}", facts.me);
+    }
     match (&facts.standing, &facts.configuration) {
         (Standing::Unformed, _) => "start the other members; tierce sites list shows which are missing",
         (Standing::Out(_), _) => "tierce sites list at another member",

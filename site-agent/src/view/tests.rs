@@ -66,7 +66,7 @@ impl World {
         change(&mut policy);
         let peers = NAMES.iter().zip(1..).skip(1).map(|(n, id)| {
             let store = StoreId([id; 16]);
-            (name(n), PeerFacts { store, digest: config.digest(), wall_ms: 0 })
+            (name(n), PeerFacts { store, digest: config.digest(), wall_ms: 0, formed: true })
         });
         let now = Now { holder: HolderTime::from_nanos(5_000_000_000), ..Now::default() };
         let facts = Facts {
@@ -401,6 +401,13 @@ fn a_ticket_that_was_lost_and_is_free_is_not_ok_and_the_next_command_grants_it()
         s.summary,
         "critical: no site has run web since 2023-11-14T22:13:20Z: paris released it"
     );
+}
+
+#[test]
+fn a_site_with_an_empty_store_says_how_it_is_admitted() {
+    let mut w = World::new();
+    w.scene.facts.standing = Standing::Unformed;
+    assert_eq!(w.scene.status_view().next, "at another site: tierce sites admit paris");
 }
 
 #[test]

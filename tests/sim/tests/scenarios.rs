@@ -67,6 +67,23 @@ fn who_was_greeted_while_it_had_to_be_silent_founds_the_cluster_all_the_same() {
     assert!(w.run_until(3_000, World::all_take_part), "{}", tail(&w.log));
 }
 
+#[test]
+fn a_site_that_misses_the_founding_or_a_report_while_it_must_be_silent_hears_it_later() {
+    for silent_from in 0..60 {
+        let mut w = World::new(5, 2, 1);
+        w.run_for(silent_from);
+        w.step(1, Input::Until(HolderTime::default()));
+        w.run_for(3_000);
+        let over = w.clock(1).holder + Duration::from_mins(1);
+        w.step(1, Input::Until(over));
+        let informed = |w: &World| {
+            let steward = w.nodes[1].member.as_ref().and_then(Member::steward);
+            w.all_take_part() && steward.is_some_and(|s| s.readiness_of(&name("a")).is_some())
+        };
+        assert!(w.run_until(5_000, informed), "from {silent_from} ms: {}", tail(&w.log));
+    }
+}
+
 /// Who leads, as the leader itself knows it.
 fn leader(w: &World) -> Option<usize> {
     w.nodes.iter().position(|n| n.member.as_ref().is_some_and(Member::leads))

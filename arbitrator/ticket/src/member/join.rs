@@ -63,13 +63,13 @@ impl Member {
         self.send(name, Lane::Stream, Message::Hello(hello), false);
     }
 
-    /// What came while this member might have been elsewhere was not heard (R19). Nobody says it
-    /// again unless he is asked.
+    /// What came while this member might have been elsewhere was not heard (R19). A hello makes
+    /// each peer repeat what it says only once: its hello, the founding and its readiness.
     pub(super) fn may_answer_until(&mut self, now: Now, until: HolderTime) {
         let was_deaf = self.until.replace(until).is_some_and(|before| now.holder >= before);
         if was_deaf && now.holder < until {
-            let unheard = self.peers.iter().filter(|(_, peer)| peer.up && peer.hello.is_none());
-            let names: Vec<MemberName> = unheard.map(|(name, _)| name.clone()).collect();
+            let up = self.peers.iter().filter(|(_, peer)| peer.up);
+            let names: Vec<MemberName> = up.map(|(name, _)| name.clone()).collect();
             for name in &names {
                 self.greet(name);
             }
@@ -147,6 +147,7 @@ impl Member {
                 let own = self.own_hello(Some((hello.boot, reply)));
                 self.send(from, Lane::Stream, Message::Hello(own), true);
                 self.offer_founding(from, cluster, hello);
+                self.tell_readiness(Some(from));
             }
             Some((boot, _)) if boot != self.settings.boot => {}
             Some((_, HelloReply::Known)) => self.vouched_by(now, from),

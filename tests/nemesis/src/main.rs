@@ -175,7 +175,8 @@ fn rig(cli: &Cli, dir: &Path, seed: u64) -> anyhow::Result<Rig> {
         None => these.held_back(dir.join("previous"))?,
     };
     let mut builds = vec![these.copy_to(dir.join("these"))?];
-    builds.extend(kinds(cli)?.contains(&Kind::UpgradeInTakeover).then_some(previous));
+    let upgrades = !cli.pairs && kinds(cli)?.contains(&Kind::UpgradeInTakeover);
+    builds.extend(upgrades.then_some(previous));
     let options = Options {
         shared: Some(shared.path().to_owned()),
         disks: true,

@@ -179,6 +179,12 @@ impl Facts {
             .collect()
     }
 
+    /// The other site of a pair, if it has not rejoined since this one forced a grant.
+    pub(crate) fn left_behind(&self) -> Option<&MemberName> {
+        let (_, other) = self.configuration.as_ref()?.left_behind()?;
+        Some(&other.name).filter(|name| **name != self.me)
+    }
+
     /// The sites that vote.
     pub(crate) fn sites(&self) -> Vec<MemberName> {
         let voters = self.configuration.iter().flat_map(|c| c.voters.values());

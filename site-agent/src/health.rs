@@ -53,15 +53,13 @@ impl Fault {
             "failed" => (Cause::StartFailed, reason()),
             "stopping" => (Cause::NotRunning, "the site is stopping it".to_owned()),
             "starting" => (Cause::Starting, down().next()?.id.clone()),
-            "running" | "frozen" => {
+            "running" => {
                 let failed = down().next().map(|r| format!("{} has failed", r.id));
-                let frozen = (run.phase == "frozen").then(String::new);
                 let (name, moves) = (run.name_error.clone(), run.name_moves);
                 let worst_first = [
                     (Cause::NotRunning, run.idle.clone().or(failed)),
                     (Cause::Unreachable, unreachable),
                     (Cause::NameNotWritten, name.clone().filter(|_| moves)),
-                    (Cause::NoTicket, frozen),
                     (Cause::PathLost, name.map(|why| format!("its name was not written: {why}"))),
                     (Cause::PathLost, run.routes.iter().find_map(routers_down)),
                 ];

@@ -456,7 +456,7 @@ fn without_a_guard_nothing_is_started_and_off_says_so() {
 }
 
 #[test]
-fn frozen_tickets_run_on_loudly_and_fence_needs_a_guard() {
+fn freeze_in_the_file_does_not_overrule_the_ledger_and_fence_needs_a_guard() {
     let freeze =
         dummies(&["a"]).replace("name = \"web\"", "name = \"web\"\nloss-policy = \"freeze\"");
     let place = Place::new("record", &freeze);
@@ -464,12 +464,10 @@ fn frozen_tickets_run_on_loudly_and_fence_needs_a_guard() {
         let mut site = place.start();
         site.run(7);
         site.started(7).await;
+        let run = site.view_until("running", |r| r.phase == "running").await;
+        assert!(run.protection[0].starts_with("FREEZE"), "{run:?}");
+        // This order comes only if the ledger's policy is not freeze. Another site may start then.
         site.stop(7, StopReason::LeaseEnding);
-        site.until("the word", |e| matches!(e, RunnerEvent::Frozen { ticket: WEB, .. })).await;
-        let run = site.view_until("frozen", |r| r.phase == "frozen").await;
-        assert!(run.protection[0].starts_with("FROZEN"), "{run:?}");
-        assert_eq!(running(&place), ["a"]);
-        site.stop(7, StopReason::TakenBack);
         site.stopped(7).await;
         assert_eq!(running(&place), [""; 0]);
     });

@@ -16,7 +16,7 @@ use tierce_ticket::time::Now;
 
 use super::Agent;
 use crate::limits::{HAND_OVER_AGAIN, RETRY_FIRST, RETRY_LONGEST};
-use crate::runner::RunnerOrder;
+use crate::runner::{self, RunnerOrder};
 use crate::shared::{Blocked, note};
 use crate::told::Told;
 
@@ -41,8 +41,11 @@ impl Agent {
 
     /// Ends the waits that are over.
     pub(super) fn retry_failed(&mut self) {
-        let now = Instant::now();
-        self.retry(|_, at| at <= now);
+        // A frozen ticket outlives its lease, but somebody may have forced it elsewhere by now.
+        if runner::now() < self.deadline {
+            let now = Instant::now();
+            self.retry(|_, at| at <= now);
+        }
     }
 
     /// Accepts these tickets again, and starts those that are still here.

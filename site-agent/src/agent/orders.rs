@@ -170,13 +170,6 @@ impl Agent {
                 }
             }
             RunnerEvent::StopFailed { ticket, term, why } => self.stop_failed(ticket, term, &why),
-            RunnerEvent::Frozen { ticket, term } => {
-                let name = self.shared.ticket_name(ticket);
-                let text = format!(
-                    "{name} (term {term}) RUNS WITHOUT A TICKET: its lease ended and its loss policy is freeze"
-                );
-                self.trouble(&format!("frozen-{name}"), text);
-            }
             RunnerEvent::Readiness(mut report) => {
                 let mut redactor = self.redactor.clone();
                 for why in report.tickets.iter_mut().filter_map(|(_, t)| t.blocked.as_mut()) {

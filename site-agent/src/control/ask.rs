@@ -12,7 +12,7 @@ use tierce_link::pki::Revoke;
 use tierce_link::{Ca, IdentityError, Name, PkiError};
 use tierce_ticket::command::{AttributeScope, Command, Outcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::entry::{Policy, Proof, SiteState};
+use tierce_ticket::entry::{LossPolicy, Policy, Proof, SiteState};
 use tierce_ticket::ids::{LogIndex, MemberName, NameError, StoreId, Term, TicketName};
 use tierce_ticket::member::Input;
 use tierce_wire::control::{Ask, PolicyView, Reply};
@@ -294,6 +294,21 @@ impl Client<'_> {
         let made = old.is_none();
         let default = bare_ticket(n.as_str()).policy(&timing);
         let policy = policy_from(view, old.unwrap_or(default))?;
+        let file = self.shared.config();
+        if policy.loss != LossPolicy::Freeze
+            && file.ticket(n.as_str()).is_some_and(TicketConfig::freezes)
+        {
+            let what = format!("agent.toml says loss policy freeze, so no guard would stop {n}");
+            let next = "change the file at each site, then: tierce config reload";
+            return Err(error(
+                code::UNSAFE,
+                what,
+                "nothing has changed",
+                "tierce config check",
+                next,
+            )
+            .into());
+        }
         let text = format!("{n} is {}", if made { "made" } else { "changed" });
         self.simple(Command::SetTicket { name: n.clone(), policy }, Some(n.as_str()), text).await
     }
@@ -580,7 +595,7 @@ fn span(text: &str) -> Result<Duration, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use tierce_ticket::entry::{LossPolicy, Mode};
+    use tierce_ticket::entry::Mode;
     use tierce_ticket::timing::Profile;
 
     use super::*;

@@ -304,10 +304,6 @@ impl Service {
                 (telling.clone(), format!("start failed: {why}"))
             }
             Telling::StopFailed { ref why, .. } => (telling.clone(), format!("stop failed: {why}")),
-            Telling::Frozen { .. } => (
-                telling,
-                "the lease ended; by loss-policy freeze everything is left RUNNING".to_owned(),
-            ),
         };
         self.note(index, None, &what);
         let started = matches!(telling, Telling::Started { .. });
@@ -327,7 +323,6 @@ impl Service {
             Telling::StartFailed { term, why } => RunnerEvent::StartFailed { ticket, term, why },
             Telling::Stopped { term, took } => RunnerEvent::Stopped { ticket, term, took },
             Telling::StopFailed { term, why } => RunnerEvent::StopFailed { ticket, term, why },
-            Telling::Frozen { term } => RunnerEvent::Frozen { ticket, term },
             Telling::Note { .. } => return,
         };
         self.tell(event);
@@ -398,8 +393,7 @@ fn subject(event: &RunnerEvent) -> Option<tierce_ticket::ids::TicketId> {
         RunnerEvent::Started { ticket, .. }
         | RunnerEvent::StartFailed { ticket, .. }
         | RunnerEvent::Stopped { ticket, .. }
-        | RunnerEvent::StopFailed { ticket, .. }
-        | RunnerEvent::Frozen { ticket, .. } => Some(*ticket),
+        | RunnerEvent::StopFailed { ticket, .. } => Some(*ticket),
         _ => None,
     }
 }

@@ -171,14 +171,6 @@ pub enum RunnerEvent {
         /// Why.
         why: String,
     },
-    /// loss-policy freeze: the lease ended and everything was left running. It is not stopped, so
-    /// the ticket may not be released; `Run` or any other `Stop` ends this state.
-    Frozen {
-        /// Which ticket.
-        ticket: TicketId,
-        /// Under which term.
-        term: Term,
-    },
     /// Whether this site could hold tickets; told on change and for each `Session` order.
     Readiness(Readiness),
     /// R15: the loop and the executor answer.
@@ -223,7 +215,7 @@ pub struct Concern {
 /// One ticket on this node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TicketRun {
-    /// looking, starting, running, failed, frozen, stopping, stop-failed, stopped.
+    /// looking, starting, running, failed, stopping, stop-failed, stopped.
     pub phase: String,
     /// Why it is so, where there is something to say.
     pub why: Option<String>,
@@ -248,7 +240,7 @@ pub struct TicketRun {
 impl TicketRun {
     /// Whether something may run under it here.
     pub fn is_active(&self) -> bool {
-        let active = ["starting", "running", "frozen", "stopping", "stop-failed"];
+        let active = ["starting", "running", "stopping", "stop-failed"];
         active.contains(&self.phase.as_str())
     }
 }

@@ -373,8 +373,8 @@ impl Service {
                 Some(index) => self.step(now, index, Input::Run(term)),
                 None => self.run_bare(ticket, term),
             },
-            RunnerOrder::Stop { ticket, name, term, why, by } => match self.find(ticket, &name) {
-                Some(index) => self.step(now, index, Input::Stop { term, why, by }),
+            RunnerOrder::Stop { ticket, name, term, by, .. } => match self.find(ticket, &name) {
+                Some(index) => self.step(now, index, Input::Stop { term, by }),
                 None => self.stop_bare(ticket, term),
             },
             RunnerOrder::Forget { ticket, name, term } => match self.find(ticket, &name) {

@@ -147,7 +147,6 @@ impl Setting {
             parts,
             doors,
             guarded: guard && (dependents || unwatched) && loss != Loss::Freeze,
-            freeze: loss == Loss::Freeze,
             forbidden,
             stop_budget,
         };

@@ -287,9 +287,7 @@ impl Service {
             return Vec::new();
         }
         let mut lines = Vec::new();
-        if full.machine.frozen() {
-            lines.push("FROZEN: it RUNS WITHOUT A TICKET; nothing stops it by itself".to_owned());
-        } else if full.setting.loss == Loss::Freeze {
+        if full.setting.loss == Loss::Freeze {
             let line = "FREEZE: when the lease ends it keeps running without a ticket";
             lines.push(line.to_owned());
         } else {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use tierce_ticket::docket::{FreeBecause, Hold, Holding, Ticket};
-use tierce_ticket::entry::{LossPolicy, Mode};
+use tierce_ticket::entry::{LossPolicy, Mode, Proof};
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_wire::finding::Severity::{Critical, Degraded, Unknown};
 use tierce_wire::finding::{Cause, Finding, Severity};
@@ -59,10 +59,22 @@ impl Scene {
     /// Without a majority a site knows only what it runs itself.
     fn without_majority(&self, tickets: &[&Ticket]) -> Vec<Finding> {
         let f = &self.facts;
-        let phase = |t: &Ticket| self.run_of(t).map(|run| run.phase.as_str());
-        let known = tickets.iter().filter(|t| matches!(phase(t), Some("frozen" | "stop-failed")));
-        let known = known.filter_map(|t| Some(self.explain(t, &f.me, &self.fault(t, &f.me)?)));
-        let mut all: Vec<Finding> = known.collect();
+        let known = |t: &&Ticket| {
+            let (fault, frozen) = (self.fault(t, &f.me), t.policy.loss == LossPolicy::Freeze);
+            match self.run_of(t)?.phase.as_str() {
+                "stop-failed" => Some(self.explain(t, &f.me, &fault?)),
+                "running" | "failed" if frozen => Some(match fault {
+                    Some(fault) => self.explain(t, &f.me, &fault),
+                    None => {
+                        let text = format!("{} runs at {} without a lease", t.name, f.me);
+                        let next = "bring the other members back: tierce sites list".to_owned();
+                        of(t, Degraded, Cause::NoTicket, text + " (loss policy freeze)", next)
+                    }
+                }),
+                _ => None,
+            }
+        };
+        let mut all: Vec<Finding> = tickets.iter().filter_map(known).collect();
         let severity =
             if !all.is_empty() && all.len() == tickets.len() { Degraded } else { Unknown };
         let text = format!("no majority is reached: {}", f.why_not_quorate());
@@ -92,15 +104,9 @@ impl Scene {
     fn of_free(&self, t: &Ticket) -> Option<Finding> {
         let Holding::Free { because, wanted, .. } = &t.holding else { return None };
         let (line, name) = (self.line_free(t, because, *wanted), &t.name);
-        if let (FreeBecause::Lost { site, .. }, LossPolicy::Freeze) = (because, t.policy.loss) {
-            match self.fault(t, site) {
-                Some(fault) if fault.cause == Cause::NoTicket => return None, // see `of_standby`
-                _ if self.facts.alive.contains_key(site) => {}
-                _ => {
-                    let text = format!("{name} may still run at {site}, which does not answer");
-                    return Some(of(t, Unknown, Cause::NoTicket, text, line.next));
-                }
-            }
+        if let Some(site) = self.frozen_at(t).filter(|site| !self.facts.alive.contains_key(*site)) {
+            let text = format!("{name} may still run at {site}, which does not answer");
+            return Some(of(t, Unknown, Cause::NoTicket, text, line.next));
         }
         let cause = match (t.proof_missing(), wanted) {
             (Some(_), _) => Cause::NoProof,
@@ -112,8 +118,36 @@ impl Scene {
         Some(of(t, Critical, cause, text, line.next))
     }
 
+    /// The member that has lost this ticket and may run it on, by loss policy freeze.
+    pub(super) fn frozen_at<'a>(&self, t: &'a Ticket) -> Option<&'a MemberName> {
+        let Holding::Free { because, .. } = &t.holding else { return None };
+        let FreeBecause::Lost { site, proof: Proof::Lapsed, .. } = because else { return None };
+        (t.policy.loss == LossPolicy::Freeze && self.facts.sites().contains(site)).then_some(site)
+    }
+
+    /// Until a pair is whole again after a forced grant, only forced tickets start.
+    fn of_unforced(&self, t: &Ticket) -> Option<Finding> {
+        let Holding::Held { site, proof, .. } = &t.holding else { return None };
+        let (other, name) = (self.facts.left_behind()?, &t.name);
+        if site == other {
+            let text = format!("{name} may still run at {site}, which has not rejoined");
+            return Some(of(t, Unknown, Cause::NoTicket, text, self.force(t, other)));
+        }
+        let stopped = *proof != Proof::Operator && self.run_of(t)?.phase == "stopped";
+        let text = format!("{name} does not start at {site}: {other} may have forced it");
+        stopped.then(|| of(t, Critical, Cause::NotRunning, text, self.force(t, other)))
+    }
+
+    pub(super) fn force(&self, t: &Ticket, other: &MemberName) -> String {
+        let (name, me) = (&t.name, &self.facts.me);
+        format!("if {other} does not run it: tierce tickets grant {name} --to {me} --force")
+    }
+
     /// What is wrong at the site that holds the ticket under this term.
     pub(super) fn of_holder(&self, t: &Ticket, site: &MemberName, term: Term) -> Option<Finding> {
+        if let Some(finding) = self.of_unforced(t) {
+            return Some(finding);
+        }
         let fault = self.fault(t, site).filter(|fault| fault.term == term);
         let starting = fault.as_ref().is_some_and(|fault| fault.cause == Cause::Starting);
         let elsewhere = *site != self.facts.me;
@@ -174,14 +208,6 @@ impl Scene {
                 format!("{name} is starting at {site} and waits for {why}"),
                 WATCH.into(),
             ),
-            Cause::NoTicket => {
-                let text = format!("{name} runs at {site} without a lease (loss policy freeze)");
-                let next = match t.holder() {
-                    None => format!("tierce tickets grant {name} --to {site}"),
-                    Some(_) => "repair the link: tierce sites list".to_owned(),
-                };
-                (Degraded, text, next)
-            }
             Cause::StandbyUnfit => {
                 (Degraded, format!("{site} could not take {name} over: {why}"), repair)
             }
@@ -198,7 +224,7 @@ impl Scene {
             return None;
         }
         let fault = self.fault(t, site);
-        let runs = |f: &&Fault| matches!(f.cause, Cause::StopFailed | Cause::NoTicket);
+        let runs = |f: &&Fault| f.cause == Cause::StopFailed;
         if let Some(fault) = fault.as_ref().filter(runs) {
             return Some(self.explain(t, site, fault));
         }
@@ -221,6 +247,9 @@ impl Scene {
         if let (Some(Hold::Operator(note)), Mode::Auto) = (&t.hold, t.policy.mode) {
             let text = format!("{name} has no automatic failover until its hold ends: {note}");
             return finding(text, format!("tierce tickets resume {name}"));
+        }
+        if self.facts.left_behind().is_some() {
+            return None; // see `of_members`
         }
         let voters = self.facts.configuration.as_ref().map_or(0, |c| c.voters.len());
         if sites.len() == 1 || (voters < 3 && t.policy.mode == Mode::Auto) {
@@ -263,7 +292,12 @@ impl Scene {
         let mut add = |cause, text, next: String| all.push(general(Degraded, cause, text, next));
         for m in self.members() {
             let name = &m.name;
-            if !m.connected {
+            if !m.connected && self.facts.left_behind().is_some() {
+                let text = format!("{name} has not rejoined since a forced grant");
+                let next =
+                    format!("bring it back; if it is gone for good: tierce sites remove {name}");
+                add(Cause::MemberLost, text, next);
+            } else if !m.connected {
                 let daemon = if m.role == "site" { "agent" } else { "arbitrator" };
                 let text = format!("{name} cannot be reached; another loss may stop the services");
                 let next = format!("check the link; at {name}: systemctl status tierce-{daemon}");

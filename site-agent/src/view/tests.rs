@@ -267,7 +267,7 @@ fn a_fault_at_the_holder_reads_the_same_at_every_site() {
         let peer = |up: bool| RoutePeer { name: "r1".to_owned(), up, ..RoutePeer::default() };
         run.routes = vec![RouteView { peers: up.map(peer).to_vec(), ..RouteView::default() }];
     }
-    let cases: [(Change, _, _); 9] = [
+    let cases: [(Change, _, _); 8] = [
         (|r| r.phase = "failed".into(), Critical, Cause::StartFailed),
         (|r| r.phase = "stop-failed".into(), Critical, Cause::StopFailed),
         (|r| r.idle = Some("stopped by hand".into()), Critical, Cause::NotRunning),
@@ -280,7 +280,6 @@ fn a_fault_at_the_holder_reads_the_same_at_every_site() {
             Critical,
             Cause::NameNotWritten,
         ),
-        (|r| r.phase = "frozen".into(), Degraded, Cause::NoTicket),
     ];
     for (change, severity, cause) in cases {
         let mut w = World::new();

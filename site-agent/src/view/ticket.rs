@@ -248,6 +248,13 @@ impl Scene {
             let because = format!("{why}; its policy asks for proof `{word}`");
             return line("waiting-proof", "", because, next);
         }
+        if let Some(other) = self.facts.left_behind() {
+            return line("free", "", why, self.force(t, other));
+        }
+        if let Some(site) = self.frozen_at(t).filter(|site| !self.facts.alive.contains_key(*site)) {
+            let next = format!("if {site} is off: tierce fence confirm {site} --note HOW_YOU_KNOW");
+            return line("free", "", why, next);
+        }
         // The last holder has the newest data.
         let eligible = self.eligible_sites(t);
         let last = match because {

@@ -575,6 +575,8 @@ fn loss_policy_freeze_is_never_ordered_to_stop_by_the_lease() {
     let mut w = World::with_ticket(23, 2, 1, Mode::Manual);
     let freeze = Policy { loss: LossPolicy::Freeze, ..policy(Mode::Manual) };
     w.done(0, Command::SetTicket { name: ticket("web"), policy: freeze.clone() });
+    let thaw = Command::SetTicket { name: ticket("web"), policy: policy(Mode::Auto) };
+    assert!(matches!(w.decide(1, thaw), Outcome::Refused(r) if r.code == RefusalCode::Unsafe));
     w.cut_off(0);
     w.run_for(3_000);
     assert!(!w.log.contains("LeaseEnding"), "{}", tail(&w.log));

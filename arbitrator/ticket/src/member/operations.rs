@@ -132,6 +132,19 @@ impl Member {
             let what = "loss policy freeze keeps resources running without a ticket".to_owned();
             return Err(refuse(RefusalCode::Unsafe, what, "freeze goes with mode manual only"));
         }
+        // What was started under freeze has no guard and no gate, so no lease would end it.
+        let unguarded = |t: &Ticket| {
+            let lapsed = matches!(
+                t.holding,
+                Holding::Free { because: FreeBecause::Lost { proof: Proof::Lapsed, .. }, .. }
+            );
+            t.policy.loss == LossPolicy::Freeze && (lapsed || t.holder().is_some())
+        };
+        if policy.loss != LossPolicy::Freeze && self.ticket(&name).is_ok_and(unguarded) {
+            let what = format!("{name} was started with loss policy freeze and may still run");
+            let next = format!("stop it first: tierce tickets revoke {name}");
+            return Err(refuse(RefusalCode::Unsafe, what, next));
+        }
         for site in &policy.prefer {
             self.check_site(site)?;
         }

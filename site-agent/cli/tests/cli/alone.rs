@@ -88,6 +88,7 @@ fn two_sites_keep_a_manual_ticket_force_it_and_become_whole_again() {
     assert_eq!(runs(), [true, false]);
     says(&rome, "tickets grant web --to rome --force --yes", "runs at rome");
     assert_eq!(runs(), [true, true]);
+    says(&rome, "status", "degraded: paris has not rejoined since a forced grant");
     c.sites[0].as_ref().unwrap().signal("CONT");
     until("the end of the older term", || {
         let mut run = tierce_at(&paris, &["status"]);
@@ -100,6 +101,7 @@ fn two_sites_keep_a_manual_ticket_force_it_and_become_whole_again() {
     c.sites[1] = None;
     says(&paris, "tickets show web", "tierce tickets revoke web --force");
     std::thread::sleep(std::time::Duration::from_millis(1_500)); // beyond the lease
+    says(&paris, "status", "degraded: web runs at paris without a lease");
     assert_eq!(runs(), [true, false]);
     tierce_at(&paris, &["tickets", "revoke", "web", "--force"]).ok();
     assert_eq!(runs(), [false, false]);

@@ -27,7 +27,6 @@ mod tests;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
@@ -44,8 +43,6 @@ pub(crate) struct Plan {
     pub(crate) doors: bool,
     /// Whether the node guard has to know the ticket before anything starts.
     pub(crate) guarded: bool,
-    /// loss-policy freeze: the end of the lease stops nothing.
-    pub(crate) freeze: bool,
     /// Why nothing may be started with these settings, if so.
     pub(crate) forbidden: Option<String>,
     /// B of this ticket: from `by` until the last resort.
@@ -58,7 +55,7 @@ pub(crate) enum Input {
     /// Dependents may run.
     Run(Term),
     /// Dependents must stop; the guard steps in at `by`.
-    Stop { term: Term, why: StopReason, by: HolderTime },
+    Stop { term: Term, by: HolderTime },
     /// The ticket is not this site's any more.
     Forget(Term),
     /// This site is named as successor.
@@ -117,8 +114,6 @@ pub(crate) enum Telling {
     Stopped { term: Term, took: Duration },
     /// Something may still run; it is being tried further.
     StopFailed { term: Term, why: String },
-    /// The lease ended and, by policy, everything was left running.
-    Frozen { term: Term },
     /// A line for the history.
     Note { part: usize, what: String },
 }
@@ -130,8 +125,6 @@ enum Goal {
     Unknown { until: HolderTime },
     /// Everything runs.
     Up,
-    /// What runs is left running, nothing is started.
-    Frozen,
     /// Nothing runs. `ordered`: the holder waits to hear it.
     Down { reset_at: HolderTime, ordered: bool },
 }
@@ -221,12 +214,7 @@ impl Machine {
 
     /// Whether the ticket is wanted up, so that its lease and doors are kept.
     pub(crate) fn wanted_up(&self) -> bool {
-        matches!(self.goal, Goal::Up | Goal::Frozen)
-    }
-
-    /// Whether the end of the lease has left it running.
-    pub(crate) fn frozen(&self) -> bool {
-        self.goal == Goal::Frozen
+        self.goal == Goal::Up
     }
 
     /// Whether the guard has acknowledged the term in force.
@@ -246,7 +234,6 @@ impl Machine {
             (Goal::Up, _, Some(_)) => "failed",
             (Goal::Up, true, None) => "running",
             (Goal::Up, false, None) => "starting",
-            (Goal::Frozen, ..) => "frozen",
             (Goal::Down { .. }, true, _) => "stopped",
             (Goal::Down { .. }, false, _) if self.stop_failures_told > 0 => "stop-failed",
             (Goal::Down { .. }, false, _) => "stopping",
@@ -281,7 +268,7 @@ impl Machine {
         match &self.goal {
             Goal::Unknown { until } => Some(*until),
             Goal::Up if self.gave_up.is_some() => None,
-            Goal::Up | Goal::Frozen => {
+            Goal::Up => {
                 let due = |(p, plan): (&Part, &PartPlan)| p.monitor_due(plan);
                 self.parts.iter().zip(&self.plan.parts).filter_map(due).chain(retries).min()
             }
@@ -304,7 +291,7 @@ impl Machine {
     pub(crate) fn step(&mut self, now: HolderTime, input: Input) {
         match input {
             Input::Run(term) => self.run(now, term),
-            Input::Stop { term, why, by } => self.stop(now, term, &why, by),
+            Input::Stop { term, by } => self.stop(now, term, by),
             Input::Forget(term) => {
                 if term >= self.term && (self.wanted_up() || self.reconfiguring) {
                     self.go_down(now, now, true); // a ticket that is not ours has no lease
@@ -354,31 +341,20 @@ impl Machine {
                 part.begin(now, PROBE_FRESH);
             }
         }
-        let resumed = self.goal == Goal::Frozen && same;
         self.goal = Goal::Up;
         self.reconfiguring = false;
         self.term = term;
         self.gave_up = None;
         self.told = false;
-        if !resumed {
-            self.since = now;
-        }
+        self.since = now;
     }
 
-    fn stop(&mut self, now: HolderTime, term: Term, why: &StopReason, by: HolderTime) {
+    fn stop(&mut self, now: HolderTime, term: Term, by: HolderTime) {
         if term < self.term {
             return;
         }
-        let up = self.wanted_up() || matches!(self.goal, Goal::Unknown { .. });
         self.term = term;
         self.reconfiguring = false;
-        if up && self.plan.freeze && *why == StopReason::LeaseEnding {
-            if self.goal != Goal::Frozen {
-                self.goal = Goal::Frozen;
-                self.tell(Telling::Frozen { term });
-            }
-            return;
-        }
         let reset_at = by + self.plan.stop_budget;
         let known = self.parts.iter().all(|p| p.state == PartState::Stopped);
         let (at_rest, shut) = (self.at_rest(), self.door == Door::Shut);

@@ -10,7 +10,6 @@ impl Machine {
         match self.goal.clone() {
             Goal::Unknown { until } => self.reconcile_unknown(now, until),
             Goal::Up => self.reconcile_up(now),
-            Goal::Frozen => self.monitor(now),
             Goal::Down { reset_at, ordered } => self.reconcile_down(now, reset_at, ordered),
         }
     }

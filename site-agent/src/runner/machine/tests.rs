@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
@@ -29,7 +28,6 @@ fn plan(names: &[&str]) -> Plan {
         parts: names.iter().map(part).collect(),
         doors: true,
         guarded: true,
-        freeze: false,
         forbidden: None,
         stop_budget: Duration::from_millis(300),
     }
@@ -105,9 +103,9 @@ impl Node {
         self.input(Input::Run(Term(term)));
     }
 
-    fn stop(&mut self, term: u64, why: StopReason) {
+    fn stop(&mut self, term: u64) {
         let by = at(self.now);
-        self.input(Input::Stop { term: Term(term), why, by });
+        self.input(Input::Stop { term: Term(term), by });
     }
 
     fn drain(&mut self) {
@@ -216,7 +214,7 @@ fn starts_in_order_behind_the_guard_and_stops_in_reverse_behind_the_doors() {
     n.run(7);
     assert_eq!(n.log(), "arm 7, start a, start b, open 7");
     assert!(matches!(n.last(), Telling::Started { term: Term(7), .. }));
-    n.stop(7, StopReason::Handover);
+    n.stop(7);
     assert_eq!(n.log(), "shut, stop b, stop a, withdraw, disarm 7");
     assert!(matches!(n.last(), Telling::Stopped { term: Term(7), .. }));
     assert_eq!(n.m.poll_deadline(), Some(at(n.now + 10_000)), "only the next probe is due");
@@ -253,7 +251,7 @@ fn a_stop_during_a_start_cancels_it_and_stops_what_it_may_have_begun() {
     n.slow = vec![(1, Action::Start)];
     n.run(7);
     assert_eq!(n.log(), "arm 7, start a, start b");
-    n.stop(7, StopReason::LeaseEnding);
+    n.stop(7);
     assert_eq!(n.log(), "cancel start b, stop b, stop a, withdraw, disarm 7");
     assert_eq!(n.told.len(), 1, "never started, then stopped: {:?}", n.told);
 }
@@ -263,7 +261,7 @@ fn a_run_during_a_stop_waits_for_it_and_starts_again() {
     let mut n = Node::rested(plan(&["a"]));
     n.run(7);
     n.slow = vec![(0, Action::Stop)];
-    n.stop(7, StopReason::Handover);
+    n.stop(7);
     n.log.clear();
     n.run(8);
     assert_eq!(n.log(), "arm 8");
@@ -281,13 +279,13 @@ fn the_same_order_twice_and_lower_terms_change_nothing() {
     n.log.clear();
     n.run(7);
     n.run(6);
-    n.stop(6, StopReason::NotOurs);
+    n.stop(6);
     n.input(Input::Forget(Term(6)));
     assert_eq!(n.log(), "");
     assert_eq!(n.told.len(), 1);
-    n.stop(7, StopReason::Handover);
+    n.stop(7);
     n.log.clear();
-    n.stop(7, StopReason::Handover);
+    n.stop(7);
     assert_eq!(n.log(), "", "stopped already");
     assert!(matches!(n.last(), Telling::Stopped { .. }), "and said again");
 }
@@ -324,7 +322,7 @@ fn a_stop_that_fails_is_verified_told_and_repeated_and_the_others_go_on() {
     n.run(7);
     n.log.clear();
     n.script.push_back((1, Action::Stop, fails("busy")));
-    n.stop(7, StopReason::LeaseEnding);
+    n.stop(7);
     assert_eq!(n.log(), "shut, stop b, probe b, stop a");
     let Telling::StopFailed { why, .. } = n.last() else { panic!("{:?}", n.told) };
     assert!(why.contains("b does not stop: busy"), "{why}");
@@ -340,7 +338,7 @@ fn a_stop_that_fails_of_something_that_does_not_run_is_a_stop() {
     n.runs = vec![false];
     n.log.clear();
     n.script.push_back((0, Action::Stop, fails("no such process")));
-    n.stop(7, StopReason::Handover);
+    n.stop(7);
     assert_eq!(n.log(), "shut, stop a, probe a, withdraw, disarm 7");
     assert!(matches!(n.last(), Telling::Stopped { .. }));
 }
@@ -353,7 +351,7 @@ fn a_stop_that_never_succeeds_is_tried_for_ever_and_never_confirmed() {
         n.script.push_back((0, Action::Stop, fails("busy")));
     }
     n.told.clear();
-    n.stop(7, StopReason::LeaseEnding);
+    n.stop(7);
     n.wait(60_000);
     assert_eq!(n.told.len(), 2, "at once, and when the last resort was due: {:?}", n.told);
     assert!(n.told.iter().all(|t| matches!(t, Telling::StopFailed { .. })));
@@ -387,7 +385,7 @@ fn failures_beyond_the_restarts_give_the_ticket_up_and_a_new_order_tries_again()
     assert_eq!(why, "the start of a failed: no disk");
     n.wait(100_000);
     assert_eq!(n.log(), "", "left alone until ordered");
-    n.stop(7, StopReason::Handover);
+    n.stop(7);
     assert!(matches!(n.last(), Telling::Stopped { .. }));
 }
 
@@ -408,22 +406,8 @@ fn a_monitor_under_way_is_cancelled_for_a_stop() {
     n.slow = vec![(0, Action::Monitor)];
     n.wait(10_000);
     n.log.clear();
-    n.stop(7, StopReason::Handover);
+    n.stop(7);
     assert_eq!(n.log(), "cancel monitor a, shut, stop a, withdraw, disarm 7");
-}
-
-#[test]
-fn frozen_things_run_on_when_the_lease_ends_and_stop_when_the_ticket_moves() {
-    let mut n = Node::rested(Plan { freeze: true, guarded: false, ..plan(&["a"]) });
-    n.armed = true; // as good as: there is none to ask
-    n.run(7);
-    n.log.clear();
-    n.stop(7, StopReason::LeaseEnding);
-    assert_eq!(n.log(), "");
-    assert_eq!(n.last(), &Telling::Frozen { term: Term(7) });
-    n.stop(7, StopReason::Handover);
-    assert_eq!(n.log(), "shut, stop a, withdraw");
-    assert!(matches!(n.last(), Telling::Stopped { .. }));
 }
 
 #[test]
@@ -445,7 +429,7 @@ fn a_successor_probes_ahead_so_that_its_start_need_not() {
     n.now += 1_000;
     n.run(8);
     assert_eq!(n.log(), "arm 8, start a, open 8");
-    n.stop(8, StopReason::Handover);
+    n.stop(8);
     n.log.clear();
     n.now += 60_000;
     n.run(9);
@@ -458,14 +442,14 @@ fn a_forbidden_ticket_is_refused_with_its_reason() {
     n.run(7);
     assert_eq!(n.log(), "");
     assert_eq!(n.last(), &Telling::StartFailed { term: Term(7), why: "no gate".into() });
-    n.stop(7, StopReason::Handover);
+    n.stop(7);
     assert!(matches!(n.last(), Telling::Stopped { .. }));
 }
 
 #[derive(Clone, Debug)]
 enum Step {
     Run(u64),
-    Stop(u64, bool),
+    Stop(u64),
     Forget(u64),
     Finish(usize),
     Fail(usize),
@@ -479,7 +463,7 @@ enum Step {
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         4 => (1..6u64).prop_map(Step::Run),
-        4 => (1..6u64, any::<bool>()).prop_map(|(t, l)| Step::Stop(t, l)),
+        4 => (1..6u64).prop_map(Step::Stop),
         1 => (1..6u64).prop_map(Step::Forget),
         9 => (0..3usize).prop_map(Step::Finish),
         3 => (0..3usize).prop_map(Step::Fail),
@@ -503,8 +487,7 @@ proptest! {
         for step in steps {
             match step {
                 Step::Run(t) => n.run(t),
-                Step::Stop(t, true) => n.stop(t, StopReason::LeaseEnding),
-                Step::Stop(t, false) => n.stop(t, StopReason::Handover),
+                Step::Stop(t) => n.stop(t),
                 Step::Forget(t) => n.input(Input::Forget(Term(t))),
                 Step::Finish(p) if n.under_way[p].is_some() => { n.finish(p); n.drain(); }
                 Step::Fail(p) if n.under_way[p].is_some() => {
@@ -530,7 +513,7 @@ proptest! {
             }
         };
         n.told.clear();
-        n.stop(9, StopReason::Handover);
+        n.stop(9);
         for _ in 0..20 {
             finish(&mut n);
             n.wait(5_000);
@@ -560,7 +543,7 @@ fn a_retry_starts_what_failed_but_nothing_after_a_stop() {
             assert_eq!(node.m.phase(), "failed");
             node.input(input.clone());
             if stopped {
-                node.stop(5, StopReason::LeaseEnding);
+                node.stop(5);
                 node.input(input);
             }
             node.m.resume(at(node.now));

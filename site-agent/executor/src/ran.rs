@@ -141,7 +141,7 @@ impl Ran {
             }
             (Action::Start | Action::MigrateFrom, status) if !self.before => {
                 let did_run = outcome.exit_code.is_some() || outcome.signal.is_some();
-                if status == Status::NotInstalled || !did_run {
+                if matches!(status, Status::NotInstalled | Status::NotConfigured) || !did_run {
                     self.clear();
                 }
             }

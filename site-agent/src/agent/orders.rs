@@ -157,18 +157,11 @@ impl Agent {
             }
             RunnerEvent::StartFailed { ticket, term, why } => self.start_failed(ticket, term, &why),
             RunnerEvent::Stopped { ticket, term, took } => {
-                let mut state = self.shared.state();
-                state.measured.entry(ticket).or_default().stop = Some(took);
-                let freed = state.blocked.get(&ticket).is_some_and(Blocked::stop_failed);
-                if freed {
-                    state.blocked.remove(&ticket);
-                }
-                drop(state);
+                self.shared.state().measured.entry(ticket).or_default().stop = Some(took);
                 self.give(Input::Stopped { ticket, term });
-                if freed {
-                    self.report_readiness();
-                }
+                self.forget_failed_stop(ticket);
             }
+            RunnerEvent::StopRecovered { ticket } => self.forget_failed_stop(ticket),
             RunnerEvent::StopFailed { ticket, term, why } => self.stop_failed(ticket, term, &why),
             RunnerEvent::Readiness(mut report) => {
                 let mut redactor = self.redactor.clone();
@@ -204,6 +197,15 @@ impl Agent {
         self.redactor.clone().text(why)
     }
 
+    fn forget_failed_stop(&mut self, ticket: TicketId) {
+        let mut state = self.shared.state();
+        if state.blocked.get(&ticket).is_some_and(Blocked::stop_failed) {
+            state.blocked.remove(&ticket);
+            drop(state);
+            self.report_readiness();
+        }
+    }
+
     fn stop_failed(&mut self, ticket: TicketId, term: Term, why: &str) {
         let (name, told) = (self.shared.ticket_name(ticket), self.for_others(why));
         let mut state = self.shared.state();
@@ -215,7 +217,7 @@ impl Agent {
             self.report_readiness();
             let text = format!(
                 "resources of {name} did not stop here (term {term}): {why}; it is tried \
-                 further; tierce tickets take-back {name} has the node guard do it"
+                 further; next: tierce status"
             );
             self.trouble(&format!("stop-failed-{name}"), text);
         }

@@ -24,7 +24,7 @@ use super::wait::{Goal, wait};
 use crate::agent::set_attribute;
 use crate::agent::take_up_revocations;
 use crate::config::{Span, TicketConfig};
-use crate::facts::Eligibility;
+use crate::facts::{Eligibility, Facts};
 use crate::limits::{MAX_HISTORY, PROGRESS_EVERY};
 use crate::shared::{LoopRequest, Shared};
 use crate::told::{ATTRIBUTE, Told};
@@ -379,8 +379,36 @@ impl Client<'_> {
         };
         // Without a store in it the leader takes the one that the member presents, with its role.
         let store = StoreId::default();
-        let command = Command::Admit { name: n, role: Role::Site, store, addresses };
-        self.simple(command, None, format!("{member} is admitted and votes")).await
+        let command = Command::Admit { name: n.clone(), role: Role::Site, store, addresses };
+        let (index, _) = self.command(command, None).await?;
+        if !self.votes(&n).await? {
+            return Err(Failure::from(error(
+                code::NOT_NOW,
+                format!("{member} is a member, but it does not answer this site's renewals"),
+                "its vote is still missing",
+                format!("at {member}: tierce status"),
+                "if its store is an old copy: move the store away, restart it, and admit it again",
+            )));
+        }
+        Ok(self.done(format!("{member} is admitted and votes"), index, None))
+    }
+
+    /// Waits for a promise of this member, for two leases at most.
+    async fn votes(&self, member: &MemberName) -> Result<bool, Failure> {
+        let timing = self.shared.config().timing();
+        let until = Instant::now() + timing.promise * 2;
+        loop {
+            let f =
+                self.shared.member.read(Facts::beside_tickets).await.ok_or_else(answer::ended)?;
+            let promised =
+                f.voter(member).and_then(|v| v.until).is_some_and(|at| at > f.now.holder);
+            if promised || Instant::now() >= until {
+                return Ok(promised);
+            }
+            let text = format!("waiting for the first vote of {member}");
+            let _ = self.progress.send(Reply::Progress { text }).await;
+            tokio::time::sleep(PROGRESS_EVERY).await;
+        }
     }
 
     /// Removes a member and, where the authority's folder is, takes its certificates back.

@@ -18,6 +18,7 @@ use super::machine::{Action, Effect, Input, Telling, Verdict};
 use super::processes::Owner;
 use super::service::{DnsTrouble, Done, Full, Service};
 use super::settings::{Work, lock_path};
+use super::stop_ticket::is_unusable;
 use super::{RunnerEvent, clock, cluster};
 
 impl Service {
@@ -88,7 +89,7 @@ impl Service {
         if term > Term(0) {
             env.insert("TIERCE_TERM".to_owned(), term.to_string()); // R18
         }
-        let probe = action == Action::Probe;
+        let (probe, behind_mount) = (action == Action::Probe, full.setting.is_behind_mount(part));
         let context = Context { env, probe, timeout: Some(timeout), ..Context::default() };
         let (cancel, cancelled) = oneshot::channel::<()>();
         full.cancels[part] = Some(cancel);
@@ -119,7 +120,12 @@ impl Service {
                     Action::Start => executor::Action::Start,
                     Action::Stop => executor::Action::Stop,
                 };
-                verdict(action, &executor.run(&spec, asked, &context).await)
+                let outcome = executor.run(&spec, asked, &context).await;
+                match probe && is_unusable(&executor, &spec, &outcome) {
+                    true if behind_mount => Verdict::NotRunning,
+                    true => Verdict::Unusable(outcome.summary()),
+                    false => verdict(action, &outcome),
+                }
             };
             let verdict = tokio::select! {
                 biased;
@@ -300,6 +306,7 @@ impl Service {
                 (telling, format!("started in {took:?}"))
             }
             Telling::Stopped { took, .. } => (telling, format!("stopped in {took:?}")),
+            Telling::StopRecovered => (telling, "stopped at last".to_owned()),
             Telling::StartFailed { ref why, .. } => {
                 (telling.clone(), format!("start failed: {why}"))
             }
@@ -323,6 +330,7 @@ impl Service {
             Telling::StartFailed { term, why } => RunnerEvent::StartFailed { ticket, term, why },
             Telling::Stopped { term, took } => RunnerEvent::Stopped { ticket, term, took },
             Telling::StopFailed { term, why } => RunnerEvent::StopFailed { ticket, term, why },
+            Telling::StopRecovered => RunnerEvent::StopRecovered { ticket },
             Telling::Note { .. } => return,
         };
         self.tell(event);
@@ -406,8 +414,6 @@ fn verdict(action: Action, outcome: &Outcome) -> Verdict {
         status if monitor && status.is_running() => Verdict::Ok,
         Status::Ok => Verdict::Ok,
         Status::NotRunning => Verdict::NotRunning,
-        // The executor says so only of what has not run in this boot; a start will say it, too.
-        Status::NotInstalled if action == Action::Probe => Verdict::NotRunning,
         Status::BadArguments
         | Status::Unimplemented
         | Status::InsufficientPermissions

@@ -171,6 +171,11 @@ pub enum RunnerEvent {
         /// Why.
         why: String,
     },
+    /// A stop that nobody had ordered has failed before, and has worked now.
+    StopRecovered {
+        /// Which ticket.
+        ticket: TicketId,
+    },
     /// Whether this site could hold tickets; told on change and for each `Session` order.
     Readiness(Readiness),
     /// R15: the loop and the executor answer.

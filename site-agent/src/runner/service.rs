@@ -370,6 +370,9 @@ impl Service {
     fn order(&mut self, now: HolderTime, order: RunnerOrder) {
         match order {
             RunnerOrder::Run { ticket, name, term } => match self.find(ticket, &name) {
+                Some(index) if self.full[index].next.is_some() => {
+                    self.step(now, index, Input::RunReconfigured(term));
+                }
                 Some(index) => self.step(now, index, Input::Run(term)),
                 None => self.run_bare(ticket, term),
             },

@@ -80,6 +80,13 @@ impl Setting {
         self.dns.iter().flat_map(|dns| &dns.addresses).any(|ip| Some(*ip) != floating)
     }
 
+    /// Whether an earlier resource mounts a file system. A standby may lack this one's files then.
+    pub(crate) fn is_behind_mount(&self, part: usize) -> bool {
+        let mounts =
+            |agent: String| [":Filesystem", ".mount"].iter().any(|end| agent.ends_with(end));
+        self.specs[..part].iter().map(Work::agent).any(mounts)
+    }
+
     /// Of a ticket that left the file.
     pub(crate) fn nothing(name: &str) -> Self {
         Self {

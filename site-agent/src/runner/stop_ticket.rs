@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tierce_executor::{Action, Context, Executor, ResourceSpec, Status, turn};
+use tierce_executor::{Action, Context, Executor, Outcome, ResourceSpec, Status, turn};
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 use tokio::time::Instant;
@@ -127,13 +127,24 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<Duration, StopTi
         let timeout = Some(plan.monitor_timeout.min(setting.plan.stop_budget));
         let context = Context { env: env.clone(), probe: true, timeout, ..Context::default() };
         let outcome = executor.run(spec, Action::Monitor, &context).await;
-        if !matches!(outcome.status, Status::NotRunning | Status::NotInstalled) {
+        if outcome.status != Status::NotRunning && !is_unusable(&executor, spec, &outcome) {
             let why = failures.remove(&spec.id).unwrap_or_else(|| format!("monitor: {outcome}"));
             return Err(still(&spec.id, why));
         }
     }
     shut.map_err(|why| still("the service address", why))?;
     Ok(begun.elapsed())
+}
+
+/// Whether a probe shows that the resource cannot be running: its agent lacks a program or a
+/// parameter, and it has not run since the boot.
+pub(super) fn is_unusable(executor: &Executor, spec: &ResourceSpec, probe: &Outcome) -> bool {
+    match probe.status {
+        _ if probe.cancelled => false,
+        Status::NotInstalled => true, // the executor says so only of what has not run
+        Status::NotConfigured => executor.started().iter().all(|one| one.spec.id != spec.id),
+        _ => false,
+    }
 }
 
 /// What was started under a ticket and is not among these any more: the file has another name for it

@@ -166,7 +166,7 @@ impl Scene {
     }
 
     /// A site's fault with a ticket. What a site without a session has published is out of date.
-    fn fault(&self, t: &Ticket, site: &MemberName) -> Option<Fault> {
+    pub(super) fn fault(&self, t: &Ticket, site: &MemberName) -> Option<Fault> {
         if *site == self.facts.me {
             return self.local.faults.get(t.name.as_str()).cloned();
         }
@@ -235,7 +235,7 @@ impl Scene {
             return Some(self.explain(t, site, &fault));
         }
         let (name, why) = (&t.name, Told::by(t, site)?.result.err()?);
-        let text = format!("{name} did not start at {site} the last time: {why}");
+        let text = format!("{name} failed at {site} the last time: {why}");
         let next = format!("repair it, then: tierce tickets resume {name}");
         Some(of(t, Degraded, Cause::StandbyUnfit, text, next))
     }
@@ -303,7 +303,7 @@ impl Scene {
                 let next = format!("check the link; at {name}: systemctl status tierce-{daemon}");
                 add(Cause::MemberLost, text, next);
             } else if m.standing != "voter" {
-                let text = format!("{name} has no vote: its store is new, empty or an old copy");
+                let text = format!("{name} has no vote: its store is new or empty");
                 add(Cause::NoVote, text, format!("tierce sites admit {name}"));
             } else if m.promise_left_ms == Some(0) {
                 let text = format!("{name} is connected, but does not renew the leases");

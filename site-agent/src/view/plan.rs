@@ -12,6 +12,7 @@ use tierce_wire::control::{PlanStep, PlanView};
 
 use super::Scene;
 use super::words::{about, ms};
+use crate::health::STANDBY;
 use crate::told::{ATTRIBUTE, Told};
 
 impl Scene {
@@ -118,7 +119,11 @@ impl Scene {
                     return Some("it waits for proof that its old holder is down".to_owned());
                 }
                 match self.facts.eligible.get(&t.id).and_then(|s| s.get(to)) {
-                    Some(Ok(_)) => None,
+                    // A move would stop a service that works, for one that cannot.
+                    Some(Ok(_)) => {
+                        let fault = from.and(self.fault(t, to)).filter(|f| f.term == STANDBY)?;
+                        Some(format!("{to} could not run it: {}", fault.why))
+                    }
                     Some(Err(why)) => Some(why.clone()),
                     None => Some(format!("{to} is not a site")),
                 }

@@ -9,7 +9,7 @@ use tierce_ticket::docket::{Docket, Ticket};
 use tierce_ticket::entry::SiteState;
 use tierce_ticket::holder::VoterView;
 use tierce_ticket::ids::MemberName;
-use tierce_ticket::member::Standing;
+use tierce_ticket::member::{Alarm, Standing};
 use tierce_ticket::message::Refused;
 use tierce_ticket::timing::show;
 use tierce_wire::control::{API_VERSION, MemberView, StatusView, TicketView};
@@ -168,6 +168,9 @@ pub(super) fn next_alone(facts: &crate::facts::Facts) -> String {
     }
     match (&facts.standing, &facts.configuration) {
         (Standing::Unformed, _) => "start the other members; tierce sites list shows which are missing",
+        (Standing::Out(Alarm::OlderStore { .. }), _) => {
+            "stop the agent, move the folders store and index away, start it; then: tierce status"
+        }
         (Standing::Out(_), _) => "tierce sites list at another member",
         (_, Some(members)) if members.is_pair() => {
             "bring the other site back; for a ticket that neither site runs: \

@@ -419,6 +419,14 @@ fn a_plan_shows_steps_outage_and_the_way_back() {
     assert_eq!((p.refused.as_deref(), p.steps.len()), (None, 4));
     assert!(p.outage_ms >= 300, "the stop budget stands in: {p:?}");
     assert_eq!(p.undo, "tierce tickets move web --to paris");
+    let (scope, value) = (Scope::TicketAt(WEB, name("rome")), "0 standby-unfit no disk");
+    w.decide(vec![Op::SetAttribute {
+        scope,
+        name: FAULT.parse().unwrap(),
+        value: Some(value.into()),
+    }]);
+    let unfit = w.scene.plan_view(w.scene.facts.ticket("web").unwrap(), Some(&name("rome")), None);
+    assert_eq!(unfit.refused.as_deref(), Some("rome could not run it: no disk"));
     let same = w.scene.plan_view(&t, Some(&name("paris")), None);
     assert!(same.refused.is_some_and(|r| r.contains("holds it already")));
     assert!(t.last_term.index() > LogIndex(0));

@@ -54,6 +54,8 @@ pub(crate) struct Plan {
 pub(crate) enum Input {
     /// Dependents may run.
     Run(Term),
+    /// The same while new settings wait: if nothing runs, they are exchanged first.
+    RunReconfigured(Term),
     /// Dependents must stop; the guard steps in at `by`.
     Stop { term: Term, by: HolderTime },
     /// The ticket is not this site's any more.
@@ -114,6 +116,8 @@ pub(crate) enum Telling {
     Stopped { term: Term, took: Duration },
     /// Something may still run; it is being tried further.
     StopFailed { term: Term, why: String },
+    /// A stop that nobody had ordered has failed before, and has worked now.
+    StopRecovered,
     /// A line for the history.
     Note { part: usize, what: String },
 }
@@ -298,6 +302,7 @@ impl Machine {
                 }
             }
             Input::Prepare => self.prepare(now),
+            Input::RunReconfigured(term) => self.run_reconfigured(now, term),
             Input::Retry => self.retry(now),
             Input::Reconfigure => self.reconfigure(now),
             Input::Acted { part, serial, verdict } => self.acted(now, part, serial, verdict),
@@ -403,22 +408,28 @@ impl Machine {
         part.last = verdict.words(busy.action);
         let mut failure = None;
         let standby = self.told && matches!(self.goal, Goal::Down { .. });
-        part.unfit = None;
-        match (busy.action, verdict) {
-            // It was seen to stop, and nobody has started it: another stop would cure nothing.
-            (Action::Probe, Verdict::Failed { why, .. })
-                if standby && part.state == PartState::Stopped =>
-            {
-                part.seen_at = now;
-                part.unfit =
-                    Some(format!("the probe of {} fails: {why}", self.plan.parts[index].name));
+        let known_unfit = standby && part.unfit.is_some() && part.state == PartState::Stopped;
+        part.unfit = match (busy.action, &verdict) {
+            (Action::Probe, Verdict::Unusable(why) | Verdict::Failed { why, .. }) => {
+                Some(format!("the probe of {} fails: {why}", self.plan.parts[index].name))
             }
+            (Action::Probe, Verdict::Ok) if standby => {
+                Some(format!("{} ran there without a ticket", self.plan.parts[index].name))
+            }
+            (Action::Stop, _) => part.unfit.take(),
+            _ => None,
+        };
+        match (busy.action, verdict) {
+            // It was stopped after the first failure: another stop would cure nothing.
+            (Action::Probe, Verdict::Failed { .. }) if known_unfit => part.seen_at = now,
             (Action::Probe, Verdict::Ok) if part.stop_verify => {
                 part.state = PartState::Running;
                 failure = Some(("it still runs after a stop".to_owned(), false));
             }
             (Action::Probe | Action::Monitor, Verdict::Ok) => part.seen_running(now),
-            (Action::Probe, Verdict::NotRunning) => part.seen_stopped(now),
+            (Action::Probe, Verdict::NotRunning) | (_, Verdict::Unusable(_)) => {
+                part.seen_stopped(now)
+            }
             (Action::Start, Verdict::Ok) => {
                 part.seen_running(now);
                 self.note(index, "started");

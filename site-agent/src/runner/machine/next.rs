@@ -149,6 +149,8 @@ impl Machine {
         }
         if ordered {
             self.tell(Telling::Stopped { term, took: now.since(self.since) });
+        } else if self.stop_failures_told > 0 {
+            self.tell(Telling::StopRecovered);
         }
     }
 

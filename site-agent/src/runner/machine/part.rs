@@ -55,6 +55,8 @@ pub(crate) enum Verdict {
     Ok,
     /// It does not run, cleanly.
     NotRunning,
+    /// Of a probe: it has not run since the boot, and its agent could not start it.
+    Unusable(String),
     /// Anything else, a timeout too. `fatal`: trying again cannot help (not installed, not
     /// configured, not permitted).
     Failed { why: String, fatal: bool },
@@ -67,7 +69,7 @@ impl Verdict {
         match self {
             Verdict::Ok => format!("{action}: ok"),
             Verdict::NotRunning => format!("{action}: not running"),
-            Verdict::Failed { why, .. } => format!("{action}: {why}"),
+            Verdict::Unusable(why) | Verdict::Failed { why, .. } => format!("{action}: {why}"),
             Verdict::Cancelled => format!("{action}: cancelled"),
         }
     }

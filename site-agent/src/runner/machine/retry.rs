@@ -1,5 +1,7 @@
-//! Trying again after a start was given up. None of this works unless `Run` is still in force (R13).
+//! Trying again after a start was given up, and starting with new settings. None of this starts
+//! anything unless `Run` is in force (R13).
 
+use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::{Action, Door, Goal, Machine, PartState};
@@ -38,6 +40,16 @@ impl Machine {
             self.go_down(now, now + self.plan.stop_budget, false);
             self.reconfiguring = true;
         }
+    }
+
+    /// What runs already is adopted with the settings that it has.
+    pub(super) fn run_reconfigured(&mut self, now: HolderTime, term: Term) {
+        let stopped = self.parts.iter().all(|part| part.state == PartState::Stopped);
+        if term < self.term || self.goal == Goal::Up || !stopped {
+            return self.run(now, term);
+        }
+        self.go_down(now, now + self.plan.stop_budget, false);
+        (self.term, self.reconfiguring) = (term, true);
     }
 
     /// Starts again what was stopped only for new settings.

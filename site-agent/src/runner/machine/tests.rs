@@ -458,6 +458,7 @@ enum Step {
     GuardLost,
     Disturbed,
     Prepare,
+    Retry,
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -472,6 +473,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Step::GuardLost),
         1 => Just(Step::Disturbed),
         1 => Just(Step::Prepare),
+        2 => Just(Step::Retry),
     ];
     proptest::collection::vec(step, 1..80)
 }
@@ -500,6 +502,7 @@ proptest! {
                 Step::Wait(ms) => n.wait(ms),
                 Step::GuardLost => { n.armed = false; n.input(Input::GuardLost); }
                 Step::Disturbed => n.input(Input::Disturbed),
+                Step::Retry => n.input(Input::Retry),
                 Step::Prepare => n.input(Input::Prepare),
                 Step::Finish(_) | Step::Fail(_) => {}
             }
@@ -560,11 +563,40 @@ fn a_standby_stops_what_somebody_started_and_reports_a_probe_that_fails() {
     node.wait(10_000);
     assert_eq!(node.runs, [false]);
 
-    node.log.clear();
-    node.script.push_back((0, Action::Probe, refused()));
     node.wait(10_000);
+    node.log.clear();
+    node.script.extend([(0, Action::Probe, refused()), (0, Action::Probe, refused())]);
+    node.wait(20_000);
     assert_eq!(node.m.trouble(), Some("the probe of a fails: no disk"));
-    assert_eq!(node.log, ["probe a"]);
+    assert_eq!(node.log.iter().filter(|line| *line == "stop a").count(), 1);
     node.wait(10_000);
     assert_eq!(node.m.trouble(), None);
+}
+
+#[test]
+fn a_standby_says_when_a_failed_stop_has_worked_at_last() {
+    let mut node = Node::rested(plan(&["a"]));
+    node.runs[0] = true;
+    node.script.push_back((0, Action::Stop, refused()));
+    node.wait(20_000);
+    assert_eq!(node.last(), &Telling::StopRecovered);
+}
+
+#[test]
+fn a_resource_that_is_not_installed_makes_a_standby_unfit_and_needs_no_stop() {
+    let mut node = Node::rested(plan(&["a"]));
+    node.script.push_back((0, Action::Probe, Verdict::Unusable("not installed".to_owned())));
+    node.wait(10_000);
+    assert_eq!(node.m.trouble(), Some("the probe of a fails: not installed"));
+    assert_eq!(node.log(), "probe a");
+}
+
+#[test]
+fn a_start_right_after_the_boot_waits_for_new_settings() {
+    let mut node = Node::new(plan(&["a"]));
+    node.input(Input::RunReconfigured(Term(5)));
+    assert!(node.m.at_rest() && node.runs == [false]);
+    node.m.resume(at(node.now));
+    node.drain();
+    assert_eq!(node.runs, [true]);
 }

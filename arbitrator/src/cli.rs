@@ -65,7 +65,7 @@ pub enum TenantVerb {
         /// The tenant's name, as in its certificates.
         name: String,
         /// Data directory of the arbitrator.
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", default_value = crate::PACKAGE_DATA)]
         data: PathBuf,
         /// Join string from `tierce pki invite` at the tenant's authority. Write - and paste it:
         /// the process list shows a string that stands here to every user of this machine.
@@ -84,7 +84,7 @@ pub enum TenantVerb {
     /// Show all tenants and their states.
     List {
         /// Data directory of the arbitrator.
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", default_value = crate::PACKAGE_DATA)]
         data: PathBuf,
         /// Form of the output.
         #[arg(short, long, value_enum, default_value = "table")]
@@ -95,7 +95,7 @@ pub enum TenantVerb {
         /// The tenant's name.
         name: String,
         /// Data directory of the arbitrator.
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", default_value = crate::PACKAGE_DATA)]
         data: PathBuf,
         /// Delete its data, and what earlier removals have kept of it: this vote can only come back
         /// by a new admission.
@@ -110,7 +110,7 @@ pub enum TenantVerb {
         /// The tenant's name.
         name: String,
         /// Data directory of the arbitrator.
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", default_value = crate::PACKAGE_DATA)]
         data: PathBuf,
         /// What the tenant may use.
         #[command(flatten)]

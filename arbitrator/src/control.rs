@@ -165,7 +165,11 @@ async fn status(shared: &Arc<Shared>) -> StatusView {
     StatusView {
         api_version: API_VERSION.to_owned(),
         verdict: if stopped == 0 { "ok" } else { "degraded" }.to_owned(),
-        summary: shared.roster.summary(),
+        summary: format!(
+            "{} tenants: {} served, {stopped} stopped",
+            seen.len(),
+            seen.len() - stopped
+        ),
         next: match stopped {
             0 => "an arbitrator does not see the services; ask at a site: tierce status",
             _ => "tierce-arbitrator tenant list",

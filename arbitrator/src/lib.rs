@@ -55,3 +55,6 @@ pub use cli::{Cli, OutputAs, QuotaArgs, RunArgs, TenantVerb, Verb, execute, run}
 pub use daemon::serve;
 pub use layout::Quota;
 pub use trouble::{Code, Trouble};
+
+/// The data directory of an arbitrator that a package has installed.
+pub const PACKAGE_DATA: &str = "/var/lib/tierce-arbitrator";

@@ -143,7 +143,7 @@ impl Facts {
                 "the cluster does not know this member's store".to_owned()
             }
             Standing::Unformed => "this member has no cluster yet".to_owned(),
-            Standing::Confirming => "no other member has confirmed this store yet (R5)".to_owned(),
+            Standing::Confirming => "no other member has answered since the restart".to_owned(),
             Standing::Out(alarm) => alarm.to_string(),
             Standing::TakingPart => {
                 let missing = self.missing().join(", ");

@@ -77,6 +77,9 @@ pub(crate) struct State {
     pub(crate) measured: BTreeMap<TicketId, Measured>,
     /// What became of the newest grant to this site.
     pub(crate) told: BTreeMap<TicketId, Told>,
+    /// The names of the nodes and resources of the site's cluster, which are no secrets.
+    pub(crate) cluster_names: Vec<String>,
+    pub(crate) disk_full: bool,
     /// What the machine lacks, by ticket.
     pub(crate) missing: BTreeMap<String, Missing>,
     /// Fence devices that do not work, by the site that they switch off.

@@ -373,6 +373,13 @@ impl Steward {
                 continue;
             }
             if t.policy.mode == Mode::Manual {
+                // Its site's agent was restarted. Nobody has revoked it, so it stays with that site.
+                if let (FreeBecause::Released { by }, None) = (because, successor)
+                    && let Ok(session) = self.eligible(scene, docket, t, by)
+                    && session.0 > t.last_term.index().0
+                {
+                    ops.push(Op::Grant { ticket: t.id, to: session, automatic: false });
+                }
                 continue;
             }
             let home = match because {

@@ -42,5 +42,10 @@ fn usual_socket() -> PathBuf {
     if usual.exists() {
         return usual.to_owned();
     }
-    Config::load(&usual_config()).map_or_else(|_| usual.to_owned(), |c| c.control_path())
+    let arbitrator = Path::new(tierce_arbitrator::PACKAGE_DATA).join("control.sock");
+    match Config::load(&usual_config()) {
+        Ok(config) => config.control_path(),
+        Err(_) if !usual_config().exists() && arbitrator.exists() => arbitrator,
+        Err(_) => usual.to_owned(),
+    }
 }

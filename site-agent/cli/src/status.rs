@@ -134,7 +134,10 @@ fn about(s: &StatusView) -> String {
         let leader = s.leader.as_deref().unwrap_or("unknown");
         parts.push(format!("leader {leader}"));
         parts.push(if s.quorate { "majority reached" } else { "NO majority" }.to_owned());
-        parts.push(format!("takeover within {} at worst", ms(s.worst_takeover_ms)));
+        parts.push(match s.members.len() {
+            1 | 2 => "no automatic takeover".to_owned(),
+            _ => format!("takeover within {} at worst", ms(s.worst_takeover_ms)),
+        });
     } else if !s.role.is_empty() {
         parts.push(format!("answered by an {}", s.role));
     }

@@ -185,7 +185,9 @@ impl Outcome {
     pub fn summary(&self) -> String {
         let lines = || self.stderr.lines().rev();
         let said = lines().find_map(|line| line.strip_prefix("ocf-exit-reason:"));
-        match (self.signal, said.or_else(|| lines().next())) {
+        // Init scripts write their errors to the standard output.
+        let printed = || self.stdout.lines().last().filter(|_| self.status == Status::Error);
+        match (self.signal, said.or_else(|| lines().next()).or_else(printed)) {
             _ if !self.reason.is_empty() => format!("{}: {}", self.status, self.reason),
             (Some(signal), _) => format!("{}: killed by signal {signal}", self.status),
             (None, Some(said)) => format!("{}: {said}", self.status),

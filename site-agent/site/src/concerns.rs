@@ -41,6 +41,15 @@ pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<(String, 
     look.found
 }
 
+/// The names of nodes and resources. They are no secrets, so other sites may read them.
+pub fn names(doc: &Document) -> Vec<String> {
+    let nodes = section(doc, "nodes").filter_map(|node| node.attr("uname"));
+    let is_resource =
+        |e: &Element<'_>| matches!(e.name(), "primitive" | "group" | "clone" | "bundle");
+    let resources = section(doc, "resources").filter(is_resource).filter_map(Element::id);
+    nodes.chain(resources).map(str::to_owned).collect()
+}
+
 fn section<'a>(doc: &'a Document, name: &str) -> impl Iterator<Item = Element<'a>> + use<'a> {
     let section = doc.root().child("configuration").and_then(|c| c.child(name));
     section.into_iter().flat_map(Element::descendants)

@@ -194,7 +194,11 @@ impl Agent {
     /// What a resource agent has said, as other members may read it: a shared arbitrator is one of
     /// them, and programs repeat passwords in their errors.
     pub(super) fn for_others(&self, why: &str) -> String {
-        self.redactor.clone().text(why)
+        let mut redactor = self.redactor.clone();
+        for name in &self.shared.state().cluster_names {
+            redactor.name(name);
+        }
+        redactor.text(why)
     }
 
     fn forget_failed_stop(&mut self, ticket: TicketId) {

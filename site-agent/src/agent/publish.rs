@@ -14,7 +14,6 @@ use tierce_trace::Redactor;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::config::Config;
 use crate::facts::Facts;
 use crate::health::{self, CONCERN, FAULT, Fault, attribute};
 use crate::limits::{LOOK_AROUND, MAX_CONCERNS, OWN_COMMANDS, PUBLISH_PAUSE};
@@ -49,6 +48,7 @@ pub(super) async fn publish(shared: Arc<Shared>) {
         if !Arc::ptr_eq(&config, &scene.config) {
             (config, secrets) = (scene.config.clone(), redactor(&scene.config));
         }
+        shared.state().cluster_names.clone_from(&scene.local.runner.names);
         let now = (applied, wanted(&scene, secrets.clone()));
         if settled.as_ref() == Some(&now) {
             continue;
@@ -70,6 +70,9 @@ pub(super) async fn publish(shared: Arc<Shared>) {
 }
 
 fn wanted(scene: &Scene, mut secrets: Redactor) -> Wanted {
+    for name in &scene.local.runner.names {
+        secrets.name(name);
+    }
     let mut wanted = Wanted::default();
     for (name, fault) in &scene.local.faults {
         let fault = Fault { why: secrets.text(&fault.why), ..*fault };
@@ -119,23 +122,22 @@ pub(crate) fn set(scope: AttributeScope, name: &str, value: Option<String>) -> O
     Some(Command::SetAttribute { scope, name: name.parse().ok()?, value })
 }
 
-/// Looks once a second whether the machine has the agents and interfaces that the tickets need.
+/// Looks once a second whether the machine has disk space, and what the tickets need.
 pub(super) async fn inspect(shared: Arc<Shared>) {
-    let needs = |config: &Config| {
-        config.tickets.iter().any(|t| t.address.is_some() || !t.resources.is_empty())
-    };
     let mut links = None;
     loop {
-        let (config, mut missing) = (shared.config(), BTreeMap::new());
-        if needs(&config) {
-            let looked = spawn_blocking(move || {
-                let addresses = config.tickets.iter().any(|t| t.address.is_some());
-                let mut links = links.or_else(|| addresses.then(Vip::open)?.ok());
-                (health::missing(&config, links.as_mut()), links)
-            });
-            (missing, links) = looked.await.unwrap_or_default();
-        }
-        shared.state().missing = missing;
+        let agent = shared.clone();
+        let looked = spawn_blocking(move || {
+            let config = agent.config();
+            let addresses = config.tickets.iter().any(|t| t.address.is_some());
+            let mut links = links.or_else(|| addresses.then(Vip::open)?.ok());
+            let missing = health::missing(&config, links.as_mut());
+            let disk_full = tierce_store::check_room(&config.data).is_err();
+            let mut state = agent.state();
+            (state.missing, state.disk_full) = (missing, disk_full);
+            links
+        });
+        links = looked.await.unwrap_or_default();
         sleep(LOOK_AROUND).await;
     }
 }

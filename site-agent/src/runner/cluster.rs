@@ -117,7 +117,7 @@ fn read(text: String, tickets: &[String], last: Look) -> Result<Look, String> {
     let elsewhere = tickets.iter().filter(|(_, seen)| seen.used && !seen.granted);
     let elsewhere: Vec<String> = elsewhere.map(|(name, _)| name.clone()).collect();
     concerns.extend(could_not_start(&mut doc, &elsewhere)?);
-    Ok(Look { version, tickets, concerns, ..last })
+    Ok(Look { version, tickets, concerns, names: concerns::names(&doc), ..last })
 }
 
 /// The tickets under which nothing would start if this site got them.

@@ -206,6 +206,8 @@ pub struct RunnerView {
     pub no_guard: Option<String>,
     /// What is wrong in the cluster of the site's nodes.
     pub concerns: Vec<Concern>,
+    /// The names of that cluster's nodes and resources.
+    pub names: Vec<String>,
 }
 
 /// A fault of a site that does not stop a service now. Status shows it at every site.

@@ -90,6 +90,11 @@ impl Watched {
         all.into_iter().map(|(what, next)| Concern { what, next }).collect()
     }
 
+    /// The names of the cluster's nodes and resources.
+    pub(super) fn names(&self) -> &[String] {
+        &self.look.names
+    }
+
     /// Why a ticket is of no use in this cluster.
     pub(super) fn blocked(&self, ticket: &str) -> Option<String> {
         let seen = self.look.tickets.get(ticket).filter(|_| self.acts() == Some(true))?;

@@ -247,6 +247,7 @@ impl Service {
             bare: self.bare.values().filter(|b| b.up).count() as u32,
             // The nodes of a site have guards of their own.
             no_guard: self.guard.missing().filter(|_| !self.watched.is_own()).map(str::to_owned),
+            names: self.watched.names().to_vec(),
             concerns: self.watched.concerns(),
         }
     }

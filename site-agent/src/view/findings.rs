@@ -290,6 +290,12 @@ impl Scene {
     fn of_members(&self) -> Vec<Finding> {
         let mut all = Vec::new();
         let mut add = |cause, text, next: String| all.push(general(Degraded, cause, text, next));
+        let is_member =
+            |name| self.facts.configuration.as_ref().and_then(|c| c.id_of(name)).is_some();
+        for (name, _) in self.facts.peers.iter().filter(|(name, p)| !p.formed && !is_member(name)) {
+            let text = format!("{name} waits to be admitted");
+            add(Cause::NoVote, text, format!("tierce sites admit {name}"));
+        }
         for m in self.members() {
             let name = &m.name;
             if !m.connected && self.facts.left_behind().is_some() {
@@ -356,6 +362,10 @@ impl Scene {
         let guarded = self.config.guard.last_resort.as_deref() != Some("off");
         if guarded && local.runner.no_guard.is_some() && !local.runner.tickets.is_empty() {
             add("the guard does not answer".to_owned(), "journalctl -u 'tierce*' -n 50");
+        }
+        if local.disk_full {
+            let next = format!("free some space: df {}", self.config.data.display());
+            add("the disk is full, and the next decision may stop the agent".to_owned(), &next);
         }
         if local.certificate_left.is_some_and(|left| left < CERTIFICATE_ENDS) {
             add("the certificate ends within two weeks".to_owned(), "tierce pki rotate --help");

@@ -34,6 +34,7 @@ pub(crate) struct Local {
     pub(crate) faults: BTreeMap<String, Fault>,
     /// Fence devices for other sites that do not work.
     pub(crate) devices: Vec<Concern>,
+    pub(crate) disk_full: bool,
     pub(crate) measured: BTreeMap<TicketId, Measured>,
     pub(crate) alarms: Vec<AlarmView>,
     pub(crate) rtts: BTreeMap<MemberName, Duration>,
@@ -79,6 +80,7 @@ impl Scene {
             faults: faults.collect(),
             runner,
             devices: state.devices.values().flatten().cloned().collect(),
+            disk_full: state.disk_full,
             measured: state.measured.clone(),
             alarms: state.alarms.iter().cloned().collect(),
             rtts,

@@ -319,7 +319,13 @@ fn the_status_begins_with_a_verdict_a_reason_and_the_next_command() {
 #[test]
 fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() {
     type Change = fn(&mut World);
-    let cases: [(Change, &str, &str, &str); 5] = [
+    let cases: [(Change, &str, &str, &str); 6] = [
+        (
+            |w| w.scene.local.disk_full = true,
+            "degraded",
+            "paris: the disk is full",
+            "at paris: free some space: df /var/lib/tierce",
+        ),
         (
             |w| w.scene.facts.peers.get_mut("rome").unwrap().store = StoreId([9; 16]),
             "degraded",

@@ -331,7 +331,8 @@ impl Scene {
 
     fn protection(&self, t: &Ticket) -> Vec<String> {
         let mut layers = self.local.runner.protection(t.name.as_str());
-        if t.policy.loss == LossPolicy::Freeze {
+        if t.policy.loss == LossPolicy::Freeze && !self.run_of(t).is_some_and(TicketRun::is_active)
+        {
             layers.push("FREEZE: resources keep running without the ticket".to_owned());
         }
         if let Some(why) = &self.local.runner.no_guard {

@@ -521,6 +521,17 @@ fn a_failed_disk_stops_the_voter_and_nothing_is_lost() {
 }
 
 #[test]
+fn a_manual_ticket_returns_to_its_site_after_an_orderly_restart() {
+    let mut w = World::with_ticket(20, 2, 1, Mode::Manual);
+    w.step(0, Input::Leave);
+    w.run_for(2_000);
+    assert_eq!(w.runs_at(WEB), None);
+    w.crash(0);
+    w.start(0);
+    assert!(w.run_until(4_000, |w| w.runs_at(WEB) == Some("a")), "{}", tail(&w.log));
+}
+
+#[test]
 fn leaving_gives_up_the_tickets_in_order_and_another_site_takes_over_at_once() {
     let mut w = World::with_ticket(20, 2, 1, Mode::Auto);
     let at = w.now;

@@ -209,7 +209,9 @@ impl Member {
         let signed = self.sign(Statement::Down { session, proof: Proof::Fenced });
         if let Some(f) = &mut self.formed {
             f.steward.device_proof(session);
-            signed.into_iter().for_each(|s| f.steward.keep(s, &f.docket));
+            if let Some(signed) = signed {
+                f.steward.keep(signed, &f.docket);
+            }
         }
     }
 

@@ -223,6 +223,9 @@ fn needs(missing: &[String]) -> Found {
 fn disk(seen: &Result<Vec<Duration>, String>, config: &Config) -> Found {
     let writes = match seen {
         Ok(writes) => writes,
+        Err(why) if nix::unistd::geteuid().is_root() => {
+            return Found::bad("disk", why, format!("df {}", config.data.display()));
+        }
         Err(why) => return Found::weak("disk", format!("not measured: {why}"), "run it as root"),
     };
     let (half, worst) = (writes[writes.len() / 2], writes[writes.len() - 1]);
@@ -298,7 +301,7 @@ mod tests {
         let config = Config::parse(SOUND, std::path::Path::new("x.toml")).unwrap();
         let grade = |ms: u64| disk(&Ok(vec![Duration::from_millis(ms); 3]), &config).grade;
         assert_eq!([2, 100, 500].map(grade), [Grade::Good, Grade::Weak, Grade::Bad]);
-        assert_eq!(disk(&Err("no right".into()), &config).grade, Grade::Weak);
+        assert_ne!(disk(&Err("no right".into()), &config).grade, Grade::Good);
     }
 
     #[test]

@@ -241,6 +241,8 @@ pub(super) struct Look {
     pub(super) tickets: BTreeMap<String, Seen>,
     /// What is wrong in the cluster, and what helps.
     pub(super) concerns: Vec<(String, String)>,
+    /// Of all nodes and resources.
+    pub(super) names: Vec<String>,
     /// Nodes that are up.
     pub(super) online: Vec<String>,
     /// This one.
@@ -271,7 +273,7 @@ pub(super) async fn look(
         here::note(data, &ticket, &ends).map_err(|e| format!("noting what runs here: {e}"))?;
         seen.insert(ticket, state);
     }
-    Ok(Look { version, tickets: seen, concerns, online, node })
+    Ok(Look { version, tickets: seen, concerns, names: concerns::names(&doc), online, node })
 }
 
 /// Somebody has granted a ticket that this site does not hold.

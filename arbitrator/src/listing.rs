@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::time::SystemTime;
 
 use serde::Serialize;
+use tierce_link::limits::{PLACE_BYTES, TENANT_PLACES};
 use tierce_wire::control::{API_VERSION, TenantView};
 
 use crate::layout::{Quota, TenantDir};
@@ -26,6 +27,8 @@ pub(crate) struct Listed {
     store_bytes: u64,
     certificate: Option<Certificate>,
     quota: Option<Quota>,
+    /// The most memory for received messages that wait for the voter.
+    inbox_bytes: usize,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -79,6 +82,7 @@ impl Listed {
             store_bytes: dir.store_bytes(),
             certificate,
             quota: dir.quota().ok(),
+            inbox_bytes: TENANT_PLACES as usize * PLACE_BYTES,
         }
     }
 
@@ -128,6 +132,9 @@ pub(crate) fn table(tenants: &[Listed]) -> String {
         "CONNECTED",
         "TICKETS",
         "STORE (KiB)",
+        "DATAGRAMS/S",
+        "FRAMES/S",
+        "INBOX (KiB)",
         "RENEWALS",
         "LIMITED",
         "CERTIFICATE",
@@ -141,19 +148,23 @@ pub(crate) fn table(tenants: &[Listed]) -> String {
             of(t.connected.map(u64::from), t.quota.map(|q| q.max_connections as u64)),
             of(t.tickets.map(u64::from), t.quota.map(|q| q.max_tickets.into())),
             of(Some(t.store_bytes / 1024), t.quota.map(|q| q.store_bytes / 1024)),
+            t.quota.map_or("-".to_owned(), |q| format!("max {}", q.datagrams_per_second)),
+            t.quota.map_or("-".to_owned(), |q| format!("max {}", q.frames_per_second)),
+            format!("max {}", t.inbox_bytes / 1024),
             t.renewals.map_or("-".to_owned(), |n| n.to_string()),
             limited(t),
             t.certificate_words(),
             t.state.clone(),
         ]
     }));
-    let widths: Vec<usize> =
-        (0..8).map(|i| rows.iter().map(|r| r[i].chars().count()).max().unwrap_or(0)).collect();
+    let widths: Vec<usize> = (0..rows[0].len())
+        .map(|i| rows.iter().map(|r| r[i].chars().count()).max().unwrap_or(0))
+        .collect();
     let mut text = String::new();
     for row in rows {
         for (i, cell) in row.iter().enumerate() {
             // The last column is as long as it is.
-            let width = if i == 7 { 0 } else { widths[i] + 2 };
+            let width = if i + 1 == row.len() { 0 } else { widths[i] + 2 };
             let _ = write!(text, "{cell:<width$}");
         }
         text.push('\n');

@@ -223,6 +223,7 @@ fn words(
     let of = |id: &tierce_ticket::ids::TicketId| Some(name(*id));
     Some(match event {
         Event::ConfigurationChanged { index } => (None, format!("configuration {index} in force")),
+        Event::MemberRemoved { name } => (None, format!("{name} was removed")),
         Event::SessionOpened { session, site, supersedes } => {
             let from = supersedes.map(|s| format!(", takes over session {s}")).unwrap_or_default();
             (None, format!("{site} opened session {session}{from}"))

@@ -535,3 +535,65 @@ fn idle_connections_of_local_users_have_no_effect_on_tickets() {
         crowd.wait().expect("gone");
     }
 }
+
+/// A cluster in which paris has the authority's folder, and signatures are enforced.
+fn with_authority() -> Cluster {
+    let mut cluster = Cluster::new(as_it_is);
+    cluster.edit(
+        "paris",
+        "profile =",
+        &format!("ca = '{}'\nprofile =", cluster.path("ca").display()),
+    );
+    for site in SITES {
+        cluster.start(site);
+    }
+    for site in SITES {
+        until(&cluster, site, "signatures", |s| quorate(s) && s["signatures_enforced"] == true);
+    }
+    cluster
+}
+
+fn remove_at_rome(cluster: &Cluster, member: &str) -> String {
+    let ask = serde_json::json!({"ask": "remove-member", "member": member});
+    text(&must(cluster, "rome", &ask, "done"), "text").to_owned()
+}
+
+#[test]
+fn the_authority_revokes_after_a_removal_elsewhere_but_not_for_a_new_store() {
+    if !may_run() {
+        return;
+    }
+    let mut cluster = with_authority();
+    cluster.terminate("rome");
+    std::fs::remove_dir_all(cluster.path("rome/store")).unwrap();
+    cluster.start("rome");
+    let admit = serde_json::json!({"ask": "admit", "member": "rome"});
+    until(&cluster, "paris", "admission", |_| cluster.ask("paris", &admit)["reply"] == "done");
+    until(&cluster, "rome", "rome is back", quorate);
+    let said = remove_at_rome(&cluster, "zurich");
+    assert!(said.contains("paris revokes") && said.ends_with("all members know it"), "{said}");
+    let ca = tierce_link::Ca::open(&cluster.path("ca")).unwrap();
+    until(&cluster, "paris", "only zurich is revoked", |_| {
+        let all = ca.list().unwrap().certificates;
+        all.iter().all(|c| c.revoked == (c.identity.name.as_str() == "zurich"))
+    });
+}
+
+#[tokio::test]
+async fn the_removal_of_the_site_with_the_authority_bars_it_and_names_the_way_to_a_new_one() {
+    if !may_run() {
+        return;
+    }
+    let cluster = with_authority();
+    let paris = tierce_link::report::Reporter::open(&cluster.path("paris/pki")).unwrap();
+    let said = remove_at_rome(&cluster, "paris");
+    for part in
+        ["paris has the authority's", "init --tenant test", "--role arbitrator --name zurich"]
+    {
+        assert!(said.contains(part), "{said}");
+    }
+    let file = std::fs::read_to_string(cluster.path("rome.toml")).unwrap();
+    let at = file.lines().find_map(|l| l.strip_prefix("listen = ")).unwrap().trim_matches('"');
+    let why = paris.ask(tierce_link::Role::Site, &"rome".parse().unwrap(), at).await.unwrap_err();
+    assert!(why.contains("revoked"), "{why}");
+}

@@ -96,3 +96,22 @@ async fn only_a_node_of_the_same_site_reaches_the_control_socket_of_the_agent_th
     let mut relay = Relay::open(&world.path("rome"), &at).await.unwrap();
     assert_eq!(relay.ask(b"?").await.unwrap().read_u8().await.unwrap(), b'?');
 }
+
+#[tokio::test]
+async fn a_removed_site_gets_no_report_verdict_or_certificate_until_it_is_back() {
+    let world = World::new("acme");
+    let (zurich, paris) = (world.arbitrator("zurich"), world.site("paris"));
+    zurich.link.tell_reports(Arc::new(|_| Vec::new()));
+    zurich.link.serve_joins(tierce_link::Ca::open(&world.path("ca")).unwrap()).unwrap();
+    let (dir, at) = (world.path("paris"), vec![zurich.addr().to_string()]);
+    for (removed, served) in [(vec![name("paris")], false), (vec![name("rome")], true)] {
+        zurich.link.set_removed(&world.tenant, removed);
+        let report =
+            Reporter::open(&dir).unwrap().ask(Role::Arbitrator, &name("zurich"), &at[0]).await;
+        let arbiter = tierce_link::verdict::Arbiter::open(&dir, name("zurich"), at.clone());
+        let verdict = arbiter.unwrap().ask("1.8", || true).await;
+        let renewal = paris.link.renew_tenant(&world.tenant, &at).await;
+        assert_eq!([report.is_ok(), verdict.is_ok(), renewal.is_ok()], [served; 3]);
+        paris.link.update_revocations(&world.tenant, &at).await.unwrap();
+    }
+}

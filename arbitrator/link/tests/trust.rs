@@ -462,3 +462,17 @@ async fn a_tenant_moves_to_a_new_authority_without_losing_a_connection() {
     late.dial(&arb.id, &[arb.addr()]);
     late.until_refused(Refusal::WrongCa, RefusedBy::Us).await;
 }
+
+#[test]
+fn a_removal_revokes_later_renewals_but_spares_a_member_that_was_invited_again() {
+    let (world, x) = (World::new("acme"), name("x"));
+    let issue = || drop(world.ca.issue(Role::Site, &x).unwrap());
+    issue();
+    let when = SystemTime::now();
+    issue();
+    world.ca.invite(Role::Site, &x, &["a:1".to_owned()], Duration::from_mins(1)).unwrap();
+    issue();
+    world.ca.revoke_removed(&x, when).unwrap();
+    let all = world.ca.list().unwrap().certificates;
+    assert_eq!(all.iter().map(|c| c.revoked).collect::<Vec<_>>(), [true, true, false]);
+}

@@ -4,6 +4,7 @@
 //! the nodes of a site, and it does not depend on any certificate. The last release ignores these
 //! bytes. The core never gets them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
@@ -13,6 +14,7 @@ pub(crate) struct Key {
     secret: [u8; 32],
     pair: Ed25519KeyPair,
     public: PublicKey,
+    checked: AtomicBool,
 }
 
 impl Key {
@@ -24,7 +26,12 @@ impl Key {
         }
         let pair = Ed25519KeyPair::from_seed_unchecked(&secret).map_err(io::Error::other)?;
         let public = PublicKey(pair.public_key().as_ref().try_into().map_err(io::Error::other)?);
-        Ok(Self { secret, pair, public })
+        Ok(Self { secret, pair, public, checked: AtomicBool::new(false) })
+    }
+
+    /// Whether a signature was checked since the last call.
+    pub(crate) fn take_checked(&self) -> bool {
+        self.checked.swap(false, Ordering::Relaxed)
     }
 
     /// For the journal only.
@@ -51,6 +58,7 @@ impl Scheme for Key {
     }
 
     fn verify(&self, key: &PublicKey, bytes: &[u8], signature: &Signature) -> bool {
+        self.checked.store(true, Ordering::Relaxed);
         UnparsedPublicKey::new(&ED25519, &key.0).verify(bytes, signature.0.as_flattened()).is_ok()
     }
 }

@@ -1,5 +1,7 @@
 //! One member's task: owns the core, feeds it, carries out what it asks.
 
+mod run;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,11 +23,11 @@ use tierce_ticket::message::{Envelope, Lane, Message};
 use tierce_ticket::time::Now;
 use tierce_wire::Version;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant as Timer, sleep_until};
+use tokio::time::Instant as Timer;
 
 use crate::clocks;
 use crate::host::{PeerAddress, RECORD_KIND, peer_identity};
-use crate::journal::{Done, Journal, Written};
+use crate::journal::{Done, Journal};
 use crate::key::Key;
 
 /// Writes of one member that may be under way; more means a disk that does not keep up.
@@ -324,49 +326,6 @@ impl Task {
         self.events.clone()
     }
 
-    pub(crate) async fn run(mut self, mut inputs: mpsc::Receiver<TaskInput>, mut written: Written) {
-        self.stop_if_revoked();
-        self.carry_out();
-        let mut ending: Option<oneshot::Sender<()>> = None;
-        loop {
-            if let Some(why) = self.fatal.take() {
-                tracing::error!(tenant = %self.identity.tenant, "the member stops (R6): {why}");
-                let _ = self.events.try_send(MemberEvent::Fatal(why));
-                // The store's lock is given up, so that a tenant can be started again.
-                let _ = self.journal.close(CLOSE);
-                break;
-            }
-            let now = clocks::now();
-            let wait = self.member.poll_deadline(now).after(now).unwrap_or(IDLE).min(IDLE);
-            let mut wake = Timer::now() + wait;
-            if let Some(pulse) = self.next_pulse {
-                wake = wake.min(pulse);
-            }
-            tokio::select! {
-                biased;
-                done = written.next() => match done {
-                    Some(Done::Closed) | None => break,
-                    Some(done) => self.completed(done),
-                },
-                input = inputs.recv(), if ending.is_none() => match input {
-                    Some(TaskInput::Shutdown(done)) => {
-                        ending = Some(done);
-                        if !self.journal.close(CLOSE) {
-                            break;
-                        }
-                        continue;
-                    }
-                    Some(input) => self.input(input),
-                    None => break,
-                },
-                () = sleep_until(wake) => self.step(Input::Tick),
-            }
-            self.pulse();
-            self.carry_out();
-        }
-        drop(ending);
-    }
-
     fn step(&mut self, input: Input) {
         Stats::bump(&self.stats.steps);
         self.member.step(clocks::now(), input);
@@ -547,9 +506,15 @@ impl Task {
                     }
                 }
                 Effect::Decided { index, wall_ms, events } => {
+                    if events.iter().any(|e| matches!(e, Event::ConfigurationChanged { .. })) {
+                        self.bar_removed();
+                    }
                     self.tell(MemberEvent::Decided { index, wall_ms, events });
                 }
-                Effect::DocketReplaced => self.tell(MemberEvent::DocketReplaced),
+                Effect::DocketReplaced => {
+                    self.bar_removed();
+                    self.tell(MemberEvent::DocketReplaced);
+                }
                 Effect::Reconfigured => {
                     self.dial_members();
                     self.tell(MemberEvent::Reconfigured);
@@ -567,6 +532,12 @@ impl Task {
                 }
             }
         }
+    }
+
+    fn bar_removed(&self) {
+        let Some(docket) = self.member.docket() else { return };
+        let names = docket.former_members().filter_map(|name| Name::new(name.as_str()).ok());
+        self.link.set_removed(&self.identity.tenant, names.collect());
     }
 
     fn tell(&mut self, event: MemberEvent) {

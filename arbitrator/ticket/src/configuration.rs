@@ -83,6 +83,15 @@ pub enum ConfigurationError {
 }
 
 impl Configuration {
+    /// The member that `next` removes for good. Such an entry skips one member number. The first
+    /// step of an admission with a new store also drops a member, but skips no number.
+    pub(crate) fn removed_by(&self, next: &Self) -> Option<&MemberName> {
+        let skips = next.generation == self.generation
+            && next.next_member > self.next_member
+            && next.member(self.next_member).is_none();
+        self.members().map(|(_, m)| &m.name).find(|name| skips && next.id_of(name).is_none())
+    }
+
     /// Numbers of the voters.
     pub fn voter_ids(&self) -> BTreeSet<MemberId> {
         self.voters.keys().copied().collect()

@@ -5,7 +5,8 @@
 use std::time::{Duration, SystemTime};
 
 use tierce_link::limits::MAX_ADDRESSES;
-use tierce_link::{Ca, JoinError, Link, PkiError};
+use tierce_link::{Ca, JoinError, Link, Name, PkiError};
+use tierce_ticket::ids::MemberName;
 use tierce_ticket::member::Input;
 use tokio::time::{Instant, sleep};
 
@@ -39,6 +40,30 @@ impl Agent {
 }
 
 impl Agent {
+    /// Revokes the certificates of a removed member, if the authority's folder is here.
+    pub(super) fn revoke_removed(&self, member: MemberName, wall_ms: u64) {
+        let shared = self.shared.clone();
+        let (Some(dir), Ok(name)) = (shared.config().ca.clone(), Name::new(member.as_str())) else {
+            return;
+        };
+        let when = SystemTime::UNIX_EPOCH + Duration::from_millis(wall_ms);
+        let next = format!("tierce pki revoke --ca {} --name {name}", dir.display());
+        tokio::spawn(async move {
+            let back = shared.member.read(move |m, _| m.ledger()?.configuration().0.id_of(&member));
+            if back.await.flatten().is_some() {
+                return;
+            }
+            let revoked =
+                tokio::task::spawn_blocking(move || Ca::open(&dir)?.revoke_removed(&name, when));
+            if let Ok(Err(e)) = revoked.await {
+                shared.alarm(format!("a removed member keeps its certificates: {e}; next: {next}"));
+            } else if let Err(why) = take_up_revocations(shared.host.link(), &shared.config()).await
+            {
+                shared.alarm(why);
+            }
+        });
+    }
+
     /// Members have changed: the authority is asked soon.
     pub(super) fn look_at_revocations_soon(&mut self) {
         self.revocations_at = Instant::now() + REVOKED_AFTER_CHANGE;

@@ -25,8 +25,10 @@ impl Agent {
             self.shared.history.decided(index, rows);
         }
         for event in &events {
-            if let Event::TicketRemoved { ticket, .. } = event {
-                self.forget(*ticket);
+            match event {
+                Event::TicketRemoved { ticket, .. } => self.forget(*ticket),
+                Event::MemberRemoved { name } if new => self.revoke_removed(name.clone(), wall_ms),
+                _ => {}
             }
         }
     }

@@ -1,15 +1,13 @@
 //! What each request does. Names and words are checked here, where they enter.
 
 mod alone;
+mod remove;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_link::pki::Revoke;
-use tierce_link::{Ca, IdentityError, Name, PkiError};
 use tierce_ticket::command::{AttributeScope, Command, Outcome};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{LossPolicy, Policy, Proof, SiteState};
@@ -22,7 +20,6 @@ use tokio::time::Instant;
 use super::answer::{self, Failure, code, error, inspect, not_done, usage};
 use super::wait::{Goal, wait};
 use crate::agent::set_attribute;
-use crate::agent::take_up_revocations;
 use crate::config::{Span, TicketConfig};
 use crate::facts::{Eligibility, Facts};
 use crate::limits::{MAX_HISTORY, PROGRESS_EVERY};
@@ -408,64 +405,6 @@ impl Client<'_> {
             let text = format!("waiting for the first vote of {member}");
             let _ = self.progress.send(Reply::Progress { text }).await;
             tokio::time::sleep(PROGRESS_EVERY).await;
-        }
-    }
-
-    /// Removes a member and, where the authority's folder is, takes its certificates back.
-    async fn remove_member(&self, member: &str) -> Answer {
-        let removed: Name = member.parse().map_err(|e: IdentityError| usage(e.to_string()))?;
-        if member == self.shared.name.as_str() {
-            // It would not hear whether it was decided, and its certificates would stay good.
-            return Err(Failure::from(error(
-                code::NOT_NOW,
-                format!("{member} is this site: no site removes itself"),
-                "nothing has changed",
-                "tierce sites list",
-                format!("at another site: tierce sites remove {member}"),
-            )));
-        }
-        let (index, _) = self.command(Command::Remove { name: name(member)? }, None).await?;
-        let away = self.shared.member.read(|m, _| {
-            let members = m.docket().into_iter().flat_map(|d| d.configuration().members());
-            let others = members.map(|(_, info)| &info.name).filter(|n| **n != m.settings().name);
-            others
-                .filter(|n| m.peer_hello(n).is_none())
-                .map(|n| format!("; {n} is not connected and may not know yet"))
-                .collect::<Vec<_>>()
-        });
-        let away = away.await.unwrap_or_default().concat();
-        let Some(dir) = self.shared.config().ca.clone() else {
-            let text = format!(
-                "{member} is no member any more{away}; next, where the authority's folder is: \
-                 tierce pki revoke --ca DIR --name {member}; if {member} had that folder, move to a \
-                 new authority (docs/trust.md)"
-            );
-            return Ok(self.done(text, index, None));
-        };
-        let text = self.take_back(dir, removed).await?;
-        Ok(self.done(format!("{member} is no member any more{away}; {text}"), index, None))
-    }
-
-    /// Takes the certificates of a member back, and says what became of that.
-    async fn take_back(&self, dir: PathBuf, member: Name) -> Result<String, Failure> {
-        let revoked = self.off_thread(move || {
-            let who = Revoke::Member(member.clone());
-            match Ca::open(&dir).and_then(|ca| ca.revoke(&who)) {
-                Ok(_) => format!("the certificates of {member} are taken back"),
-                Err(PkiError::NothingToRevoke(_)) => {
-                    format!("{member} has no certificate that is still good")
-                }
-                Err(e) => format!(
-                    "the certificates of {member} are still good ({e}); next: \
-                         tierce pki revoke --ca {} --name {member}",
-                    dir.display()
-                ),
-            }
-        });
-        let text = revoked.await?;
-        match take_up_revocations(self.shared.host.link(), &self.shared.config()).await {
-            Ok(()) => Ok(text),
-            Err(why) => Ok(format!("{text}; {why}")),
         }
     }
 

@@ -23,7 +23,7 @@ use super::{LinkEvent, STANDBY_ALPN};
 use crate::bucket::Bucket;
 use crate::counters::Counters;
 use crate::error::{Refusal, RefusedBy, refusal_of};
-use crate::identity::{Identity, Role, Tenant};
+use crate::identity::{Identity, Name, Role, Tenant};
 use crate::join::{JOIN_ALPN, server};
 use crate::lease::{self, LEASE};
 use crate::limits::{MAX_OPEN_HANDSHAKES, RETRY_FROM_OPEN_HANDSHAKES};
@@ -222,7 +222,17 @@ fn admit(inner: &Inner, quic: &quinn::Connection) -> Result<Admitted, (Refusal, 
     {
         return Err((Refusal::TenantMismatch, Some(info.identity.clone())));
     }
+    // The nodes of a removed site still talk to each other.
+    let removed = |name: &Name| {
+        *name != tls.info.identity.name
+            && lock(&inner.removed).get(&tenant).is_some_and(|names| names.contains(name))
+    };
     match (alpn, shown) {
+        (Some(alpn), Some(info))
+            if !inner.settings.alpns.contains(&alpn) && removed(&info.identity.name) =>
+        {
+            Err((Refusal::Revoked, Some(info.identity)))
+        }
         (None, _) => Err((Refusal::NoCommonVersion, None)),
         (Some(alpn), shown) if alpn == JOIN_ALPN => Ok(Admitted::Joiner { tenant, shown }),
         (Some(alpn), _) if alpn == REVOKED_ALPN => Ok(Admitted::Lists { tls }),

@@ -232,6 +232,7 @@ impl Link {
         let unknown = || LinkError::UnknownTenant(tenant.clone());
         self.inner.tenants.remove(tenant).ok_or_else(unknown)?;
         lock(&self.inner.joins).remove(tenant);
+        lock(&self.inner.removed).remove(tenant);
         self.inner.drop_tenant(tenant);
         Ok(())
     }
@@ -281,6 +282,12 @@ impl Link {
             self.reload_tenant(tenant)?;
         }
         Ok(newer)
+    }
+
+    /// Sets the members that the tenant's ledger has removed. They get no certificate, report or
+    /// verdict. They can still connect, to learn of their removal or to be admitted again.
+    pub fn set_removed(&self, tenant: &Tenant, names: Vec<Name>) {
+        lock(&self.inner.removed).insert(tenant.clone(), names);
     }
 
     /// Whether the authority's list names the certificate that we show ourselves.

@@ -40,6 +40,8 @@ pub(super) struct Inner {
     pub(super) counters: Arc<Counters>,
     pub(super) run: Incarnation,
     pub(super) joins: Mutex<HashMap<Tenant, Arc<Ca>>>,
+    /// Members that the ledger of each tenant has removed.
+    pub(super) removed: Mutex<HashMap<Tenant, Vec<Name>>>,
     /// Those without a certificate, who want one.
     pub(super) newcomers: Queue,
     pub(super) renewals: Queue,
@@ -113,6 +115,7 @@ impl Inner {
             // Zero means "none" in greetings.
             run: Incarnation(u64::from_be_bytes(run).max(1)),
             joins: Mutex::default(),
+            removed: Mutex::default(),
             newcomers: Queue::default(),
             renewals: Queue::default(),
             verdicts: Mutex::new(Desk::new(Instant::now())),

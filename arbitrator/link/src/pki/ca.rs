@@ -428,6 +428,32 @@ impl Ca {
         Ok(hits.len())
     }
 
+    /// Revokes the certificates of a member that was removed at `when`, later renewals included.
+    /// Certificates that follow a later invitation or revocation of that name stay valid.
+    pub fn revoke_removed(&self, name: &crate::Name, when: SystemTime) -> Result<(), PkiError> {
+        let (when, mut ledger) = (unix(when), self.ledger()?);
+        let mut serials = Vec::new();
+        for entry in &ledger.entries {
+            match entry {
+                Entry::Issued { identity, serial, .. } if identity.name == *name => {
+                    serials.push(serial.clone());
+                }
+                Entry::Invited { identity, at, .. } if identity.name == *name && *at >= when => {
+                    break;
+                }
+                Entry::Revoked { serial, at } if serials.contains(serial) && *at >= when => break,
+                _ => {}
+            }
+        }
+        serials.retain(|serial| !ledger.is_revoked(serial));
+        if serials.is_empty() {
+            return Ok(());
+        }
+        let revoked = |serial| Entry::Revoked { at: unix_now(), serial };
+        ledger.append(&serials.into_iter().map(revoked).collect::<Vec<_>>())?;
+        self.write_crl(&ledger).map(drop)
+    }
+
     /// Revokes all certificates that these members have had so far, in one signed list. This
     /// includes those that a folder restored from a backup knows nothing of.
     pub fn retire(&self, members: &[crate::identity::Name]) -> Result<(), PkiError> {

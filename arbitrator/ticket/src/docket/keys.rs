@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Docket, Event, SessionState};
 use crate::configuration::Role;
 use crate::entry::{FenceVote, Op, Proof};
-use crate::ids::{MemberId, SessionId};
+use crate::ids::{MemberId, MemberName, SessionId};
 use crate::planted::{Bug, is_planted};
 use crate::signature::{MemberKey, Scheme, Signed, Statement};
 
@@ -40,6 +40,12 @@ impl Docket {
     /// Whether operations need signatures.
     pub fn enforces_signatures(&self) -> bool {
         !self.keyring.keys.is_empty()
+    }
+
+    /// Names that have had a key and are not in the configuration now.
+    pub fn former_members(&self) -> impl Iterator<Item = &MemberName> {
+        let names = self.keyring.keys.values().map(|key| &key.name);
+        names.filter(|name| self.configuration.id_of(name).is_none())
     }
 
     /// A member's public key.

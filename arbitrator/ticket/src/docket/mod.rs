@@ -201,9 +201,11 @@ impl Docket {
         match &entry.payload {
             Payload::Noop => {}
             Payload::Configuration(c) => {
+                let removed = self.configuration.removed_by(c).cloned();
                 self.configuration = (**c).clone();
                 self.config_index = ConfigIndex(entry.index.0);
                 events.push(Event::ConfigurationChanged { index: self.config_index });
+                events.extend(removed.map(|name| Event::MemberRemoved { name }));
             }
             Payload::Batch(ops) => {
                 for (n, op) in ops.iter().enumerate().filter(|(_, op)| op.signed().is_none()) {

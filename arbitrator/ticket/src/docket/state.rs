@@ -336,6 +336,11 @@ pub enum Event {
         op: usize,
         what: String,
     },
+    /// An operator has removed a member for good.
+    MemberRemoved {
+        /// Its name.
+        name: MemberName,
+    },
 }
 
 /// Which tickets entries may have changed: whoever keeps an index of tickets looks at these.
@@ -385,6 +390,7 @@ impl Touched {
             Event::ConfigurationChanged { .. }
             | Event::AttributeSet { scope: Scope::Site(_), .. }
             | Event::SiteDeclared { .. }
+            | Event::MemberRemoved { .. }
             | Event::SignaturesEnforced
             | Event::KeyAdded { .. }
             | Event::Forged { .. }

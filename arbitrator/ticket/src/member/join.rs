@@ -68,11 +68,15 @@ impl Member {
     pub(super) fn may_answer_until(&mut self, now: Now, until: HolderTime) {
         let was_deaf = self.until.replace(until).is_some_and(|before| now.holder >= before);
         if was_deaf && now.holder < until {
-            let up = self.peers.iter().filter(|(_, peer)| peer.up);
-            let names: Vec<MemberName> = up.map(|(name, _)| name.clone()).collect();
-            for name in &names {
-                self.greet(name);
-            }
+            self.greet_all();
+        }
+    }
+
+    pub(super) fn greet_all(&mut self) {
+        let up = self.peers.iter().filter(|(_, peer)| peer.up);
+        let names: Vec<MemberName> = up.map(|(name, _)| name.clone()).collect();
+        for name in &names {
+            self.greet(name);
         }
     }
 
@@ -396,8 +400,18 @@ impl Member {
                 return None;
             }
             (None, Some(id)) => {
+                // See `Configuration::removed_by`.
+                next.next_member = MemberId(newest.next_member.0 + 1);
                 next.voters.remove(&id);
                 next.learners.remove(&id);
+                // The skipped number must not look like the one of a forced grant.
+                if let Some((_, MemberInfo { name, .. })) = next.left_behind() {
+                    let what = format!("the admission of {name} is not finished");
+                    let cure = format!("first: tierce sites admit {name}, or remove it");
+                    let refusal = Refusal::new(RefusalCode::NotNow, what, cure);
+                    self.finish(a.origin, Outcome::Refused(refusal));
+                    return None;
+                }
             }
             (Some((_, store, _)), Some(id))
                 if newest.member(id).is_some_and(|m| m.store != *store) =>

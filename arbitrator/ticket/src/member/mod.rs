@@ -148,6 +148,8 @@ pub enum Input {
     Switches(BTreeMap<MemberName, SwitchOff>),
     /// Every machine that may run this member can read signed entries: it offers its key (R21).
     Upgraded,
+    /// Ask each peer for a new hello, which names its committed configuration.
+    Greet,
 }
 
 /// What the driver has to do.
@@ -500,6 +502,7 @@ impl Member {
             Input::Until(until) => self.may_answer_until(now, until),
             Input::Revoked => self.out(Alarm::Revoked),
             Input::Switches(switches) => self.silence.switches(switches),
+            Input::Greet => self.greet_all(),
             Input::HandOver => self.hand_the_lead_over(now),
             Input::Leave => {
                 // First of all nobody shall choose this site again.

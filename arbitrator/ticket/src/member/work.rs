@@ -7,9 +7,9 @@ use crate::audit::Finding;
 use crate::command::Command;
 use crate::docket::{Docket, Event, Touched};
 use crate::durable::Record;
-use crate::entry::{Entry, FenceTarget, FenceVote};
+use crate::entry::{Entry, FenceTarget, FenceVote, Payload};
 use crate::holder::{Holder, Request};
-use crate::ids::{MemberId, MemberName, Term, TicketId};
+use crate::ids::{LogIndex, MemberId, MemberName, Term, TicketId};
 use crate::ledger::{LedgerEffect, Snapshot};
 use crate::limits;
 use crate::message::{Lane, Message, Renew};
@@ -24,6 +24,18 @@ use crate::time::{Now, VoterTime};
 const MAX_ROUNDS: usize = 64;
 
 impl Member {
+    /// Whether the entries that are not applied yet hold more signatures than this.
+    pub fn has_unchecked_signatures(&self, more_than: usize) -> bool {
+        let Some(f) = &self.formed else { return false };
+        let waiting = f.docket.applied().0 + 1..=f.ledger.last_index().0;
+        let entries = waiting.map_while(|index| f.ledger.entry(LogIndex(index)));
+        let ops = entries.flat_map(|entry| match &entry.payload {
+            Payload::Batch(ops) => ops.as_slice(),
+            _ => &[],
+        });
+        ops.filter(|op| op.signed().is_some()).nth(more_than).is_some()
+    }
+
     pub(super) fn pump(&mut self, now: Now) {
         for _ in 0..MAX_ROUNDS {
             let mut busy = false;

@@ -16,7 +16,7 @@ pub const ATTEMPTS: usize = 20;
 pub const FENCING: Duration = Duration::from_secs(50);
 /// Devices say within this time whether a machine has power, before a person's word counts.
 pub const LOOK: Duration = Duration::from_secs(10);
-/// The same for devices that the site has asked in vain already.
+/// The same if no fencing has seen that the machine has power.
 pub const GLANCE: Duration = Duration::from_secs(1);
 /// A device answers a person's command within this time, which is less than [`ANSWER`].
 pub const BY_HAND: Duration = Duration::from_secs(18);

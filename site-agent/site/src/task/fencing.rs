@@ -120,12 +120,11 @@ impl Task {
         }
         tracing::warn!(node = %said.node, by = %said.by, note = %said.note, "somebody says that this node is down");
         let fencer = self.fencer();
-        // Devices that have been silent since the node was lost get only a moment to object.
+        // Devices get only a moment to object, unless one of them has just seen power.
         let all = FencingView::all(self.node.cib());
         let its = all.iter().rev().filter(|one| one.node == said.node);
-        let failed: Vec<_> = its.take_while(|one| !one.dead).collect();
-        let silent = !failed.is_empty() && !failed.iter().take(2).any(|one| one.saw_power());
-        let within = if silent { GLANCE } else { LOOK };
+        let powered = its.take_while(|one| !one.dead).take(2).any(FencingView::saw_power);
+        let within = if powered { LOOK } else { GLANCE };
         let word = FencingView::word(&self.file.node, &said);
         self.work.spawn(async move {
             let proved = match fencer {

@@ -249,6 +249,13 @@ fn people_have_a_node_switched_off_and_say_that_one_is_where_no_device_can() {
     nix::sys::signal::kill(daemon().unwrap().0, nix::sys::signal::Signal::SIGTERM).unwrap();
     let two = |state: &serde_json::Value| state["members"].as_array().unwrap().len() == 2;
     until(SOON, || cluster.state(third).filter(two)).unwrap();
+    // No fencing has failed, as at a cold start. A silent device still holds nobody up.
+    cluster.machines.nodes[second].hang(true).unwrap();
+    let typed = Instant::now();
+    let (node, by, note) = (name(second), "ada".to_owned(), "it has left".to_owned());
+    ask(&socket(third), &Question::Down { node, by, note, although_on: true }).unwrap();
+    assert!(typed.elapsed() < Duration::from_secs(3), "{:?}", typed.elapsed());
+    cluster.machines.nodes[second].hang(false).unwrap();
     ask(&socket(third), &Question::Fence(name(second))).unwrap();
     cluster.is_whole();
 }

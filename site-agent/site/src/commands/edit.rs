@@ -34,6 +34,8 @@ pub enum Edit<'a> {
     Tie(&'a str, Option<&'a str>),
     /// Removes a node that is down, with its constraints and its own fence devices.
     Remove(&'a str),
+    /// Sets a cluster property, or deletes it.
+    Property(&'a str, Option<&'a str>),
 }
 
 /// Makes the change at the node with this socket.
@@ -64,14 +66,7 @@ fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), Wrong> {
         }
         Edit::Maintenance(scope, on) => {
             let (place, name) = match scope {
-                Scope::Cluster => {
-                    let (holder, set) =
-                        (part(doc, "crm_config"), "cib-bootstrap-options".to_owned());
-                    (
-                        Place { holder, element: "cluster_property_set", set, only: None },
-                        "maintenance-mode",
-                    )
-                }
+                Scope::Cluster => (properties(doc), "maintenance-mode"),
                 Scope::Node(name) => {
                     let node = node(doc, name)?;
                     let set = format!("nodes-{}", node.id().unwrap_or(name));
@@ -119,9 +114,18 @@ fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), Wrong> {
                 constrain(doc, "rsc_ticket", &id, &rsc, more);
             }
         }
+        Edit::Property(name, Some(value)) => properties(doc).set(doc, name, value),
+        Edit::Property(name, None) => {
+            properties(doc).unset(doc, name);
+        }
         Edit::Remove(name) => remove_node(doc, name)?,
     }
     Ok(())
+}
+
+fn properties(doc: &mut Document) -> Place {
+    let (holder, set) = (part(doc, "crm_config"), "cib-bootstrap-options".to_owned());
+    Place { holder, element: "cluster_property_set", set, only: None }
 }
 
 fn remove_node(doc: &mut Document, name: &str) -> Result<(), Wrong> {

@@ -5,6 +5,7 @@
 //! other one, but it is said each time.
 
 mod show;
+mod site;
 
 use std::path::{Path, PathBuf};
 
@@ -136,7 +137,8 @@ fn planned(all: Vec<Entry>, kept: &Kept) -> Vec<Planned> {
 
 fn plan(drill: Drill, kept: &Kept, now: Timestamp) -> Option<Planned> {
     let schedule = drill.schedule.as_ref()?;
-    let past = kept.past(&drill.name);
+    let mut past = kept.past(&drill.name);
+    past.done = past.done.max(site::last(&drill.name));
     let now = here(&drill, now);
     let next = calendar::next(schedule, &drill.blocked, past, drill.long(), &now);
     let due = next.is_due(&now);
@@ -198,7 +200,17 @@ fn alone(kept: &Kept) -> Result<nix::fcntl::Flock<std::fs::File>, Failure> {
 fn begin(ctx: &Ctx, drill: &Drill, kept: &Kept) -> Result<Exit, Failure> {
     let folder = kept.begin(&drill.name)?;
     let way = Way { report: Some(folder.clone()), keep: false };
+    // The date comes first, because another node may begin to act during the drill.
+    let name = &drill.name;
+    let before = drill.schedule.as_ref().map(|_| (kept.past(name).done, site::last(name)));
+    if before.is_some() {
+        site::note(name, Some(Timestamp::now()));
+    }
     let done = perform(ctx, drill, &way);
+    // A drill that was refused stays due.
+    if let Some((_, last)) = before.filter(|(own, _)| *own == kept.past(name).done) {
+        site::note(name, last);
+    }
     // Only an empty folder can be removed: nothing was begun, so there was no run.
     let _ = std::fs::remove_dir(&folder);
     done
@@ -206,6 +218,10 @@ fn begin(ctx: &Ctx, drill: &Drill, kept: &Kept) -> Result<Exit, Failure> {
 
 /// `tierce drill due`.
 pub(super) fn due(ctx: &Ctx, args: &DueArgs) -> Result<Exit, Failure> {
+    if args.run && !site::acts() {
+        eprintln!("this node does not act for its site; the node that acts runs the drills");
+        return Ok(Exit::Ok);
+    }
     let kept = kept(args.place.kept.clone());
     // Before it is known what is due: another one may be about to run it.
     let _alone = if args.run { Some(alone(&kept)?) } else { None };

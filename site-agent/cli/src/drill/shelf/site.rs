@@ -1,0 +1,52 @@
+//! A scheduled drill runs once per site: on the node that acts, which notes the date in the CIB.
+
+use std::path::PathBuf;
+
+use jiff::Timestamp;
+use tierce_agent::config::{Cluster, Config};
+use tierce_cib::xml::Document;
+use tierce_site::commands::{Edit, SOCKET, edit};
+use tierce_site::control::{Question, ask, state};
+
+use crate::local::usual_config;
+
+fn cluster() -> Option<Cluster> {
+    let named = std::env::var_os(SOCKET).map(|socket| Cluster::Nodes(socket.into()));
+    named.or_else(|| Config::load(&usual_config()).ok()?.cluster())
+}
+
+fn socket() -> Option<PathBuf> {
+    if let Cluster::Nodes(socket) = cluster()? { Some(socket) } else { None }
+}
+
+fn property(drill: &str) -> String {
+    format!("tierce-drill-{drill}")
+}
+
+/// Whether this machine runs the site's scheduled drills.
+pub(super) fn acts() -> bool {
+    match cluster() {
+        None => true,
+        Some(Cluster::Pacemaker { follows }) => !follows,
+        Some(Cluster::Nodes(socket)) => {
+            state(&socket).is_ok_and(|s| s.quorate && s.acting.as_ref() == Some(&s.node))
+        }
+    }
+}
+
+/// When any node of the site last began this drill.
+pub(super) fn last(drill: &str) -> Option<Timestamp> {
+    let cib = Document::parse(ask(&socket()?, &Question::Cib).ok()?).ok()?;
+    let name = property(drill);
+    let pair = cib.root().descendants().find(|e| e.attr("name") == Some(&name))?;
+    pair.attr("value")?.parse().ok()
+}
+
+/// Tells the other nodes when this drill last began.
+pub(super) fn note(drill: &str, at: Option<Timestamp>) {
+    let Some(socket) = socket() else { return };
+    let at = at.map(|at| at.to_string());
+    if let Err(why) = edit(&socket, Edit::Property(&property(drill), at.as_deref())) {
+        eprintln!("the site has not noted the date of {drill}: {why}; see tierce drill schedule");
+    }
+}

@@ -205,19 +205,19 @@ impl Cluster<'_> {
                 reload: a.task == Task::Reload,
                 timeout: self.options_of(a).map_or(20_000, |o| o.timeout),
                 failure: self.counts(a),
-                tickets: self.tickets_for(a),
+                tickets: self.tickets_for(a.rsc, a.task),
             })),
         }
     }
 
-    fn tickets_for(&self, a: &Action<'_>) -> Vec<String> {
+    pub(crate) fn tickets_for(&self, rsc: Option<RscIx>, task: Task) -> Vec<String> {
         let mut tickets = Vec::new();
         let mut at =
-            a.rsc.filter(|_| matches!(a.task, Task::Start | Task::Promote | Task::MigrateFrom));
+            rsc.filter(|_| matches!(task, Task::Start | Task::Promote | Task::MigrateFrom));
         while let Some(rsc) = at {
             for position in &self.rscs[rsc].tickets {
                 let used = &self.ticket_uses[*position];
-                let counts = used.role != Some(Role::Promoted) || a.task == Task::Promote;
+                let counts = used.role != Some(Role::Promoted) || task == Task::Promote;
                 if counts && !tickets.iter().any(|known| known == used.ticket) {
                     tickets.push(used.ticket.to_owned());
                 }

@@ -62,7 +62,7 @@ mod unpack;
 pub use error::Error;
 pub use jobs::{Ending, Job, Operation, Work};
 pub use plan::{Plan, schedule};
-pub use prepared::Prepared;
+pub use prepared::{Needs, Prepared};
 pub use reasons::{ActionReason, Explanation, Fate, NodeReason, Part, Why};
 pub use release::{End, Release, Remains};
 pub use row::Own;

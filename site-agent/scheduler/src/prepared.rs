@@ -7,15 +7,28 @@
 //! What was read holds for one moment: it is read anew when the CIB changes, and when [`Plan::look_again`] says so.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 
 use crate::Error;
+use crate::action::Task;
 use crate::cluster::Cluster;
 use crate::model::Ticket;
 use crate::plan::{Plan, decide, make_ready};
 use crate::unpack;
+
+/// The tickets that a resource needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Needs {
+    /// To run.
+    pub start: Vec<String>,
+    /// To be promoted.
+    pub promote: Vec<String>,
+    /// Its position in the configuration.
+    pub position: u64,
+}
 
 /// See the module.
 pub struct Prepared<'a> {
@@ -32,6 +45,22 @@ impl<'a> Prepared<'a> {
     /// Changes a ticket: whether this site has it, and whether it is put aside.
     pub fn set_ticket(&mut self, name: &str, granted: bool, standby: bool) {
         self.cluster.tickets.insert(Cow::Owned(name.to_owned()), Ticket { granted, standby });
+    }
+
+    /// What each configured resource needs, by the names that its operations can have.
+    pub fn needs(mut self) -> BTreeMap<String, Needs> {
+        self.cluster.unpack_constraints();
+        let (c, mut all) = (&self.cluster, BTreeMap::new());
+        for (position, rsc) in (0..).zip(c.rscs.keys()).filter(|(_, r)| !c.rscs[*r].removed) {
+            let [start, promote] =
+                [Task::Start, Task::Promote].map(|t| c.tickets_for(Some(rsc), t));
+            let needs = Needs { start, promote, position };
+            if c.anonymous(rsc) {
+                all.insert(c.rscs[rsc].base.to_owned(), needs.clone());
+            }
+            all.insert(c.rscs[rsc].id.clone(), needs);
+        }
+        all
     }
 
     /// The plan for the tickets as they are now.

@@ -1,6 +1,7 @@
 //! Carries the node's effects out, and brings it the answers.
 
 mod acting;
+mod adopt;
 mod fencing;
 mod health;
 mod leaving;
@@ -40,6 +41,7 @@ use crate::settings::File;
 use crate::store::{Rule, Store};
 use crate::under;
 use crate::view::{FencingView, MembershipView, Trial};
+use adopt::Running;
 use health::Health;
 use leaving::Leaving;
 use underway::Underway;
@@ -178,6 +180,7 @@ impl Site {
             work: JoinSet::new(),
             recurring: BTreeMap::new(),
             underway: Underway::default(),
+            running: Running::read(&file.folder),
             tags: BTreeMap::new(),
             changes: BTreeMap::new(),
             last_change: 0,
@@ -242,6 +245,12 @@ fn empty() -> Document {
 
 /// Something that has ended.
 enum Done {
+    /// A resource agent has run.
+    Ran {
+        call: u64,
+        operation: Arc<Operation>,
+        ending: Ending,
+    },
     Ended {
         call: u64,
         ending: Ending,
@@ -311,6 +320,7 @@ struct Task {
     work: JoinSet<Done>,
     recurring: BTreeMap<Key, AbortHandle>,
     underway: Underway,
+    running: Running,
     /// The membership's numbers of messages, and the node's.
     tags: BTreeMap<u64, u64>,
     /// Who waits for a change.
@@ -416,6 +426,10 @@ impl Task {
 
     fn done(&mut self, done: Done) {
         let input = match done {
+            Done::Ran { call, operation, ending } => {
+                self.running.ended(&operation, ending.rc);
+                return self.done(Done::Ended { call, ending });
+            }
             Done::Ended { call, ending } => {
                 let ended = self.underway.ended(call);
                 if let Some((rsc, task)) = &ended {
@@ -454,6 +468,7 @@ impl Task {
             Done::News { key, operation, ending } => {
                 let ((rsc, task, _), Ending { rc, reason, .. }) = (&key, &ending);
                 tracing::info!(rsc, task, rc, reason, "it is not as it was");
+                self.running.ended(&operation, ending.rc);
                 // It goes on: the next result may be another one again.
                 self.watch(key, &operation, ending.rc);
                 Input::News { operation: Box::new((*operation).clone()), ending }
@@ -636,9 +651,7 @@ impl Task {
                 Effect::Alarm(what) => self.alarm(what),
             }
         }
-        if let Some(guard) = &mut self.guard {
-            guard.prolong(self.node.held());
-        }
+        self.tell_guard();
     }
 
     fn alarm(&mut self, what: String) {
@@ -654,6 +667,7 @@ impl Task {
     fn keep(&mut self) {
         self.end_needless_fencings();
         self.devices_due = true;
+        self.running.needs = None;
         let written = self.store.write(self.node.cib(), Rule::Any);
         let before = std::mem::replace(&mut self.unkept, written.is_err());
         match written {

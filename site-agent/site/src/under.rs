@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tierce_executor::turn;
 use tierce_scheduler::{Ending, Operation};
@@ -33,12 +33,26 @@ fn name(rsc: &str, promoted: bool) -> String {
 
 /// Notes that something begins under tickets, durably enough for whoever comes after this process.
 pub(crate) fn note(folder: &Path, operation: &Operation) -> std::io::Result<()> {
+    note_since(folder, operation, SystemTime::now())
+}
+
+/// The same for what began at this time, which sets the order of stops. Without tickets, the note
+/// is removed.
+pub(crate) fn note_since(
+    folder: &Path,
+    operation: &Operation,
+    since: SystemTime,
+) -> std::io::Result<()> {
     let (notes, _) = places(folder);
     fs::create_dir_all(&notes)?;
     let record = &operation.record;
     let place = notes.join(name(&record.rsc, record.task == "promote"));
+    if operation.tickets.is_empty() {
+        return if place.exists() { fs::remove_file(place) } else { Ok(()) };
+    }
     let new = place.with_extension("new~");
     fs::write(&new, serde_json::to_vec(operation)?)?;
+    fs::File::open(&new)?.set_modified(since)?;
     fs::rename(new, place)
 }
 
@@ -62,6 +76,11 @@ pub(crate) fn noted(folder: &Path, rsc: &str) -> bool {
 
 /// What may run under tickets here, the last one first.
 fn all(folder: &Path) -> Vec<Operation> {
+    dated(folder).into_iter().map(|(_, operation)| operation).collect()
+}
+
+/// The same, with the time at which each began.
+pub(crate) fn dated(folder: &Path) -> Vec<(SystemTime, Operation)> {
     let entries = fs::read_dir(places(folder).0).into_iter().flatten().flatten();
     let mut found: Vec<_> = entries
         .filter(|entry| entry.path().extension().is_none_or(|end| end != "new~"))
@@ -71,7 +90,7 @@ fn all(folder: &Path) -> Vec<Operation> {
         })
         .collect();
     found.sort_by_key(|(since, _)| std::cmp::Reverse(*since));
-    found.into_iter().map(|(_, operation)| operation).collect()
+    found
 }
 
 /// Tickets under which something may run here.

@@ -155,9 +155,7 @@ pub(super) fn run(ctx: &Ctx, socket: &Path, command: &Command) -> Result<Exit, F
             }
             sure(format!("Stop {resource} here whenever this site does not hold {ticket}?"))?;
             change(Edit::Tie(resource, Some(ticket)))?;
-            format!(
-                "{resource} depends on {ticket}; if it runs here, restart it so that the guard knows it"
-            )
+            format!("{resource} depends on {ticket}")
         }
         Command::Tie { resource, .. } => {
             change(Edit::Tie(resource, None))?;

@@ -54,6 +54,7 @@ impl Task {
         }
         let held = self.node.held().into_iter();
         let held: Vec<Held> = held.filter(|h| operation.tickets.contains(&h.ticket)).collect();
+        self.running.ordered(&operation, !held.is_empty());
         let until = held.iter().map(|h| h.until).min();
         let (agents, guarded) = (self.agents.under(held.first()), self.guarded(&operation, held));
         let folder = self.file.folder.clone();
@@ -76,7 +77,7 @@ impl Task {
                 return Done::Ended { call, ending };
             }
             match under::run(&folder, &agents, &operation, &place).await {
-                Some(ending) => Done::Ended { call, ending },
+                Some(ending) => Done::Ran { call, operation, ending },
                 None => Done::Answered { call, ok: false },
             }
         });
@@ -97,6 +98,7 @@ impl Task {
         for rsc in resources {
             self.alarm(format!("the guard has stopped {rsc}: its lease ran out"));
             self.end_watching(&rsc);
+            self.running.stopped(&rsc);
             changes.push(Change::Forget {
                 node: self.file.node.clone(),
                 instance: rsc.clone(),

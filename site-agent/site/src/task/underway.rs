@@ -70,6 +70,11 @@ impl Underway {
         self.0.values().filter(|one| one.begins()).for_each(One::take_back);
     }
 
+    /// Whether anything but a monitor is under way for this resource.
+    pub(super) fn changes(&self, rsc: &str) -> bool {
+        self.0.values().any(|one| one.rsc == rsc && one.task != "monitor")
+    }
+
     /// It has ended; tells its resource and task.
     pub(super) fn ended(&mut self, call: u64) -> Option<(String, String)> {
         self.0.remove(&call).map(|one| (one.rsc, one.task))

@@ -24,7 +24,7 @@ pub fn cluster(sites: &Sites, n: usize, words: &str) -> Result<String, String> {
     if out.status.success() { Ok(text) } else { Err(text) }
 }
 
-fn cib(sites: &Sites, n: usize) -> Document {
+pub fn cib(sites: &Sites, n: usize) -> Document {
     let socket = sites.node(n).machine().file("/run/tierce/site.sock").unwrap();
     Document::parse(ask(&socket, &Question::Cib).unwrap()).unwrap()
 }
@@ -90,7 +90,6 @@ fn every_node_takes_commands_and_each_cure_helps() {
     );
 
     // The guard stops a resource behind the back of its node.
-    typed(0, "restart quiet");
     let mark = "/run/resource-agents/Dummy-quiet.state";
     let quiet = || machines(0).find(|n| sites.node(*n).machine().file(mark).unwrap().exists());
     let n = quiet().unwrap();

@@ -1,5 +1,6 @@
 //! Sites of three machines with real agents, each machine on a real BMC that can switch it off.
 
+mod adopt;
 mod changes;
 mod daily;
 mod handover;

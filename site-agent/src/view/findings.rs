@@ -63,14 +63,12 @@ impl Scene {
             let (fault, frozen) = (self.fault(t, &f.me), t.policy.loss == LossPolicy::Freeze);
             match self.run_of(t)?.phase.as_str() {
                 "stop-failed" => Some(self.explain(t, &f.me, &fault?)),
-                "running" | "failed" if frozen => Some(match fault {
-                    Some(fault) => self.explain(t, &f.me, &fault),
-                    None => {
-                        let text = format!("{} runs at {} without a lease", t.name, f.me);
-                        let next = "bring the other members back: tierce sites list".to_owned();
-                        of(t, Degraded, Cause::NoTicket, text + " (loss policy freeze)", next)
-                    }
-                }),
+                "running" if frozen && fault.is_none() => {
+                    let text = format!("{} runs at {} without a lease", t.name, f.me);
+                    let next = "bring the other members back: tierce sites list".to_owned();
+                    Some(of(t, Degraded, Cause::NoTicket, text + " (loss policy freeze)", next))
+                }
+                "running" | "failed" if frozen => Some(self.explain(t, &f.me, &fault?)),
                 _ => None,
             }
         };

@@ -16,7 +16,7 @@ const WEB: TicketId = TicketId(1);
 const DB: TicketId = TicketId(2);
 
 fn seeds() -> impl Iterator<Item = u64> {
-    let count = std::env::var("TIERCE_DISASTERS").map_or(20, |n| n.parse().unwrap());
+    let count = std::env::var("TIERCE_DISASTERS").map_or(20, |n| n.parse().expect("a number"));
     (0..count).inspect(|seed| eprintln!("seed {seed}"))
 }
 
@@ -90,7 +90,15 @@ fn whole(w: &mut World) {
     w.run_for(5_000);
     w.risked.clear();
     for n in &w.nodes {
-        let voters = n.member.as_ref().unwrap().docket().unwrap().configuration().voters.len();
+        let voters = n
+            .member
+            .as_ref()
+            .expect("it is there")
+            .docket()
+            .expect("it is there")
+            .configuration()
+            .voters
+            .len();
         assert_eq!(voters, 2, "{}", tail(&w.log));
     }
     if w.holder_of(0, WEB).is_none() {

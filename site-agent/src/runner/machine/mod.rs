@@ -428,7 +428,7 @@ impl Machine {
             }
             (Action::Probe | Action::Monitor, Verdict::Ok) => part.seen_running(now),
             (Action::Probe, Verdict::NotRunning) | (_, Verdict::Unusable(_)) => {
-                part.seen_stopped(now)
+                part.seen_stopped(now);
             }
             (Action::Start, Verdict::Ok) => {
                 part.seen_running(now);

@@ -23,6 +23,8 @@ pub(crate) const FAULT: &str = "tierce.fault";
 pub(crate) const CONCERN: &str = "tierce.concern.";
 /// Separates the two parts of a concern.
 const NEXT: &str = " => ";
+/// Separates the reason why a service does not run from the command that helps.
+pub(crate) const CURE: &str = "; next: ";
 /// The term of a fault at a site that does not hold the ticket.
 pub(crate) const STANDBY: Term = Term(0);
 
@@ -80,10 +82,13 @@ impl Fault {
         matches!(self.cause, Cause::Unreachable | Cause::NameNotWritten)
     }
 
-    /// As the value of an attribute.
+    /// As the value of an attribute. A long reason is cut, so that the command fits.
     pub(crate) fn write(&self) -> String {
-        let text = format!("{} {} {}", self.term, self.cause.word(), self.why);
-        shortened(&text, ATTRIBUTE_VALUE_BYTES).to_owned()
+        let (why, next) = cure(&self.why);
+        let next = next.map(|next| format!("{CURE}{next}")).unwrap_or_default();
+        let next = shortened(&next, ATTRIBUTE_VALUE_BYTES * 2 / 3);
+        let text = format!("{} {} {why}", self.term, self.cause.word());
+        format!("{}{next}", shortened(&text, ATTRIBUTE_VALUE_BYTES - next.len()))
     }
 
     fn read(value: &str) -> Option<Self> {
@@ -92,6 +97,11 @@ impl Fault {
         let cause = Cause::ALL.iter().copied().find(|cause| cause.word() == word)?;
         Some(Self { term, cause, why: words.next()?.to_owned() })
     }
+}
+
+/// Splits a reason from its cure, if it has one.
+pub(crate) fn cure(why: &str) -> (&str, Option<&str>) {
+    why.split_once(CURE).map_or((why, None), |(why, next)| (why, Some(next)))
 }
 
 /// Why no router can learn this route, if so.
@@ -170,7 +180,8 @@ mod tests {
         for cause in Cause::ALL.iter().copied() {
             let fault = Fault { term: Term(7), cause, why: String::new() };
             assert_eq!(Fault::read(&fault.write()), Some(fault.clone()));
-            let long = Fault { why: "ü".repeat(300), ..fault }.write();
+            let long = Fault { why: "ü".repeat(300) + CURE + "mend it", ..fault }.write();
+            assert_eq!(cure(&long).1, Some("mend it"));
             assert!(long.len() <= ATTRIBUTE_VALUE_BYTES && Fault::read(&long).is_some());
         }
         let written = Concern { what: "ü".repeat(300), next: "tierce doctor".to_owned() }.write();

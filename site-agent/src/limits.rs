@@ -44,6 +44,14 @@ pub const RELAY_PATIENCE: Duration = Duration::from_secs(3);
 pub const LAST_RENEWAL: Duration = Duration::from_secs(1);
 /// An agent that stands by tries so often to reach its node again.
 pub const TURN_RETRY: Duration = Duration::from_millis(100);
+/// An agent of a site of many nodes looks this often whether it has a link to the other members.
+pub const UPLINK_LOOK: Duration = Duration::from_millis(100);
+/// It believes what so many looks in a row have shown.
+pub const UPLINK_LOOKS: u32 = 3;
+/// For these looks, a member's name that did not resolve is tried again after this long.
+pub const RESOLVE_AGAIN: Duration = Duration::from_secs(10);
+/// An agent acts at least this long before it yields. By then the CIB says who else stands by.
+pub const SHORTEST_TURN: Duration = Duration::from_secs(7);
 /// Writes to the site's journal that may be under way: as many as a member may have.
 pub const TURN_QUEUE: usize = 2_048;
 

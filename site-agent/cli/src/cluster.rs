@@ -11,11 +11,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use tierce_agent::runner::{Concern, cluster_faults};
 use tierce_cib::xml::{Document, Element};
-use tierce_site::State;
 use tierce_site::commands::{Edit, call, edit};
 use tierce_site::control::{ControlError, Question, USUAL_SOCKET, ask, fencings, state};
 use tierce_site::view::FencingView;
+use tierce_site::{State, concerns};
+use tierce_wire::finding::Severity;
 
 use crate::Ctx;
 use crate::approve;
@@ -94,6 +96,7 @@ pub(crate) enum ClusterCommand {
         node: String,
     },
     /// Says that a node is off, where no device can: only after you have looked at the machine.
+    #[command(override_usage = "tierce cluster down [OPTIONS] --note <TEXT> --by <NAME> <NODE>")]
     Down {
         /// Its name.
         #[arg(value_name = "NODE")]
@@ -103,7 +106,7 @@ pub(crate) enum ClusterCommand {
         note: String,
         /// Who says so.
         #[arg(long, value_name = "NAME", env = "USER")]
-        by: String,
+        by: Option<String>,
         /// Although a device says that the machine has power.
         #[arg(long)]
         although_on: bool,
@@ -141,7 +144,7 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
             .filter_map(|node| node.attr("uname").map(str::to_owned))
             .collect();
         if names.contains(node) {
-            return Ok(());
+            return Ok(doc);
         }
         let names: Vec<String> = names.iter().map(|name| plain(name)).collect();
         let (what, nodes) = (format!("there is no node {}", plain(node)), names.join(", "));
@@ -159,8 +162,7 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
             let state = state(socket).map_err(|e| failed(&e))?;
             let text = ask(socket, &Question::Cib).map_err(|e| failed(&e))?;
             let cib = Document::parse(text).map_err(|e| refused(&e.to_string()))?;
-            let failures = failures(&cib);
-            status(ctx, &state, &agent("crm_mon", &["-1"])?, &failures)
+            status(ctx, &state, &agent("crm_mon", &["-1"])?, &cib)
         }
         ClusterCommand::Cib => {
             let text = ask(socket, &Question::Cib).map_err(|e| failed(&e))?;
@@ -188,16 +190,10 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
             done(ctx, &format!("{shown} stops; tierce cluster start {shown} starts it again"))
         }
         ClusterCommand::Standby { node } => {
-            known(node)?;
-            approve::ordinary(ctx, &format!("Move everything away from {}?", plain(node)))?;
+            let (question, result) = standby(&known(node)?, node);
+            approve::ordinary(ctx, &plain(&question))?;
             agent("crm_attribute", &["--node", node, "--name", "standby", "--update", "on"])?;
-            done(
-                ctx,
-                &format!(
-                    "{} gives its resources away; tierce cluster status shows it",
-                    plain(node)
-                ),
-            )
+            done(ctx, &plain(&result))
         }
         ClusterCommand::Online { node } => {
             known(node)?;
@@ -224,7 +220,8 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
                 "{shown} counts as off from now on, and what it ran starts elsewhere: if it runs, twice"
             );
             approve::grave(ctx, &what, node)?;
-            let (node, by, note) = (node.clone(), by.clone(), note.clone());
+            let by = by.clone().unwrap_or_else(tierce_console::evidence::report::operator);
+            let (node, note) = (node.clone(), note.clone());
             let said = Question::Down { node, by, note, although_on: *although_on };
             ask(socket, &said).map_err(|e| failed(&e))?;
             done(ctx, &format!("the site takes {shown} for off"))
@@ -245,6 +242,21 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
             done(ctx, "failures are forgotten, and everything is looked at anew")
         }
     }
+}
+
+/// What is asked before a node goes on standby, and what is said afterwards.
+fn standby(cib: &Document, node: &str) -> (String, String) {
+    if concerns::usable(cib) == [node] {
+        let stops = "no other node is online, so every service of this site stops";
+        return (
+            format!("Put {node} on standby? Then {stops}."),
+            format!("{stops}; to undo it: tierce cluster online {node}"),
+        );
+    }
+    (
+        format!("Move everything away from {node}?"),
+        format!("{node} gives its resources away; tierce cluster status shows it"),
+    )
 }
 
 /// What does the same with Pacemaker's nodes.
@@ -324,14 +336,29 @@ fn failures(cib: &Document) -> Vec<String> {
 }
 
 /// One sentence first: how it is, why, and what next.
-fn status(ctx: &Ctx, state: &State, shown: &str, failures: &[String]) -> Result<Exit, Failure> {
+fn status(ctx: &Ctx, state: &State, shown: &str, cib: &Document) -> Result<Exit, Failure> {
+    let failures = &failures(cib);
     let exit = if state.quorate { Exit::Ok } else { Exit::Unwell(codes::NO_QUORUM) };
     if ctx.out.is_json() {
         ctx.out.json(&json!({ "state": state, "text": shown, "failures": failures }))?;
         return Ok(exit);
     }
+    if state.quorate && state.role != "joining" {
+        ctx.out.text(&faults(cib, ctx.out.colour()))?;
+    }
     ctx.out.text(&text(state, shown, failures, ctx.out.colour()))?;
     Ok(exit)
+}
+
+/// What is wrong, each with the command that helps.
+fn faults(cib: &Document, colour: bool) -> String {
+    let mut text = String::new();
+    for (severity, Concern { what, next }) in cluster_faults(cib) {
+        let paint = if severity == Severity::Degraded { Paint::Warn } else { Paint::Bad };
+        let word = paint.put(severity.word(), colour);
+        let _ = writeln!(text, "{word}: {}\nnext: {}", plain(&what), plain(&next));
+    }
+    text
 }
 
 fn text(state: &State, shown: &str, failures: &[String], colour: bool) -> String {
@@ -343,7 +370,7 @@ fn text(state: &State, shown: &str, failures: &[String], colour: bool) -> String
             Paint::Bad.put("joining", colour)
         )
     } else if state.quorate {
-        format!("{}: {} work together\n", Paint::Good.put("quorate", colour), members.join(", "))
+        format!("{}: the ring has {}\n", Paint::Good.put("quorate", colour), members.join(", "))
     } else {
         format!(
             "{}: {} are too few, so nothing is started; tierce membership says who is missing and why\n",
@@ -352,7 +379,7 @@ fn text(state: &State, shown: &str, failures: &[String], colour: bool) -> String
         )
     };
     if let Some(acting) = &state.acting {
-        let _ = writeln!(text, "To other sites {} acts for this one.", plain(acting));
+        let _ = writeln!(text, "The agent on {} acts for this site.", plain(acting));
     }
     for spared in &state.spared {
         let _ = writeln!(text, "{} {}", Paint::Bad.put("not fenced:", colour), plain(spared));
@@ -435,10 +462,7 @@ mod tests {
             false,
         );
         assert!(well.contains("\n  start of web on n1: no disk\n"), "{well}");
-        assert!(
-            well.starts_with("quorate: n1, n2 work together\nTo other sites n2 acts"),
-            "{well}"
-        );
+        assert!(well.starts_with("quorate: the ring has n1, n2\nThe agent on n2 acts"), "{well}");
         assert!(well.contains("\nnot fenced: n3 may be booting\n"), "{well}");
         assert!(well.contains("web Started n1") && well.ends_with("  something\n"), "{well}");
         assert!(
@@ -447,5 +471,15 @@ mod tests {
         assert!(
             text(&state("joining", true), "", &[], false).starts_with("joining: n1 has no copy")
         );
+    }
+
+    #[test]
+    fn standby_of_the_last_node_says_that_the_service_stops() {
+        let cib = "<cib><configuration><nodes><node uname='n1'/><node uname='n2'/></nodes></configuration>
+            <status><node_state uname='n1' in_ccm='true' crmd='online'/></status></cib>";
+        let cib = Document::parse(cib.to_owned()).unwrap();
+        let (question, result) = standby(&cib, "n1");
+        assert!(question.contains("stops") && result.contains("cluster online n1"));
+        assert!(!standby(&cib, "n2").0.contains("stops"));
     }
 }

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
+use tierce_agent::config::Config;
+use tierce_agent::runner::executor_settings;
 use tierce_cib::ids::Ids;
 use tierce_cib::nvset::Pairs;
 use tierce_cib::rules::Situation;
 use tierce_cib::views::resources::Resource;
 use tierce_cib::xml::Document;
-use tierce_executor::{Action, Context, Outcome, ResourceSpec, Status};
+use tierce_executor::{Action, Context, Executor, Outcome, ResourceSpec, Status};
 use tierce_site::control::{Question, ask};
 use tierce_site::settings::File;
 
@@ -20,6 +22,7 @@ use crate::approve;
 use crate::cib::load;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::local::usual_config;
 use crate::table::Paint;
 use crate::words::plain;
 use tierce_console::args::duration;
@@ -105,7 +108,12 @@ fn pair(text: &str) -> Result<(String, String), String> {
 pub(crate) fn run(ctx: &Ctx, command: &ResourceCommand) -> Result<Exit, Failure> {
     let ResourceCommand::Try(args) = command;
     let node = node(&args.node)?;
-    let mut spec = if args.what.contains(':') {
+    // A site of one machine has its resources in the agent's file.
+    let single = args.cib.is_none() && !args.what.contains(':') && !node.control.exists();
+    let single = Config::load(&usual_config()).ok().filter(|c| single && c.cluster().is_none());
+    let mut spec = if let Some(config) = &single {
+        of_the_file(config, &args.what)?
+    } else if args.what.contains(':') {
         ResourceSpec::new("try", &args.what).map_err(|e| unfit(&e.to_string()))?
     } else {
         let doc = match &args.cib {
@@ -132,7 +140,7 @@ pub(crate) fn run(ctx: &Ctx, command: &ResourceCommand) -> Result<Exit, Failure>
             approve::ordinary(ctx, &format!("{question}?"))?;
         }
     }
-    let (outcome, traced) = attempt(&node, &spec, action, args)?;
+    let (outcome, traced) = attempt(&node, single.as_ref(), &spec, action, args)?;
     if ctx.out.is_json() {
         ctx.out.json(&json!({
             "agent": spec.agent.to_string(), "action": action, "parameters": spec.params,
@@ -184,6 +192,7 @@ fn shown(
 
 fn attempt(
     node: &File,
+    single: Option<&Config>,
     spec: &ResourceSpec,
     action: Action,
     args: &TryArgs,
@@ -202,8 +211,13 @@ fn attempt(
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| failed(&e))?;
-    let outcome = runtime.block_on(tierce_site::attempt(node, spec, action, context));
-    let outcome = outcome.map_err(|e| failed(&e))?;
+    let outcome = runtime.block_on(async {
+        let Some(config) = single else {
+            return tierce_site::attempt(node, spec, action, context).await.map_err(|e| failed(&e));
+        };
+        let executor = Executor::new(executor_settings(config)).map_err(|e| failed(&e))?;
+        Ok(executor.run(spec, action, &context).await)
+    })?;
     let traced = trace.map(|trace| {
         let text = std::fs::read(trace).unwrap_or_default();
         let text = String::from_utf8_lossy(&text).into_owned();
@@ -223,6 +237,22 @@ pub(crate) fn node(path: &Path) -> Result<File, Failure> {
     }
     let name = nix::unistd::gethostname().unwrap_or_else(|_| "here".into());
     Ok(File::alone(&name.to_string_lossy()))
+}
+
+fn of_the_file(config: &Config, id: &str) -> Result<ResourceSpec, Failure> {
+    let mut all = config.tickets.iter().flat_map(|ticket| &ticket.resources);
+    let resource = all.find(|resource| resource.id == id).ok_or_else(|| {
+        Failure::new(
+            codes::NO_SUCH,
+            format!("agent.toml has no resource {}", plain(id)),
+            "nothing was run",
+            "tierce tickets show TICKET",
+            "name one of its resources, or an agent",
+        )
+    })?;
+    let mut spec = ResourceSpec::new(id, &resource.agent).map_err(|e| unfit(&e.to_string()))?;
+    spec.params.clone_from(&resource.params);
+    Ok(spec)
 }
 
 fn of_the_site(socket: &Path) -> Result<Document, Failure> {

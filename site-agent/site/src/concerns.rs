@@ -1,10 +1,11 @@
 //! What is wrong in the cluster of a site's nodes, read from its CIB.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use tierce_cib::ids::Ids;
 use tierce_cib::rules::Situation;
-use tierce_cib::values::is_true;
+use tierce_cib::values::{INFINITY, is_true, score};
 use tierce_cib::views::options::Options;
 use tierce_cib::views::ties::{TICKET, marked, untied};
 use tierce_cib::xml::{Document, Element};
@@ -18,6 +19,10 @@ pub(crate) const FAULT: &str = "tierce-fault-";
 pub(crate) const NO_AGENT: &str = "tierce-fault-agent";
 /// Followed by the id of a fence device that has failed its last check.
 pub(crate) const DEVICE_FAULT: &str = "tierce-fault-device-";
+/// Followed by the number of a ring network. The value lists the nodes that are not reached on it.
+pub(crate) const LINK_FAULT: &str = "tierce-fault-link-";
+/// Followed by the id of a resource whose address has no carrier. The value is the interface.
+pub(crate) const ADDRESS_FAULT: &str = "tierce-fault-address-";
 
 /// Who runs the nodes. The cures differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,24 +35,74 @@ pub enum Manager {
 
 /// Each fault in a sentence, with the command that helps; the worst first. `tickets`: the site's.
 pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<(String, String)> {
-    let nodes = section(doc, "nodes").filter(|e| e.name() == "node");
-    let nodes = nodes.filter(|node| matches!(node.attr("type"), None | Some("member" | "normal")));
-    let nodes = nodes.filter_map(|node| node.attr("uname")).collect();
-    let mut look = Look { doc, manager, nodes, found: Vec::new() };
+    let mut look = Look { doc, manager, nodes: nodes(doc), found: Vec::new() };
     look.untied(tickets);
+    look.links();
     look.nodes();
     look.fencing();
+    look.failures();
     look.maintenance();
     look.found
 }
 
-/// The names of nodes and resources. They are no secrets, so other sites may read them.
+fn nodes(doc: &Document) -> Vec<&str> {
+    let nodes = section(doc, "nodes").filter(|e| e.name() == "node");
+    let nodes = nodes.filter(|node| matches!(node.attr("type"), None | Some("member" | "normal")));
+    nodes.filter_map(|node| node.attr("uname")).collect()
+}
+
+/// The names that a fault may mention. They are no secrets.
 pub fn names(doc: &Document) -> Vec<String> {
+    let all = section(doc, "resources").chain(section(doc, "constraints"));
+    let named = all.filter(|e| {
+        matches!(e.name(), "primitive" | "group" | "clone" | "bundle")
+            || e.name().starts_with("rsc_")
+    });
+    let interfaces = unplugged(doc).into_iter().map(|[_, _, interface]| interface);
     let nodes = section(doc, "nodes").filter_map(|node| node.attr("uname"));
-    let is_resource =
-        |e: &Element<'_>| matches!(e.name(), "primitive" | "group" | "clone" | "bundle");
-    let resources = section(doc, "resources").filter(is_resource).filter_map(Element::id);
-    nodes.chain(resources).map(str::to_owned).collect()
+    named.filter_map(Element::id).chain(nodes).chain(interfaces).map(str::to_owned).collect()
+}
+
+/// The resources that put an address on an interface.
+pub(crate) fn addresses(doc: &Document) -> impl Iterator<Item = (&str, IpAddr)> {
+    let all =
+        section(doc, "resources").filter(|e| matches!(e.attr("type"), Some("IPaddr" | "IPaddr2")));
+    all.flat_map(|rsc| {
+        let pairs = rsc.descendants().filter(|pair| pair.attr("name") == Some("ip"));
+        pairs.filter_map(move |pair| Some((rsc.id()?, pair.attr("value")?.parse().ok()?)))
+    })
+}
+
+/// Node, resource and interface of each address without a carrier.
+pub fn unplugged(doc: &Document) -> Vec<[&str; 3]> {
+    reported(doc, ADDRESS_FAULT)
+}
+
+/// Node, rest of the name, and value of each attribute with this prefix on a node that is up.
+fn reported<'a>(doc: &'a Document, prefix: &str) -> Vec<[&'a str; 3]> {
+    let of = |node| {
+        let all = attributes(doc, node).into_iter();
+        all.filter_map(move |(name, value)| Some([node, name.strip_prefix(prefix)?, value]))
+    };
+    nodes(doc).into_iter().filter(|node| is_up(doc, node)).flat_map(of).collect()
+}
+
+/// Whether a node is up and does not report that its agent is missing.
+pub fn has_agent(doc: &Document, node: &str) -> bool {
+    is_up(doc, node) && !attributes(doc, node).contains_key(NO_AGENT)
+}
+
+/// The nodes that are up, and neither on standby nor in maintenance.
+pub fn usable(doc: &Document) -> Vec<&str> {
+    let rests = |e: &Element<'_>| {
+        matches!(e.attr("name"), Some("standby" | "maintenance")) && is_true(e.attr("value"))
+    };
+    let resting = section(doc, "nodes").filter(rests);
+    let resting: Vec<_> = resting.filter_map(|e| e.parent()?.parent()?.attr("uname")).collect();
+    let mut all = nodes(doc);
+    all.retain(|node| is_up(doc, node) && !resting.contains(node));
+    all.retain(|node| !is_true(attributes(doc, node).get("standby").copied()));
+    all
 }
 
 fn section<'a>(doc: &'a Document, name: &str) -> impl Iterator<Item = Element<'a>> + use<'a> {
@@ -111,13 +166,57 @@ impl Look<'_> {
         }
     }
 
+    /// Both ends report a dead link. The node that misses the most others has the bad cable.
+    fn links(&mut self) {
+        let mut all = reported(self.doc, LINK_FAULT);
+        all.sort_by_key(|[_, network, peers]| {
+            (*network, std::cmp::Reverse(peers.split(',').count()))
+        });
+        all.dedup_by_key(|[_, network, _]| *network);
+        for [node, network, peers] in all {
+            self.found.push((
+                format!("node {node} does not reach {peers} on ring network {network}"),
+                format!("check the cable and the switch; on {node}: tierce membership"),
+            ));
+        }
+    }
+
+    /// Resources that have failed on several nodes, or so often that a node is closed to them.
+    fn failures(&mut self) {
+        let mut failed: BTreeMap<&str, BTreeMap<&str, i32>> = BTreeMap::new();
+        for [node, name, count] in reported(self.doc, "fail-count-") {
+            if let (Some(id), Some(count @ 1..)) = (name.split(['#', ':']).next(), score(count)) {
+                *failed.entry(id).or_default().entry(node).or_default() += count;
+            }
+        }
+        for rsc in section(self.doc, "resources").filter(|e| e.attr("class") != Some("stonith")) {
+            let Some((id, nodes)) = rsc.id().and_then(|id| failed.get_key_value(id)) else {
+                continue;
+            };
+            let sets = std::iter::successors(Some(rsc), |e| e.parent())
+                .flat_map(|e| e.children_named("meta_attributes"));
+            let mut pairs =
+                sets.flat_map(Element::children).chain(section(self.doc, "rsc_defaults"));
+            let limit = pairs.find(|pair| pair.attr("name") == Some("migration-threshold"));
+            let limit = limit.and_then(|pair| score(pair.attr("value")?)).filter(|n| *n > 0);
+            if nodes.len() > 1 || nodes.values().any(|count| *count >= limit.unwrap_or(INFINITY)) {
+                let nodes: Vec<_> = nodes.keys().copied().collect();
+                self.say(
+                    format!("{id} has failed on {}", nodes.join(", ")),
+                    &format!("repair it, then: tierce cluster cleanup {id}"),
+                    &format!("repair it, then: crm_resource --cleanup --resource {id}"),
+                );
+            }
+        }
+    }
+
     fn nodes(&mut self) {
-        let fencings = FencingView::all(self.doc);
         for node in self.nodes.clone() {
             if is_up(self.doc, node) {
-                if attributes(self.doc, node).contains_key(NO_AGENT) {
-                    let next =
-                        format!("on {node}: tierce config check; systemctl restart tierce-agent");
+                if !has_agent(self.doc, node) {
+                    let next = format!(
+                        "on {node}: ip link; tierce config check; systemctl restart tierce-agent"
+                    );
                     self.found.push((format!("node {node} has no agent that stands by"), next));
                 }
             } else if !is_down(self.doc, node) && devices::wanted(self.doc) {
@@ -129,9 +228,9 @@ impl Look<'_> {
                     &format!("if you see that it is off: stonith_admin --confirm {node}"),
                 );
             } else {
-                // The record may be of an earlier day, so the other cure stands beside it.
+                // It may have booted without its services, so the other cure stands beside it.
                 let start = format!("on {node}: systemctl start tierce-site tierce-agent");
-                let (what, next) = if fencings.iter().any(|one| one.node == node && one.dead) {
+                let (what, next) = if FencingView::in_force(self.doc, node).is_some() {
                     (
                         format!("node {node} is down and may be off since it was fenced"),
                         format!("tierce cluster power-on {node}, or {start}"),
@@ -203,7 +302,9 @@ impl Look<'_> {
     }
 
     fn maintenance(&mut self) {
-        let what = |who: &str| format!("{who} is in maintenance: nothing there starts or recovers");
+        let what = |who: &str| {
+            format!("{who} is in maintenance: the service is not monitored or recovered")
+        };
         let off = "tierce cluster maintenance off";
         if self.is_on("maintenance-mode") {
             self.say(what("the cluster"), off, "pcs property set maintenance-mode=false");
@@ -253,6 +354,11 @@ mod tests {
         assert_eq!(found(WELL.to_owned(), Manager::Pacemaker), []);
         let pair =
             |name: &str, value: &str| format!("<nvpair id='x' name='{name}' value='{value}'/>");
+        let recovered = WELL.replace("<!--a-->", &pair("fail-count-web#monitor_1000", "1"));
+        assert_eq!(found(recovered.clone(), Manager::Tierce), []);
+        let strict =
+            format!("<rsc_defaults>{}</rsc_defaults><nodes>", pair("migration-threshold", "1"));
+        assert_eq!(found(recovered.replace("<nodes>", &strict), Manager::Tierce).len(), 1);
         let up = "in_ccm='true'/>";
         let fenced = "expected='down'/><fencings><fencing node='n2' dead='true'/></fencings>";
         let serviced =
@@ -273,6 +379,13 @@ mod tests {
             ),
             ("<!--o-->", &pair("stonith-enabled", "false"), "fencing is off", "push"),
             ("<!--o-->", &pair("maintenance-mode", "true"), "the cluster is in", "maintenance off"),
+            ("<!--a-->", &pair("tierce-fault-link-2", "n2"), "n1 does not reach n2", "cable"),
+            (
+                "<!--a-->",
+                &pair("fail-count-web#start_0", "INFINITY"),
+                "failed on n1",
+                "cleanup web",
+            ),
             ("<!--n-->", &serviced, "n1 is in maintenance", "off --node n1"),
         ] {
             let all = found(WELL.replace(old, new), Manager::Tierce);
@@ -283,5 +396,12 @@ mod tests {
             let all = found(WELL.replace(old, new), Manager::Pacemaker);
             assert!(all.len() == 1 && !all[0].1.contains("tierce cluster"), "{what}: {all:?}");
         }
+    }
+
+    #[test]
+    fn a_node_on_standby_is_not_usable() {
+        let standby =
+            "<instance_attributes><nvpair name='standby' value='on'/></instance_attributes>";
+        assert_eq!(usable(&Document::parse(WELL.replace("<!--n-->", standby)).unwrap()), ["n2"]);
     }
 }

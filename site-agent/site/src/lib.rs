@@ -16,6 +16,7 @@
 //! | [`control`] | the socket on which it is asked |
 //! | [`commands`] | Pacemaker's command names, which agents call |
 //! | [`concerns`] | what is wrong in a cluster, for `tierce status` |
+//! | [`links`] | which interfaces have no carrier |
 //! | [`store`] | the CIB on disk: whole after any crash, ten versions |
 //! | [`metrics`] | what a scraper is told |
 //! | [`settings`] | a node's file |
@@ -31,6 +32,7 @@ pub mod commands;
 pub mod concerns;
 pub mod control;
 pub mod limits;
+pub mod links;
 pub mod metrics;
 pub mod settings;
 pub mod store;

@@ -26,6 +26,8 @@ pub const DEVICE_CHECK: Duration = Duration::from_mins(1);
 pub const HEALTH: Duration = Duration::from_secs(1);
 /// An agent that is away for so long is missing. A restart takes less.
 pub const AGENT_AWAY: Duration = Duration::from_secs(3);
+/// A link of the ring that is silent for so long is reported.
+pub const LINK_AWAY: Duration = Duration::from_secs(2);
 /// A node that leaves waits at most this long for another node's agent to take over.
 pub const HAND_OVER: Duration = Duration::from_secs(4);
 /// Of that time, its own agent has this much for one more renewal.

@@ -390,7 +390,7 @@ impl Task {
                 Some(write) = writes.recv() => self.written(&write),
                 verdict = self.arbitrator.next() => drop(self.membership.tell(verdict).await),
                 _ = news.tick(), if self.node.acts() => self.prolong().await,
-                _ = health.tick() => self.tell_health(),
+                _ = health.tick() => self.tell_health().await,
                 () = sleep(until) => self.node.step(clock(), Input::Tick),
             }
             if self.node.has_left() {

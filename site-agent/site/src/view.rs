@@ -12,6 +12,9 @@ use tierce_scheduler::history::Change;
 
 use crate::settings::One;
 
+/// Marks an entry among the fencings that is none: this node has run since the one of that time.
+const REJOINED: &str = "rejoined";
+
 /// What one node knows of its site's membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -153,6 +156,26 @@ impl FencingView {
         Change::Fencing(said.map(|(name, value)| (name.to_owned(), value)).collect())
     }
 
+    /// The last proved fencing of a node, unless the node has left in order since.
+    pub(crate) fn in_force(cib: &Document, node: &str) -> Option<Self> {
+        let last = Self::all(cib).into_iter().rfind(|one| one.node == node && one.dead)?;
+        let (list, at) =
+            (cib.root().child("status")?.child("fencings")?, last.ended_at.to_string());
+        let over = list
+            .children()
+            .any(|e| e.attr(REJOINED) == Some(node) && e.attr("ended-at") == Some(&at));
+        (!over).then_some(last)
+    }
+
+    /// Notes that the node has run since.
+    pub(crate) fn outlived(self) -> Change {
+        // The last release shows the result.
+        let result = format!("{} has rejoined since", self.node);
+        let said =
+            [(REJOINED, self.node), ("ended-at", self.ended_at.to_string()), ("result", result)];
+        Change::Fencing(said.map(|(name, value)| (name.to_owned(), value)).into())
+    }
+
     /// The last ones of a site, the newest last. That one has begun is of no interest any more
     /// when it is known how it ended.
     pub(crate) fn all(cib: &Document) -> Vec<Self> {
@@ -172,7 +195,7 @@ impl FencingView {
         };
         let list = list.flat_map(|list| list.children_named("fencing"));
         let mut all: Vec<(Option<&str>, Self)> = Vec::new();
-        for entry in list {
+        for entry in list.filter(|entry| entry.attr(REJOINED).is_none()) {
             let call = entry.attr("call");
             all.retain(|(known, _)| call.is_none() || *known != call);
             all.push((call, view(entry)));
@@ -264,6 +287,13 @@ mod tests {
         history::write(&mut cib, &[begun.change(Some(7)), told.change(Some(7))]);
         let copy = Document::parse(cib.write()).unwrap();
         assert_eq!(FencingView::all(&copy), std::slice::from_ref(&told));
+
+        let back = FencingView::in_force(&cib, "n2").unwrap().outlived();
+        history::write(&mut cib, &[back]);
+        assert_eq!((FencingView::in_force(&cib, "n2"), FencingView::all(&cib).len()), (None, 1));
+        let again = FencingView { ended_at: told.ended_at + 60, ..told.clone() };
+        history::write(&mut cib, &[again.change(None)]);
+        assert_eq!(FencingView::in_force(&cib, "n2"), Some(again));
 
         for _ in 0..100 {
             history::write(&mut cib, &[told.change(None)]);

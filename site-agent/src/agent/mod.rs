@@ -6,7 +6,7 @@
 //!
 //! Reading order: `start` (parts, in order), this file (the loop), `orders` (holder → runner →
 //! member), `decided` (what the ledger's entries mean here), `tickets` (the file's tickets),
-//! `turn`, `door` and `follow` (one of many nodes), `power` (other sites' machines), `failed`
+//! `turn`, `uplink`, `door` and `follow` (one of many nodes), `power` (other sites' machines), `failed`
 //! (failed starts), `publish` (faults, for the other sites), `trouble` (alarms, dumps), `losses`
 //! (many tickets lost at once), `leave` (ends).
 
@@ -25,6 +25,7 @@ mod start;
 mod tickets;
 mod trouble;
 mod turn;
+mod uplink;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::door::Door;
 use super::start::{StartError, bind_metrics, notify};
+use super::uplink::{CUT_OFF, Uplink};
 use super::{Heard, Signals};
 use crate::config::Config;
 use crate::control::{self, relay};
@@ -26,6 +27,7 @@ use crate::metrics;
 
 /// The site's journal, and the connection on which it is kept.
 pub(super) struct Turn {
+    uplink: Uplink,
     pub(super) journal: SiteJournal,
     speaker: Speaker,
     listener: Listener,
@@ -41,9 +43,10 @@ pub(super) async fn wait(
 ) -> Result<Option<Turn>, StartError> {
     let inspect = format!("tierce membership --node-socket {}", socket.display());
     let standby = Standby::begin(config, inspect).await?;
+    let uplink = Uplink::watch(config, socket);
     let turn = loop {
         tokio::select! {
-            turn = next(socket) => break Some(turn),
+            turn = next(socket, uplink.clone()) => break Some(turn),
             heard = signals.next() => if let Heard::End = heard { break None },
         }
     };
@@ -84,15 +87,22 @@ impl Standby {
     }
 }
 
-async fn next(socket: &Path) -> Turn {
+async fn next(socket: &Path, mut uplink: Uplink) -> Turn {
     let mut said = String::new();
     loop {
+        uplink.useful().await;
         let why = match Place::connect(socket).await {
             Err(e) => e.to_string(),
             Ok(place) => {
                 let (speaker, mut listener) = place.split();
-                match listener.hear().await {
-                    Ok(FromNode::Acts(journal)) => return begin(*journal, speaker, listener),
+                let heard = tokio::select! {
+                    heard = listener.hear() => heard,
+                    () = uplink.useless() => Ok(FromNode::Ends(CUT_OFF.to_owned())),
+                };
+                match heard {
+                    Ok(FromNode::Acts(journal)) => {
+                        return begin(*journal, speaker, listener, uplink);
+                    }
                     Ok(FromNode::Ends(why)) => why,
                     Ok(_) => "its node says what is meant for an agent that acts".to_owned(),
                     Err(e) => format!("its node is gone: {e}"),
@@ -107,7 +117,7 @@ async fn next(socket: &Path) -> Turn {
     }
 }
 
-fn begin(journal: Journal, speaker: Speaker, listener: Listener) -> Turn {
+fn begin(journal: Journal, speaker: Speaker, listener: Listener, uplink: Uplink) -> Turn {
     let (to_site, writes) = mpsc::channel(TURN_QUEUE);
     let (written, done) = mpsc::channel(TURN_QUEUE);
     let Journal { head, whole, records } = journal;
@@ -120,19 +130,20 @@ fn begin(journal: Journal, speaker: Speaker, listener: Listener) -> Turn {
         writes: to_site,
         written: done,
     };
-    Turn { journal, speaker, listener, writes, written }
+    Turn { uplink, journal, speaker, listener, writes, written }
 }
 
 impl Turn {
     /// Both ends of the journal, of which the member gets one.
     pub(super) fn split(self) -> (SiteJournal, Carrier) {
-        let Self { journal, speaker, listener, writes, written } = self;
-        (journal, Carrier { speaker, listener, writes, written })
+        let Self { uplink, journal, speaker, listener, writes, written } = self;
+        (journal, Carrier { uplink, speaker, listener, writes, written })
     }
 }
 
 /// Carries words between the member and the node.
 pub(super) struct Carrier {
+    uplink: Uplink,
     speaker: Speaker,
     listener: Listener,
     writes: mpsc::Receiver<ToSite>,
@@ -168,7 +179,7 @@ impl Acting {
 impl Carrier {
     /// Goes on until the turn ends; then it tells why.
     pub(super) fn run(self, member: MemberHandle) -> Acting {
-        let Self { mut speaker, mut listener, mut writes, written } = self;
+        let Self { uplink, mut speaker, mut listener, mut writes, written } = self;
         let (tell, ended) = oneshot::channel();
         let carrier = tokio::spawn(async move {
             let speak = async {
@@ -198,7 +209,11 @@ impl Carrier {
                     }
                 }
             };
-            let why = tokio::select! { why = speak => why, why = hear => why };
+            let why = tokio::select! {
+                why = speak => why,
+                why = hear => why,
+                why = uplink.yields(&member) => why,
+            };
             let _ = tell.send(why);
             // The place is this agent's until it does nothing any more.
             let _speaker = speaker;

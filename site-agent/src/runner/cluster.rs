@@ -1,5 +1,6 @@
 //! A ticket at a site of many nodes: what depends on it is run by their cluster, which is told until when it may.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,13 +12,19 @@ use tierce_site::concerns::{self, Manager};
 use tierce_site::control::{Held, Question, question};
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
+use tierce_wire::finding::Severity;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Concern;
 use super::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK};
 use super::machine::{Action, Verdict};
 use super::pacemaker::{self, Look, Place, Seen};
 use crate::config::Cluster;
+use crate::health::cure;
+
+/// Where to look if no cure is known.
+const NODE_LOG: &str = "journalctl -u tierce-site -n 50";
 
 /// What the cluster is told: from then on it begins to stop, and so long after it the lease ends.
 pub(super) fn held(ticket: &str, term: Term, until: HolderTime, rest: Duration) -> Held {
@@ -120,6 +127,26 @@ fn read(text: String, tickets: &[String], last: Look) -> Result<Look, String> {
     Ok(Look { version, tickets, concerns, names: concerns::names(&doc), ..last })
 }
 
+/// What is wrong in a cluster of Tierce's own nodes, by its CIB alone. Services that are down come first.
+pub fn cluster_faults(doc: &Document) -> Vec<(Severity, Concern)> {
+    let ties = doc.root().descendants().filter(|e| e.name() == "rsc_ticket");
+    let tickets: BTreeSet<_> = ties.filter_map(|e| e.attr("ticket")).collect();
+    let tickets: Vec<_> = tickets.into_iter().map(str::to_owned).collect();
+    let look = match read(doc.write(), &tickets, Look::default()) {
+        Ok(look) => look,
+        Err(what) => return vec![(Severity::Unknown, Concern { what, next: NODE_LOG.to_owned() })],
+    };
+    let down = look.tickets.iter().filter(|(_, seen)| seen.granted).filter_map(|(name, seen)| {
+        let (why, next) = cure(seen.idle.as_ref().or(seen.missing.as_ref())?);
+        let (what, next) =
+            (format!("{name} does not run: {why}"), next.unwrap_or(NODE_LOG).to_owned());
+        Some((Severity::Critical, Concern { what, next }))
+    });
+    let rest =
+        look.concerns.into_iter().map(|(what, next)| (Severity::Degraded, Concern { what, next }));
+    down.chain(rest).collect()
+}
+
 /// The tickets under which nothing would start if this site got them.
 fn could_not_start(
     doc: &mut Document,
@@ -137,8 +164,9 @@ fn could_not_start(
     let seen = pacemaker::runs(doc, tickets, pacemaker::moment()?)?.into_iter();
     // A grant clears old failures.
     let idle = seen.filter(|(_, seen)| seen.failed.is_none()).filter_map(|(ticket, seen)| {
-        let what = format!("a takeover of {ticket} would start nothing: {}", seen.idle?);
-        Some((what, "tierce cluster status".to_owned()))
+        let (why, next) = cure(seen.idle.as_ref()?);
+        let what = format!("a takeover of {ticket} would start nothing: {why}");
+        Some((what, next.unwrap_or(NODE_LOG).to_owned()))
     });
     Ok(idle.collect())
 }

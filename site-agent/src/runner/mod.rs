@@ -59,6 +59,7 @@ use tierce_wire::control::{ResourceView, RouteView};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 pub(crate) use clock::now;
+pub use cluster::cluster_faults;
 pub(crate) use doors::shut;
 pub use settings::executor_settings;
 pub use stop_ticket::{StopTicketError, stop_ticket};

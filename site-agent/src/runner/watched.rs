@@ -13,6 +13,7 @@ use super::service::{Done, Service};
 use super::settings::Setting;
 use super::{Concern, clock, cluster};
 use crate::config::{Cluster, Config};
+use crate::health::CURE;
 
 /// What is known of the cluster of the site's nodes.
 pub(super) struct Watched {
@@ -66,7 +67,8 @@ impl Watched {
         let seen = self.look.tickets.get(&setting.name).filter(|_| self.begun > since)?;
         if self.is_own() && !seen.used && !setting.plan.doors {
             let name = &setting.name;
-            return Some(format!("no resource depends on it: add an rsc_ticket for {name}"));
+            let next = format!("tierce cluster tie RESOURCE --ticket {name}");
+            return Some(format!("no resource depends on it{CURE}{next}"));
         }
         let revoked = || {
             (seen.used && !seen.granted)

@@ -13,7 +13,7 @@ use tierce_wire::finding::{Cause, Finding, Severity};
 
 use super::Scene;
 use super::status::next_alone;
-use crate::health::{FAULT, Fault, STANDBY};
+use crate::health::{FAULT, Fault, STANDBY, cure};
 use crate::limits::{CERTIFICATE_ENDS, MAX_CONCERNS};
 use crate::runner::Concern;
 use crate::told::Told;
@@ -193,7 +193,12 @@ impl Scene {
                 let next = move_or(format!("repair it, then: tierce tickets resume {name}"));
                 (Critical, format!("{name} does not start at {site}: {why}"), next)
             }
-            Cause::NotRunning => (Critical, format!("{name} does not run at {site}: {why}"), look),
+            Cause::NotRunning => {
+                let (why, next) = cure(why);
+                let next =
+                    format!("at {site}: {}", next.unwrap_or("journalctl -u 'tierce*' -n 50"));
+                (Critical, format!("{name} does not run at {site}: {why}"), next)
+            }
             Cause::Unreachable => {
                 (Critical, format!("clients cannot reach {name} at {site}: {why}"), move_or(repair))
             }

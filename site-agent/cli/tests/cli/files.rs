@@ -121,12 +121,14 @@ fn commands_for_own_nodes_name_pacemakers_where_it_runs_the_nodes() {
     let run = |words: &[&str]| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_tierce"));
         let socket = dir.path().join("none.sock");
+        command.env_remove("USER");
         command.args(words).arg("--node-socket").arg(socket).env("TIERCE_CONFIG", &file);
         Run::of(&command.output().unwrap(), words).failed(105)
     };
     for (words, instead) in [
         (&["cluster", "status"][..], "crm_mon -1, or pcs status"),
         (&["cluster", "standby", "n2"], "crm_standby --node n2 --update on"),
+        (&["cluster", "down", "n2", "--note", "looked"], "stonith_admin --confirm n2"),
         (&["membership"], "corosync-quorumtool"),
     ] {
         let run = run(words);
@@ -343,4 +345,22 @@ fn the_rings_key_is_made_for_its_owner_alone_and_never_over_another() {
     let again = tierce(&["cluster", "keygen", "--to", text(&file)]).failed(113);
     assert!(again.err.contains("nothing was changed"), "{}", again.err);
     assert_eq!(std::fs::read(&file).unwrap(), key);
+}
+
+#[test]
+fn a_resource_of_a_single_machine_is_tried_with_what_its_file_says() {
+    let dir = tempdir().unwrap();
+    let file = dir.path().join("agent.toml");
+    let (head, _) = SOUND.split_once("[[ticket.resource]]").unwrap();
+    let resource =
+        "[[ticket.resource]]\nid = 'app'\nagent = 'ocf:heartbeat:Dummy'\nparams = { fake = 'x' }";
+    std::fs::write(&file, head.replace("/var/lib/tierce", text(dir.path())) + resource).unwrap();
+    let run = |id| {
+        let words = ["resource", "try", id, "monitor"];
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_tierce"));
+        Run::of(&command.args(words).env("TIERCE_CONFIG", &file).output().unwrap(), &words)
+    };
+    let tried = run("app");
+    assert!(tried.out.contains("Dummy monitor") && tried.out.contains("fake=x"), "{tried:#?}");
+    run("other").failed(105);
 }

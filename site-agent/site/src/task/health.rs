@@ -1,16 +1,22 @@
-//! What only this node knows of its agent and its fence devices. It goes into node attributes.
+//! What only this node knows of its agent, links and fence devices. It goes into node attributes.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use tierce_fencing::FailureKind;
 use tierce_node::{Input, Role};
 use tierce_scheduler::history::Change;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::{Done, Task, clock};
-use crate::concerns::{DEVICE_FAULT, FAULT, NO_AGENT, attributes};
-use crate::limits::AGENT_AWAY;
+use crate::concerns::{
+    ADDRESS_FAULT, DEVICE_FAULT, FAULT, LINK_FAULT, NO_AGENT, addresses, attributes,
+};
+use crate::limits::{AGENT_AWAY, LINK_AWAY};
+use crate::links;
+use crate::view::MembershipView;
 
 #[derive(Default)]
 pub(super) struct Health {
@@ -19,38 +25,86 @@ pub(super) struct Health {
     no_agent_since: Option<Duration>,
     /// The fence devices whose last check failed, and how.
     devices: BTreeMap<String, &'static str>,
+    /// Since when a member of the ring is not reached, by network and name.
+    silent: BTreeMap<(usize, String), Duration>,
+    /// The addresses without a carrier, and the next look at them.
+    unplugged: BTreeMap<IpAddr, String>,
+    looking: Option<JoinHandle<BTreeMap<IpAddr, String>>>,
 }
 
 impl Task {
     /// Makes this node's attributes say what is so.
-    pub(super) fn tell_health(&mut self) {
+    pub(super) async fn tell_health(&mut self) {
         if self.leaving.is_some() || self.view.is_none() || self.node.role() == Role::Joining {
             return;
         }
+        let mut faults = self.dead_links().await;
+        faults.extend(self.dead_addresses().await);
         let (now, health) = (clock(), &mut self.health);
         let lacks = self.agent.is_none() && self.node.acting().is_some();
         health.no_agent_since = lacks.then(|| health.no_agent_since.unwrap_or(now.since));
         health.devices.retain(|device, _| self.started.contains(device));
         let devices =
             health.devices.iter().map(|(name, how)| (format!("{DEVICE_FAULT}{name}"), *how));
-        let mut faults: BTreeMap<String, &str> = devices.collect();
+        faults.extend(devices.map(|(name, how)| (name, how.to_owned())));
         if health.no_agent_since.is_some_and(|since| since + AGENT_AWAY <= now.since) {
-            faults.insert(NO_AGENT.to_owned(), "missing");
+            faults.insert(NO_AGENT.to_owned(), "missing".to_owned());
         }
         let told = attributes(self.node.cib(), &self.file.node);
         let over =
             told.keys().filter(|name| name.starts_with(FAULT) && !faults.contains_key(**name));
-        let new = faults.keys().map(String::as_str).filter(|name| !told.contains_key(name));
+        let new =
+            faults.iter().filter(|(name, how)| told.get(name.as_str()) != Some(&how.as_str()));
+        let new = new.map(|(name, _)| name.as_str());
         let change = |name: &str| Change::Attribute {
             node: self.file.node.clone(),
             name: name.to_owned(),
-            value: faults.get(name).map(|how| (*how).to_owned()),
+            value: faults.get(name).cloned(),
         };
         let changes: Vec<Change> = over.copied().chain(new).map(change).collect();
         if !changes.is_empty() {
             let number = self.awaited(None);
             self.node.step(now, Input::Status { number, changes });
         }
+    }
+
+    /// For each network, the members of the ring that this node does not reach on it.
+    async fn dead_links(&mut self) -> BTreeMap<String, String> {
+        let (before, now) = (std::mem::take(&mut self.health.silent), clock().since);
+        let mut dead: BTreeMap<usize, Vec<String>> = BTreeMap::new();
+        if self.file.nodes.iter().any(|node| node.addresses.len() > 1)
+            && let Ok(status) = self.membership.status().await
+        {
+            let view = MembershipView::new(&self.file.node, &self.file.nodes, &status);
+            for peer in view.nodes.iter().filter(|peer| peer.absent.is_none()) {
+                let paths = (1..).zip(&peer.paths);
+                for (network, _) in paths.filter(|(_, p)| matches!(&*p.condition, "down" | "deaf"))
+                {
+                    let key = (network, peer.name.clone());
+                    let since = before.get(&key).copied().unwrap_or(now);
+                    self.health.silent.insert(key, since);
+                    if since + LINK_AWAY <= now {
+                        dead.entry(network).or_default().push(peer.name.clone());
+                    }
+                }
+            }
+        }
+        dead.into_iter().map(|(n, peers)| (format!("{LINK_FAULT}{n}"), peers.join(", "))).collect()
+    }
+
+    /// The resources whose address has no carrier here. This never waits for the kernel.
+    async fn dead_addresses(&mut self) -> Vec<(String, String)> {
+        let health = &mut self.health;
+        if let Some(look) = health.looking.take_if(|look| look.is_finished()) {
+            health.unplugged = look.await.unwrap_or_default();
+        }
+        health.looking.get_or_insert_with(|| spawn_blocking(links::unplugged));
+        if health.unplugged.is_empty() {
+            return Vec::new();
+        }
+        let dead =
+            |(id, ip)| Some((format!("{ADDRESS_FAULT}{id}"), health.unplugged.get(&ip)?.clone()));
+        addresses(self.node.cib()).filter_map(dead).collect()
     }
 
     /// Checks a fence device after a pause. The stop of the device ends that.

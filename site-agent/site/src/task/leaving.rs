@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::{Task, clock};
 use crate::limits::{HAND_OVER, LAST_RENEWAL};
+use crate::view::FencingView;
 
 /// This node is leaving.
 pub(super) struct Leaving {
@@ -24,6 +25,10 @@ pub(super) struct Leaving {
 
 impl Task {
     pub(super) fn begin_leaving(&mut self, tell: oneshot::Sender<()>) {
+        if let Some(fencing) = FencingView::in_force(self.node.cib(), &self.file.node) {
+            let (number, changes) = (self.awaited(None), vec![fencing.outlived()]);
+            self.node.step(clock(), Input::Status { number, changes });
+        }
         let now = clock().since;
         // A service manager ends the agent first, so the hand-over may be under way already.
         let hands_over =

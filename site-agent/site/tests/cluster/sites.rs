@@ -29,7 +29,11 @@ pub fn served(plan: &Plan) -> (Sites, usize) {
 
 /// The same with more resources and constraints.
 pub fn served_with(plan: &Plan, resources: &str, constraints: &str) -> (Sites, usize) {
-    let sites = Sites::start(plan).unwrap();
+    serve(Sites::start(plan).unwrap(), resources, constraints)
+}
+
+/// The same with machines that run already.
+pub fn serve(sites: Sites, resources: &str, constraints: &str) -> (Sites, usize) {
     let (resource, constraint) = sites.witnessed("web");
     let (resource, constraint) = (resource + resources, constraint + constraints);
     for site in 0..2 {

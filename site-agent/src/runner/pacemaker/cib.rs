@@ -5,16 +5,18 @@
 //! attribute `tierce-TICKET`. A node has that attribute only while its own guard watches the lease.
 //! Whoever grants the ticket by hand starts nothing with it.
 
+mod down;
 mod whole;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use tierce_cib::time::Moment;
-use tierce_cib::values::INFINITY;
 use tierce_cib::views::ties::marked;
 use tierce_cib::xml::{Document, Element, escaped};
-use tierce_scheduler::{End, Explanation, Fate, NodeReason, Own, Plan, Why, schedule};
+use tierce_scheduler::{End, Explanation, Own, Plan, Why, schedule};
+
+use down::Down;
 
 /// Begins the id of every constraint that is Tierce's.
 const OURS: &str = "tierce-guard-";
@@ -257,8 +259,7 @@ struct Known {
 
 fn seen(plan: &Plan<'_>, resources: &[Dependent], known: &Known) -> Seen {
     let mut seen = Seen::default();
-    // Sentences, each once: of a clone all instances have the same one.
-    let (mut failed, mut down, mut lost) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut down, mut lost) = (BTreeSet::new(), BTreeSet::new());
     let mut serves = false;
     for (rsc, role) in resources {
         let promoted = matches!(role.as_deref(), Some("Promoted" | "Master"));
@@ -270,42 +271,32 @@ fn seen(plan: &Plan<'_>, resources: &[Dependent], known: &Known) -> Seen {
                 let (here, away): (Vec<_>, Vec<_>) =
                     why.active_on.iter().partition(|node| known.online.contains(*node));
                 serves |= !here.is_empty();
-                lost.extend(away.into_iter().map(|node| {
-                    format!(
-                        "{name} was on {node}, which is lost and not known to be off (tierce \
-                         cluster fencings); if you have seen that it is off: tierce cluster down \
-                         {node} --note HOW_YOU_KNOW"
-                    )
-                }));
+                lost.extend(
+                    away.into_iter()
+                        .map(|node| (Down::Lost { node: node.clone() }, name.to_owned())),
+                );
             }
             seen.changing |= why.role != why.next_role || known.pending.contains(name);
             if why.role != "Stopped" || why.next_role != "Stopped" {
                 if promoted && why.role != "Promoted" {
-                    down.insert(format!("no copy of {name} is promoted"));
+                    down.insert((Down::Unpromoted, name.to_owned()));
                 }
             } else if known.disabled.contains(name) || is_disabled(&why) {
-                down.insert(format!(
-                    "{name} is disabled (target-role); tierce cluster start {name} starts it"
-                ));
+                down.insert((Down::Disabled { whole: rsc.clone() }, name.to_owned()));
             } else if known.failures.contains(name) {
-                failed
-                    .insert(format!("{name} has failed, and its cluster does not start it again"));
+                down.insert((Down::Failed, name.to_owned()));
                 seen.blamed.insert(name.to_owned());
             } else {
-                down.insert(format!("{name} is stopped: {}", obstacles(&why)));
+                down.insert((Down::stopped(&why), name.to_owned()));
             }
         }
     }
     // Of a clone some instances may be down while the service is there.
-    let nothing = |why: BTreeSet<String>| {
-        let quiet = seen.active.is_empty() && !seen.changing && !why.is_empty();
-        quiet.then(|| why.into_iter().collect::<Vec<_>>().join(", "))
-    };
-    let idle = nothing(failed.union(&down).cloned().collect());
+    let quiet = seen.active.is_empty() && !seen.changing;
     // What was on a lost node waits for its fencing, perhaps for ever.
-    let waits = !serves && !lost.is_empty();
-    let waits = waits.then(|| lost.into_iter().collect::<Vec<_>>().join(", "));
-    (seen.failed, seen.idle) = (nothing(failed), waits.or(idle));
+    let waits = lost.first().filter(|_| !serves);
+    seen.idle = waits.or(down.first().filter(|_| quiet)).map(|(down, name)| down.told(name));
+    seen.failed = seen.blamed.first().filter(|_| quiet).map(|name| Down::Failed.why(name));
     seen
 }
 
@@ -315,20 +306,6 @@ fn disabled(doc: &Document) -> BTreeSet<&str> {
 
 fn is_disabled(why: &Explanation) -> bool {
     why.nodes.iter().flat_map(|node| &node.parts).any(|part| part.why == Why::Own(Own::Stopped))
-}
-
-/// What keeps a resource from every node, each reason once.
-fn obstacles(why: &Explanation) -> String {
-    let reason = |node: &NodeReason| match node.fate {
-        Fate::NotAsked => why.verdict.to_owned(),
-        Fate::Unusable(why) => why.to_owned(),
-        fate => {
-            let against = node.parts.iter().rev().find(|part| part.score <= -INFINITY);
-            against.map_or_else(|| fate.to_string(), |part| part.why.to_string())
-        }
-    };
-    let reasons: BTreeSet<String> = why.nodes.iter().map(reason).collect();
-    reasons.into_iter().collect::<Vec<_>>().join("; ")
 }
 
 /// What stays active, or has still to stop, once a ticket is revoked.
@@ -429,7 +406,13 @@ mod tests {
         let off = r#"<rsc_location id="l" rsc="web" node="n1" score="-INFINITY"/>"#;
         let off = state(&mut cib(&format!("{WEB}{off}"), &node("", 7)));
         assert_eq!(off.failed, None);
-        assert_eq!(off.idle.unwrap(), "web is stopped: location constraint l");
+        assert_eq!(
+            crate::health::cure(&off.idle.unwrap()).0,
+            "web is stopped: location constraint l"
+        );
+        let standby =
+            state(&mut cib(WEB, &node(r#"<nvpair id="y" name="standby" value="on"/>"#, 7)));
+        assert_eq!(crate::health::cure(&standby.idle.unwrap()).1, Some("tierce cluster online n1"));
         assert_eq!(state(&mut cib(WEB, &node("", 0))).idle, None, "it runs");
     }
 

@@ -9,14 +9,17 @@ use tierce_cib::values::is_true;
 use tierce_cib::views::ties::{Hold, marked, ties};
 use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::{Explanation, Plan};
+use tierce_site::concerns;
 
-use super::{Known, Seen, granted, is_disabled, obstacles};
+use super::{Down, Known, Seen, granted, is_disabled};
 
 pub(super) struct Needs {
     /// The resources of each ticket.
     parts: BTreeMap<String, Vec<(String, Hold)>>,
     /// Resources that are changing their role, and on which node.
     between: BTreeSet<(String, String)>,
+    /// Node, resource and interface of the addresses without a carrier.
+    unplugged: Vec<[String; 3]>,
 }
 
 impl Needs {
@@ -41,7 +44,8 @@ impl Needs {
                 std::iter::successors(Some(op), |e| e.parent()).find_map(|e| e.attr("uname"))?;
             Some((rsc.to_owned(), node.to_owned()))
         });
-        Self { parts, between: between.collect() }
+        let unplugged = concerns::unplugged(doc).into_iter().map(|one| one.map(str::to_owned));
+        Self { parts, between: between.collect(), unplugged: unplugged.collect() }
     }
 
     /// Adds the parts that are down to what is known of a ticket.
@@ -56,35 +60,43 @@ impl Needs {
             };
             let serves =
                 |c: &Explanation| fits(c.role) && !c.failed && c.active_on.iter().any(steady);
+            let unplugged =
+                |node: &String| self.unplugged.iter().find(|[n, id, _]| n == node && id == name);
+            let ways: Option<Vec<_>> =
+                copies.iter().flat_map(|c| &c.active_on).map(unplugged).collect();
+            if let Some([node, _, interface]) = ways.and_then(|mut all| all.pop()).cloned() {
+                missing.push((Down::Unplugged { node, interface }, name));
+            }
             let Some(first) = copies.first().filter(|_| !copies.iter().any(serves)) else {
                 continue;
             };
             let mut places = copies.iter().flat_map(|copy| &copy.active_on);
             let why = if let Some(node) = places.find(|node| !known.online.contains(*node)) {
                 excused = true;
-                format!("was on {node}, which is lost")
+                Down::Lost { node: node.clone() }
             } else if known.disabled.contains(name) || copies.iter().any(is_disabled) {
                 excused = true;
-                format!("is disabled (target-role); tierce cluster start {name} starts it")
+                Down::Disabled { whole: name.clone() }
             } else if known.pending.contains(name) || copies.iter().any(|c| c.role != c.next_role) {
                 seen.changing = true;
-                "is being started or stopped".to_owned()
+                Down::Changing
             } else if copies.iter().any(|copy| copy.failed) {
                 excused = true;
-                "has failed and is not recovered yet".to_owned()
+                Down::Unrecovered
             } else if copies.iter().any(|copy| copy.role != "Stopped") {
-                "has no promoted copy".to_owned()
+                Down::Unpromoted
             } else if known.failures.contains(name) {
                 blamed.push(name.clone());
-                "has failed, and its cluster does not start it again".to_owned()
+                Down::Failed
             } else {
-                format!("is stopped: {}", obstacles(first))
+                Down::stopped(first)
             };
-            missing.push(format!("{name} {why}"));
+            missing.push((why, name));
         }
-        seen.missing = (!missing.is_empty()).then(|| missing.join(", "));
+        seen.missing = missing.iter().min().map(|(down, name)| down.told(name));
         if !blamed.is_empty() && !excused && !seen.changing {
-            seen.failed = seen.failed.take().or_else(|| seen.missing.clone());
+            seen.failed =
+                seen.failed.take().or_else(|| blamed.first().map(|name| Down::Failed.why(name)));
             seen.blamed.extend(blamed);
         }
     }

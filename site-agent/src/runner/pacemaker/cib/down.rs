@@ -1,0 +1,84 @@
+//! Why a part of a service is down, and what helps.
+
+use std::collections::BTreeSet;
+
+use tierce_cib::values::INFINITY;
+use tierce_scheduler::{Explanation, Fate, NodeReason};
+
+use crate::health::CURE;
+
+/// Causes sort before their effects, and only the first reason is reported.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Down {
+    Lost { node: String },
+    Unplugged { node: String, interface: String },
+    Disabled { whole: String },
+    Failed,
+    Unrecovered,
+    Changing,
+    Unpromoted,
+    Standby { node: String },
+    Barred { by: String },
+}
+
+impl Down {
+    /// What keeps a resource from every node.
+    pub(super) fn stopped(why: &Explanation) -> Self {
+        let rests = |node: &&NodeReason| matches!(node.fate, Fate::Unusable(why) if why.ends_with("standby"));
+        if let Some(node) = why.nodes.iter().find(rests) {
+            return Self::Standby { node: node.node.clone() };
+        }
+        let reason = |node: &NodeReason| match node.fate {
+            Fate::NotAsked => why.verdict.to_owned(),
+            Fate::Unusable(why) => why.to_owned(),
+            fate => {
+                let against = node.parts.iter().rev().find(|part| part.score <= -INFINITY);
+                against.map_or_else(|| fate.to_string(), |part| part.why.to_string())
+            }
+        };
+        let reasons: BTreeSet<String> = why.nodes.iter().map(reason).collect();
+        Self::Barred { by: reasons.into_iter().collect::<Vec<_>>().join("; ") }
+    }
+
+    pub(super) fn why(&self, name: &str) -> String {
+        match self {
+            Self::Lost { node } => {
+                format!("{name} was on {node}, which is lost and not known to be off")
+            }
+            Self::Unplugged { node, interface } => {
+                format!("{name} is on {interface} of {node}, which has no carrier")
+            }
+            Self::Disabled { .. } => format!("{name} is disabled (target-role)"),
+            Self::Failed => format!("{name} has failed, and its cluster does not start it again"),
+            Self::Unrecovered => format!("{name} has failed and is not recovered yet"),
+            Self::Changing => format!("{name} is being started or stopped"),
+            Self::Unpromoted => format!("no copy of {name} is promoted"),
+            Self::Standby { node } => {
+                format!("{name} has no node to run on, and {node} is on standby")
+            }
+            Self::Barred { by } => format!("{name} is stopped: {by}"),
+        }
+    }
+
+    /// The reason with its cure.
+    pub(super) fn told(&self, name: &str) -> String {
+        let next = match self {
+            Self::Lost { node } => {
+                format!("if you see that it is off: tierce cluster down {node} --note HOW_YOU_KNOW")
+            }
+            Self::Unplugged { node, .. } => {
+                format!("check the cable, or: tierce cluster standby {node}")
+            }
+            Self::Disabled { whole } => format!("tierce cluster start {whole}"),
+            Self::Failed | Self::Unrecovered => {
+                format!("repair it, then: tierce cluster cleanup {name}")
+            }
+            Self::Changing => "wait: tierce status --watch".to_owned(),
+            Self::Standby { node } => format!("tierce cluster online {node}"),
+            Self::Unpromoted | Self::Barred { .. } => {
+                format!("tierce cluster cib > cib.xml; tierce cib explain {name} cib.xml")
+            }
+        };
+        format!("{}{CURE}{next}", self.why(name))
+    }
+}

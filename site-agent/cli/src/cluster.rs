@@ -96,7 +96,6 @@ pub(crate) enum ClusterCommand {
         node: String,
     },
     /// Says that a node is off, where no device can: only after you have looked at the machine.
-    #[command(override_usage = "tierce cluster down [OPTIONS] --note <TEXT> --by <NAME> <NODE>")]
     Down {
         /// Its name.
         #[arg(value_name = "NODE")]

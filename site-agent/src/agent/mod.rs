@@ -340,6 +340,7 @@ impl Agent {
             MemberEvent::SwitchOff { site, sessions } => self.switch_off(site, sessions),
             MemberEvent::Reconfigured => {
                 self.follow_timing().await;
+                self.report_readiness(); // a new voter has not heard it yet
                 self.note_sites().await;
                 self.refresh_soon();
                 self.look_at_revocations_soon();

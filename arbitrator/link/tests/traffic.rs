@@ -279,7 +279,11 @@ async fn who_only_accepts_notices_that_nobody_answers_him_any_more() {
     wire.cut();
     let start = Instant::now();
     let (tenant, name) = (site.id.tenant.clone(), site.id.name.clone());
-    arb.link.send_datagram(&tenant, &name, Bytes::from_static(b"anybody?")).unwrap();
+    // A keep-alive that came just before the cut passes for the answer to the first one.
+    for _ in 0..2 {
+        let _ = arb.link.send_datagram(&tenant, &name, Bytes::from_static(b"anybody?"));
+        sleep(patient.dead_after / 2).await;
+    }
     let reason = arb
         .until("Down", |e| match e {
             LinkEvent::Down { reason, .. } => Some(reason),
@@ -408,4 +412,22 @@ async fn a_clean_shutdown_is_heard_at_once_and_a_removed_peer_is_left_alone() {
     assert!(took < Duration::from_secs(2), "{took:?}");
     assert_eq!(north.until("Down", down).await, DownReason::ClosedByPeer(Some(Refusal::Shutdown)));
     assert!(timeout(Duration::from_millis(300), south.events.recv()).await.is_err());
+}
+
+#[tokio::test]
+async fn a_dial_that_began_before_a_revocation_does_not_connect() {
+    let world = World::new("acme");
+    let arb = world.arbitrator("arb");
+    let wire = Wire::to(arb.addr()).await;
+    wire.cut();
+    let patient = Settings { dial_timeout: Duration::from_secs(8), ..fast() };
+    let mut site = Node::start(&world.member(Role::Site, "north"), patient);
+    site.dial(&arb.id, &[wire.addr]);
+    sleep(Duration::from_millis(50)).await;
+    world.ca.revoke(&tierce_link::pki::Revoke::Member(arb.id.name.clone())).unwrap();
+    std::fs::copy(world.ca_dir().join("crl.pem"), world.path("north").join("crl.pem")).unwrap();
+    site.link.reload_tenant(&world.tenant).unwrap();
+    wire.heal();
+    site.until_refused(tierce_link::Refusal::Revoked, tierce_link::RefusedBy::Us).await;
+    assert!(site.link.peers().is_empty());
 }

@@ -159,8 +159,12 @@ impl Inner {
     pub(super) async fn adopt(&self, us: &Name, conn: &Arc<Conn>) -> Result<(), Refusal> {
         let room = self.events.reserve().await.map_err(|_| Refusal::Shutdown)?;
         let peer = &conn.peer.identity;
-        let ours = self.tenants.get(&peer.tenant).ok_or(Refusal::UnknownTenant)?;
         let mut peers = lock(&self.peers);
+        // The handshake may have begun before a revocation. `drop_revoked` takes the same lock.
+        let ours = self.tenants.get(&peer.tenant).ok_or(Refusal::UnknownTenant)?;
+        if ours.revokes(&conn.peer) {
+            return Err(Refusal::Revoked);
+        }
         if self.stopped.load(Ordering::Relaxed) {
             return Err(Refusal::Shutdown);
         }

@@ -90,15 +90,8 @@ fn whole(w: &mut World) {
     w.run_for(5_000);
     w.risked.clear();
     for n in &w.nodes {
-        let voters = n
-            .member
-            .as_ref()
-            .expect("it is there")
-            .docket()
-            .expect("it is there")
-            .configuration()
-            .voters
-            .len();
+        let docket = n.member.as_ref().and_then(|m| m.docket()).expect("a formed member");
+        let voters = docket.configuration().voters.len();
         assert_eq!(voters, 2, "{}", tail(&w.log));
     }
     if w.holder_of(0, WEB).is_none() {
@@ -198,7 +191,8 @@ fn a_holder_that_reboots_alone_waits_for_the_other_site_or_for_force() {
 
 #[test]
 fn a_holder_that_is_alone_revokes_and_the_other_site_forces_without_an_overlap() {
-    for seed in seeds() {
+    // With seed 56, site a renews after it has heard the new leader and before it has its ledger.
+    for seed in seeds().chain([56]) {
         let mut w = cut_pair(seed);
         let revoke = |t| Command::ForceRevoke { name: ticket(t) };
         refused(&mut w, 1, revoke("web"), "at a:");

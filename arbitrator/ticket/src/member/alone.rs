@@ -205,6 +205,11 @@ impl Member {
     /// Asks the leader to record the revokes that this site has carried out alone.
     pub(super) fn record_revokes(&mut self, now: Now) {
         let (Some(docket), Some(holder)) = (self.docket(), self.holder()) else { return };
+        // A leader of a newer generation may have forced the ticket. The revoke would hit that grant.
+        let leaders = self.ledger().map(|ledger| ledger.ballot().generation());
+        if leaders > Some(docket.configuration().generation) {
+            return;
+        }
         let tickets = holder.withheld().filter_map(|id| docket.ticket(id));
         let open = tickets.filter(|t| matches!(t.holding, Holding::Held { handover: None, .. }));
         let names: Vec<TicketName> = open.map(|t| t.name.clone()).collect();

@@ -30,7 +30,8 @@ use crate::words::ms;
 /// What is looked at.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "The exit code is that of `tierce status --check`. If status is ok and another check is bad, it is 190. A weak check does not change it."
+    after_help = "The exit code is that of `tierce status --check`. If status is ok and another \
+                  check is bad, it is 190. A weak check does not change it."
 )]
 pub(crate) struct DoctorArgs {
     /// The agent's file [default: /etc/tierce/agent.toml].

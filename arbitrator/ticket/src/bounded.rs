@@ -7,12 +7,13 @@
 //! decoded first and refused then would hold 300 MB meanwhile: enough to end an arbitrator that
 //! serves a thousand other tenants. A list read here ends with an error at its bound.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
 use serde::Deserialize;
-use serde::de::{Deserializer, Error, SeqAccess, Visitor};
+use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use crate::entry::Entry;
 use crate::limits::{LONGEST, MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MOST_LOSSES};
@@ -64,6 +65,40 @@ pub(crate) fn entries<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<Entry>, D::
     // The largest batch may come with others that are empty.
     let (items, weight) = (MAX_APPEND_ENTRIES, MAX_BATCH_OPS + MAX_APPEND_ENTRIES);
     d.deserialize_seq(Bounded { items, weight, weigh: Entry::weight, of: PhantomData })
+}
+
+/// A map of at most `MAX` entries.
+pub(crate) fn map<'de, D, K, V, const MAX: usize>(d: D) -> Result<BTreeMap<K, V>, D::Error>
+where
+    D: Deserializer<'de>,
+    K: Deserialize<'de> + Ord,
+    V: Deserialize<'de>,
+{
+    d.deserialize_map(BoundedMap::<K, V, MAX>(BTreeMap::new()))
+}
+
+struct BoundedMap<K, V, const MAX: usize>(BTreeMap<K, V>);
+
+impl<'de, K, V, const MAX: usize> Visitor<'de> for BoundedMap<K, V, MAX>
+where
+    K: Deserialize<'de> + Ord,
+    V: Deserialize<'de>,
+{
+    type Value = BTreeMap<K, V>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at most {MAX} entries")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
+        while let Some((key, value)) = entries.next_entry()? {
+            if self.0.len() == MAX {
+                return Err(A::Error::invalid_length(MAX + 1, &self));
+            }
+            self.0.insert(key, value);
+        }
+        Ok(self.0)
+    }
 }
 
 struct Bounded<T, W> {

@@ -8,7 +8,7 @@ use crate::ids::{
     AttributeName, Incarnation, LogIndex, MemberName, SessionId, StoreId, Term, TicketId,
     TicketName,
 };
-use crate::limits::MAX_STATEMENTS;
+use crate::limits::{MAX_ADDRESSES, MAX_STATEMENTS};
 use crate::signature::Signed;
 use crate::timing::Timing;
 
@@ -41,7 +41,13 @@ pub enum Command {
     /// An operator's or a device's word that an ended session's nodes are down.
     ConfirmDown { site: MemberName, proof: Proof, note: Note },
     /// Admits a member that lost its store, or a new one (R5, R11).
-    Admit { name: MemberName, role: Role, store: StoreId, addresses: Vec<String> },
+    Admit {
+        name: MemberName,
+        role: Role,
+        store: StoreId,
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_ADDRESSES>")]
+        addresses: Vec<String>,
+    },
     /// Removes a voter (R11).
     Remove { name: MemberName },
     /// Changes the lease times.

@@ -40,6 +40,7 @@ pub struct MemberInfo {
     /// The store that this member number stands for (R5).
     pub store: StoreId,
     /// Where it is reached, `host:port`, best first; empty for one that only dials.
+    #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_ADDRESSES }>")]
     pub addresses: Vec<String>,
 }
 
@@ -51,8 +52,10 @@ pub struct Configuration {
     /// Prefix of all terms; grows only by disaster recovery.
     pub generation: Generation,
     /// Those whose promises and votes count.
+    #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
     pub voters: BTreeMap<MemberId, MemberInfo>,
     /// Those that receive the ledger and do not count yet.
+    #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_LEARNERS }>")]
     pub learners: BTreeMap<MemberId, MemberInfo>,
     /// The number that the next admitted member gets; numbers are never used again.
     pub next_member: MemberId,
@@ -127,6 +130,9 @@ impl Configuration {
     pub fn check(&self) -> Result<(), ConfigurationError> {
         if self.voters.is_empty() || self.voters.len() > limits::MAX_VOTERS {
             return Err(ConfigurationError::VoterCount(self.voters.len()));
+        }
+        if self.learners.len() > limits::MAX_LEARNERS {
+            return Err(ConfigurationError::Fixed("the bound on learners".to_owned()));
         }
         let mut names = BTreeSet::new();
         for (id, m) in self.members() {

@@ -14,6 +14,7 @@ use crate::ids::{
     AttributeName, Ballot, Incarnation, LogIndex, MemberId, MemberName, SessionId, Term, TicketId,
     TicketName,
 };
+use crate::limits;
 use crate::signature::{MemberKey, Signed};
 
 /// One entry of the ledger.
@@ -48,9 +49,7 @@ pub enum Payload {
     Configuration(Box<Configuration>),
     /// Decisions on sessions and tickets, applied in order and whole.
     Batch(
-        #[serde(
-            deserialize_with = "crate::bounded::list::<_, _, { crate::limits::MAX_BATCH_OPS }>"
-        )]
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_BATCH_OPS }>")]
         Vec<Op>,
     ),
 }
@@ -107,11 +106,13 @@ pub struct Policy {
     /// What dependents do on loss.
     pub loss: LossPolicy,
     /// Sites that may hold it, most wanted first; empty: all sites, by name.
+    #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_VOTERS }>")]
     pub prefer: Vec<MemberName>,
     /// After one automatic move it holds for this long; zero: no such window.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub one_move_per: Duration,
     /// Attributes that a site must have, with the value, to be granted the ticket.
+    #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_ATTRIBUTES }>")]
     pub require: BTreeMap<AttributeName, String>,
     /// Greatest replication lag of a site that may take over; `None`: not asked.
     #[serde(default, deserialize_with = "crate::bounded::maybe_duration")]
@@ -206,7 +207,11 @@ pub enum Op {
     /// A session ends by itself: it holds nothing any more.
     CloseSession { session: SessionId },
     /// A session is over; the votes are the evidence (R8).
-    Expire { session: SessionId, votes: Vec<FenceVote> },
+    Expire {
+        session: SessionId,
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_VOTERS }>")]
+        votes: Vec<FenceVote>,
+    },
     /// The ticket goes to this session; its term is this entry's index (R9).
     Grant { ticket: TicketId, to: SessionId, automatic: bool },
     /// Its holder gives the ticket up; stopped and confirmed (R17).
@@ -218,7 +223,12 @@ pub enum Op {
     /// The ticket is taken back from its live holder: from here on no voter extends it.
     TakeBack { ticket: TicketId, term: Term, note: Note },
     /// It has been taken back; the votes are the evidence.
-    ExpireTicket { ticket: TicketId, term: Term, votes: Vec<FenceVote> },
+    ExpireTicket {
+        ticket: TicketId,
+        term: Term,
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_VOTERS }>")]
+        votes: Vec<FenceVote>,
+    },
     /// Proof that every node of an ended session is down, for tickets that wait for one.
     ConfirmDown { session: SessionId, proof: Proof, note: Note },
     /// A ticket is made, or its policy changed.
@@ -237,7 +247,7 @@ pub enum Op {
     DeclareSite { site: MemberName, state: SiteState, note: Note },
     /// The keys of all voters. From here on, operations need signatures (R21).
     EnforceSignatures(
-        #[serde(deserialize_with = "crate::bounded::list::<_, _, { crate::limits::MAX_VOTERS }>")]
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_VOTERS }>")]
         Vec<MemberKey>,
     ),
     /// The key of a member that was admitted later.

@@ -14,6 +14,8 @@ pub const LAST_INDEX: u64 = (1 << 48) - (1 << 32);
 pub const LAST_NUMBER: u32 = u32::MAX / 2;
 /// Voters in all: three to seven by design; one and two only while members are being replaced.
 pub const MAX_VOTERS: usize = 7;
+/// Learners in all. An admission has one at a time, and a failed one can leave it behind.
+pub const MAX_LEARNERS: usize = 64;
 /// Tickets of one tenant. One grant is about ten bytes, so a batch of all fits into one entry.
 pub const MAX_TICKETS: usize = 16_384;
 /// Operations in one batch: the death of a site with every ticket, expire and grants, in one entry.

@@ -122,6 +122,12 @@ bugs! {
     SpeaksForOthers = "speaks-for-others" breaks "R20";
     /// A member that was removed is heard as one that nobody knows yet.
     RemovedIsHeard = "removed-is-heard" breaks "R20";
+    /// Anybody with a certificate can lead under a number that is not in use yet.
+    UnknownIsHeard = "unknown-is-heard" breaks "R20";
+    /// A removed member is believed when it says that another one was removed.
+    RemovedJudges = "removed-judges" breaks "R20";
+    /// A member is believed when it says how far another's store has come.
+    SightedForOthers = "sighted-for-others" breaks "R20";
     /// A release counts without its holder's signature.
     UnsignedRelease = "unsigned-release" breaks "R21";
     /// A session is closed without its owner's signature.

@@ -166,9 +166,6 @@ fn check(envelope: &Envelope) -> Result<(), WireError> {
 
 fn op_within_bounds(op: &Op) -> bool {
     match op {
-        Op::Expire { votes, .. } | Op::ExpireTicket { votes, .. } => {
-            votes.len() <= limits::MAX_VOTERS
-        }
         Op::Handover { note, .. }
         | Op::CancelHandover { note, .. }
         | Op::TakeBack { note, .. }
@@ -180,9 +177,7 @@ fn op_within_bounds(op: &Op) -> bool {
             value.as_ref().is_none_or(|v| v.len() <= limits::ATTRIBUTE_VALUE_BYTES)
         }
         Op::SetTicket { policy, .. } => {
-            policy.prefer.len() <= limits::MAX_VOTERS
-                && policy.require.len() <= limits::MAX_ATTRIBUTES
-                && policy.require.values().all(|v| v.len() <= limits::ATTRIBUTE_VALUE_BYTES)
+            policy.require.values().all(|v| v.len() <= limits::ATTRIBUTE_VALUE_BYTES)
         }
         _ => true,
     }
@@ -191,15 +186,13 @@ fn op_within_bounds(op: &Op) -> bool {
 fn command_within_bounds(command: &Command) -> bool {
     match command {
         Command::SetTicket { policy, .. } => {
-            policy.prefer.len() <= limits::MAX_VOTERS
-                && policy.require.len() <= limits::MAX_ATTRIBUTES
+            policy.require.values().all(|v| v.len() <= limits::ATTRIBUTE_VALUE_BYTES)
         }
         Command::SetAttribute { value, .. } => {
             value.as_ref().is_none_or(|v| v.len() <= limits::ATTRIBUTE_VALUE_BYTES)
         }
         Command::Admit { addresses, .. } => {
-            addresses.len() <= limits::MAX_ADDRESSES
-                && addresses.iter().all(|a| a.len() <= limits::ADDRESS_BYTES)
+            addresses.iter().all(|a| a.len() <= limits::ADDRESS_BYTES)
         }
         _ => true,
     }

@@ -96,7 +96,12 @@ fn a_message_of_very_many_small_operations_takes_no_more_memory_than_an_honest_o
     let short = |n: usize| -> Vec<Entry> {
         (0..n as u64).map(|i| entry(i, vec![Op::CloseSession { session: SessionId(1) }])).collect()
     };
+    let (role, store) =
+        (tierce_ticket::configuration::Role::Site, tierce_ticket::ids::StoreId([1; 16]));
+    let (name, addresses) = ("a".parse().unwrap(), vec![String::new(); 4 * many]);
+    let command = tierce_ticket::command::Command::Admit { name, role, store, addresses };
     for (what, message) in [
+        ("addresses", Message::Command { request: tierce_ticket::ids::RequestId(1), command }),
         ("one batch", append(vec![entry(1, ops.clone())])),
         ("many batches", append((0..60).map(|i| entry(i, ops[..30_000].to_vec())).collect())),
         ("many entries", append(short(many / 4))),

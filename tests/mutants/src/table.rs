@@ -46,7 +46,9 @@ pub(crate) fn finder(bug: Bug) -> Finder {
         Bug::RunsWhenNamed | Bug::ReleasedRunning => Scope("planned-move"),
         Bug::AnswersTwice => Duty("a member that has moved answers nobody where it was"),
         Bug::SpeaksForOthers => Duty("a site speaks for itself alone"),
-        Bug::RemovedIsHeard => Duty("a removed member leads nobody"),
+        Bug::RemovedIsHeard | Bug::UnknownIsHeard | Bug::RemovedJudges | Bug::SightedForOthers => {
+            Duty("a removed member leads nobody")
+        }
         Bug::UnsignedRelease
         | Bug::UnsignedClosing
         | Bug::UnsignedOpening

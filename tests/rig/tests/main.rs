@@ -1,5 +1,6 @@
 //! The rig and its lab keep their word.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
+mod hostile;
 mod lab;
 mod rig;

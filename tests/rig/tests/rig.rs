@@ -12,7 +12,7 @@ use tierce_rig::{Disk, Machine, Mono, Programs, Stop, Witness, own_mounts, until
 const SOON: Duration = Duration::from_secs(10);
 
 /// Whether this machine can run the test; says so when not.
-fn may_run() -> bool {
+pub(crate) fn may_run() -> bool {
     let why = if !nix::unistd::geteuid().is_root() {
         "it needs root: namespaces"
     } else if !std::path::Path::new("/dev/net/tun").exists() {
@@ -244,7 +244,7 @@ fn a_disk_is_back_as_soon_as_who_has_it_open_lets_go() {
 }
 
 /// The programs of the workspace: built here and now if they are not there yet.
-fn programs() {
+pub(crate) fn programs() {
     for name in ["tierce", "tierce-agent", "tierce-guard", "tierce-arbitrator"] {
         let folder = Programs::folder().unwrap();
         if folder.path(name).is_ok() {

@@ -41,7 +41,9 @@ pub struct Docket {
     configuration: Configuration,
     config_index: ConfigIndex,
     sessions: BTreeMap<SessionId, Session>,
+    #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_TICKETS }>")]
     tickets: BTreeMap<TicketId, Ticket>,
+    #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_TICKETS }>")]
     names: BTreeMap<TicketName, TicketId>,
     next_ticket: TicketId,
     sites: BTreeMap<MemberName, Site>,

@@ -4,8 +4,8 @@
 //! The certificate names the sender. Its number, and every site or session in the message, are
 //! claims: they must fit that name.
 
-use super::Formed;
 use super::commands::refuse;
+use super::{Formed, Member};
 use crate::command::{Command, Refusal, RefusalCode};
 use crate::configuration::Role;
 use crate::entry::Proof;
@@ -21,20 +21,63 @@ pub(super) enum Passage {
     Heard,
     /// No member that works sends it.
     Unheard,
+    /// Its sender may be a new member. Another member must confirm that the configuration changed.
+    Unconfirmed,
     /// A command that its sender may not give; it hears why.
     Refused(Refusal),
 }
 
-impl Formed {
+impl Member {
     /// Whether the member of this name, with this number, may say this.
     pub(super) fn may_say(&self, from: &MemberName, id: MemberId, message: &Message) -> Passage {
+        let Some(f) = &self.formed else { return Passage::Unheard };
+        match f.may_say(from, id, message) {
+            Passage::Unconfirmed if self.may_be_new(f, from) => Passage::Heard,
+            passage => passage,
+        }
+    }
+
+    /// Whether the ledger has removed this name. Its hello is answered, but not believed.
+    pub(super) fn was_removed(&self, name: &MemberName) -> bool {
+        self.formed.as_ref().is_some_and(|f| {
+            f.ledger.configuration().0.id_of(name).is_none()
+                && f.docket.former_members().any(|former| former == name)
+        })
+    }
+
+    /// Whether `from` is a member, or may have become one. Only those can report a removal.
+    pub(super) fn may_know_better(&self, from: &MemberName) -> bool {
+        self.formed.as_ref().is_some_and(|f| {
+            f.ledger.configuration().0.id_of(from).is_some() || self.may_be_new(f, from)
+        }) || is_planted(Bug::RemovedJudges)
+    }
+
+    /// Whether `from` can have been admitted without this member's knowledge.
+    fn may_be_new(&self, f: &Formed, from: &MemberName) -> bool {
+        let (configuration, index) = f.ledger.configuration();
+        let mut others = self.peers.keys().filter(|name| *name != from && !self.was_removed(name));
+        let newer = |name| self.peer_hello(name).is_some_and(|hello| hello.config_index > index);
+        // A known leader brings the news itself. Without one, `from` may be the only member left.
+        let led = f.ledger.leader().is_some_and(|leader| configuration.is_voter(leader));
+        others.any(newer) || !led && !self.was_removed(from) || is_planted(Bug::UnknownIsHeard)
+    }
+}
+
+impl Formed {
+    fn may_say(&self, from: &MemberName, id: MemberId, message: &Message) -> Passage {
         let heard = |may| if may { Passage::Heard } else { Passage::Unheard };
         let Some(member) = self.ledger.configuration().0.member(id) else {
-            // Numbers only grow: one that is missing below the next is a removed member's. Any other
-            // may lead members that this one does not know yet.
-            let removed = id < self.ledger.committed_configuration().0.next_member;
-            let may = !removed || is_planted(Bug::RemovedIsHeard);
-            return heard(may && matches!(message, Message::Ledger(_)));
+            if !matches!(message, Message::Ledger(_)) {
+                return Passage::Unheard;
+            }
+            let (committed, _) = self.ledger.committed_configuration();
+            // Numbers only grow: one that is missing below the next is a removed member's.
+            let removed = id < committed.next_member;
+            return if removed {
+                heard(is_planted(Bug::RemovedIsHeard))
+            } else {
+                Passage::Unconfirmed
+            };
         };
         if member.name != *from {
             return Passage::Unheard;

@@ -28,6 +28,7 @@ use crate::ids::{
 use crate::ledger::{LedgerRecord, Snapshot};
 use crate::limits;
 use crate::message::{Hello, HelloReply, Lane, Message};
+use crate::planted::{Bug, is_planted};
 use crate::time::{HolderTime, Now, VoterTime};
 
 /// Wall clocks that differ by more are reported.
@@ -73,11 +74,20 @@ impl Member {
     }
 
     pub(super) fn greet_all(&mut self) {
-        let up = self.peers.iter().filter(|(_, peer)| peer.up);
-        let names: Vec<MemberName> = up.map(|(name, _)| name.clone()).collect();
-        for name in &names {
+        for name in &self.connected_peers() {
             self.greet(name);
         }
+    }
+
+    /// The same with a rate limit, for a cause that comes from the network.
+    pub(super) fn ask_all_for_hello(&mut self, now: Now) {
+        for name in &self.connected_peers() {
+            self.ask_for_hello(now, name);
+        }
+    }
+
+    fn connected_peers(&self) -> Vec<MemberName> {
+        self.peers.iter().filter(|(_, peer)| peer.up).map(|(name, _)| name.clone()).collect()
     }
 
     pub(super) fn peer_down(&mut self, name: &MemberName) {
@@ -154,6 +164,7 @@ impl Member {
                 self.tell_readiness(Some(from));
             }
             Some((boot, _)) if boot != self.settings.boot => {}
+            Some(_) if self.was_removed(from) && !is_planted(Bug::RemovedJudges) => {}
             Some((_, HelloReply::Known)) => self.vouched_by(now, from),
             // For good. Somebody who is no member has no say in it.
             Some((_, HelloReply::Older { seen })) => {
@@ -167,7 +178,9 @@ impl Member {
                 if new || self.standing == Standing::Confirming {
                     self.alarm_once("stranger", Alarm::NotAdmitted { by: from.clone() });
                 }
-                self.hear_of_removal(cluster, hello.config_index);
+                if self.may_know_better(from) {
+                    self.hear_of_removal(cluster, hello.config_index);
+                }
             }
         }
     }

@@ -67,9 +67,11 @@ impl Member {
             }
             return;
         }
-        let passage = f.may_say(from, id, &message);
-        if passage == Passage::Unheard {
-            return;
+        let passage = self.may_say(from, id, &message);
+        match passage {
+            Passage::Unheard => return,
+            Passage::Unconfirmed => return self.ask_all_for_hello(now),
+            Passage::Heard | Passage::Refused(_) => {}
         }
         // What comes over a connection before any hello is no better (R5).
         if self.unheard(from) && !is_planted(Bug::HeardWithoutHello) {

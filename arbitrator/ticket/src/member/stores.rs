@@ -163,7 +163,8 @@ impl Member {
     pub(super) fn sight(&mut self, now: Now, from: &MemberName, id: MemberId, told: Age) {
         let Some(f) = &self.formed else { return };
         let Some(hello) = self.peers.get(from).and_then(|p| p.hello.as_ref()) else { return };
-        let its = f.ledger.configuration().0.member(id).map(|m| m.store);
+        let own = |m: &&MemberInfo| m.name == *from || is_planted(Bug::SightedForOthers);
+        let its = f.ledger.configuration().0.member(id).filter(own).map(|m| m.store);
         if its != Some(hello.store) && !is_planted(Bug::LateWordsCount) {
             return;
         }

@@ -41,7 +41,8 @@ pub const THIRD: usize = 2;
 pub const STRANGER: usize = 3;
 /// Where members listen.
 pub const PORT: u16 = 9930;
-const TENANT: &str = "rig";
+/// Name of the tenant.
+pub const TENANT: &str = "rig";
 
 /// The other site.
 pub fn other(site: usize) -> usize {

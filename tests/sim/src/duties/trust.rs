@@ -5,7 +5,7 @@ use tierce_ticket::durable::Age;
 use tierce_ticket::entry::Mode;
 use tierce_ticket::ids::{Ballot, Incarnation, LogIndex, MemberId, RequestId, SessionId, TicketId};
 use tierce_ticket::ledger::{Append, Ledger, LedgerMessage, Round};
-use tierce_ticket::member::{Input, Member};
+use tierce_ticket::member::{Input, Member, Standing};
 use tierce_ticket::message::{Envelope, HelloReply, Message};
 
 use crate::{World, name, policy, tail, ticket};
@@ -76,21 +76,37 @@ pub(super) fn removed() {
         round: Round(1),
     }));
     send(&mut w, 2, number, &append);
+    send(&mut w, 2, MemberId(99), &append);
     w.run_for(3_000);
     let ballot = w.nodes[0].member.as_ref().and_then(Member::ledger).map(Ledger::ballot);
     assert!(ballot < Some(Ballot(1_000)), "it has led: {ballot:?}");
 
-    // "I have seen your store further on."
-    let mut hello =
-        w.nodes[2].member.as_ref().and_then(|m| m.peer_hello(&name("a"))).expect("it runs").clone();
-    for i in [0, 1] {
-        let boot = w.nodes[i].member.as_ref().expect("it runs").settings().boot;
-        let seen = Age { opened: 99, written: 1_000_000 };
-        hello.reply = Some((boot, HelloReply::Older { seen }));
-        hello.boot = Incarnation([9; 16]);
-        send(&mut w, 2, number, &Message::Hello(hello.clone()));
+    // It says that the others have older stores, and that they are no members.
+    let hello_of = |w: &World, site| {
+        let heard = w.nodes[3].member.as_ref().and_then(|m| m.peer_hello(&name(site)));
+        heard.expect("it is connected").clone()
+    };
+    let seen = Age { opened: 99, written: 1_000_000 };
+    for reply in [HelloReply::Older { seen }, HelloReply::Stranger] {
+        for site in ["a", "b"] {
+            let mut hello = hello_of(&w, site);
+            hello.reply = Some((hello.boot, reply));
+            hello.boot = Incarnation([9; 16]);
+            hello.config_index.0 += 1_000;
+            send(&mut w, 2, number, &Message::Hello(hello));
+        }
     }
+
+    // It repeats b's hello with more records, so that b looks like an older copy after a restart.
+    let (_, of_b) = w.nodes[1].member.as_ref().and_then(Member::identity).expect("it runs");
+    let hello = Message::Hello(hello_of(&w, "b"));
+    send(&mut w, 2, of_b, &hello);
+    send(&mut w, 2, of_b, &hello);
+    w.crash(1);
+    w.start(1);
     w.run_for(3_000);
     assert_eq!(w.runs_at(WEB), Some("a"), "{}", tail(&w.log));
-    assert!([0, 1].iter().all(|i| w.nodes[*i].member.is_some()));
+    for node in &w.nodes[..2] {
+        assert_eq!(node.member.as_ref().map(Member::standing), Some(&Standing::TakingPart));
+    }
 }

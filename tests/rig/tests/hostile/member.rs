@@ -1,0 +1,177 @@
+//! An intruder on a member's machine. It has that member's certificate, store and signing key, and
+//! sends any message, in any name, at any rate.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+use tierce_link::{Identity, Link, LinkEvent, PeerSpec, Role, Settings, TenantQuota};
+use tierce_rig::net::Net;
+use tierce_rig::tierce::{Cluster, NAMES, PORT, TENANT, THIRD};
+use tierce_rig::until;
+use tierce_store::{Owner, Store};
+use tierce_ticket::configuration;
+use tierce_ticket::durable::{Age, Record};
+use tierce_ticket::entry::{Entry, Op, Payload};
+use tierce_ticket::ids::{
+    Ballot, ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, StoreId,
+};
+use tierce_ticket::ledger::{Append, LedgerMessage, Round};
+use tierce_ticket::message::{Envelope, Hello, Message};
+use tierce_ticket::signature::{PublicKey, Scheme, Signature, Signed, Statement};
+use tierce_wire::Version;
+use tokio::runtime::{Builder, Runtime};
+
+use super::SOON;
+
+pub(super) struct Hostile {
+    pub(super) number: MemberId,
+    pub(super) hello: Hello,
+    cluster: ClusterId,
+    key: Key,
+    link: Link,
+    /// All messages so far, with their senders.
+    heard: Arc<Mutex<Vec<(Identity, Message)>>>,
+    _runtime: Runtime,
+}
+
+fn identity(member: usize) -> Identity {
+    let role = if member == THIRD { Role::Arbitrator } else { Role::Site };
+    Identity::new(TENANT, role, NAMES[member]).unwrap()
+}
+
+impl Hostile {
+    /// Kills a member's daemon and greets the others in its place.
+    pub(super) fn take_over(rig: &mut Cluster, member: usize) -> Self {
+        rig.kill_daemon(member);
+        let (dir, role) = match rig.path(NAMES[member]) {
+            dir if member == THIRD => {
+                (dir.join("tenants").join(TENANT), configuration::Role::Arbitrator)
+            }
+            dir => (dir, configuration::Role::Site),
+        };
+        let owner = Owner { tenant: TENANT.to_owned(), member: NAMES[member].to_owned() };
+        let (_, store) = until(SOON, || Store::open(&dir.join("store"), &owner).ok()).unwrap();
+        let stolen = store.records.iter().find_map(|record| {
+            let (Record::Identity { cluster, me }, seed) =
+                postcard::take_from_bytes(&record.payload).ok()?
+            else {
+                return None;
+            };
+            Some((cluster, me, Key(Ed25519KeyPair::from_seed_unchecked(seed).ok()?)))
+        });
+        let (cluster, number, key) = stolen.unwrap();
+
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let bind = || {
+            let _inside = runtime.enter();
+            let settings = Settings::for_period(Duration::from_millis(100), 20);
+            Link::bind((Net::address(member), PORT).into(), settings).unwrap()
+        };
+        let (link, mut events) = rig.net().space(member).with(bind).unwrap();
+        link.add_tenant(&dir.join("pki"), TenantQuota::default()).unwrap();
+        if member != THIRD {
+            let addresses = vec![format!("{}:{PORT}", Net::address(THIRD))];
+            link.add_peer(PeerSpec { identity: identity(THIRD), addresses }).unwrap();
+        }
+        let heard = Arc::new(Mutex::new(Vec::new()));
+        let log = heard.clone();
+        runtime.spawn(async move {
+            while let Some(event) = events.recv().await {
+                if let LinkEvent::Frame { peer, bytes } | LinkEvent::Datagram { peer, bytes } =
+                    event
+                {
+                    let message = tierce_wire::decode(&bytes).unwrap().envelope.message;
+                    log.lock().unwrap().push((peer, message));
+                }
+            }
+        });
+        let hello = Hello {
+            role,
+            store: StoreId(store.store_id.0),
+            opened: store.incarnation,
+            boot: Incarnation([6; 16]),
+            digest: [0; 16],
+            config_index: ConfigIndex::default(),
+            wall_ms: 0,
+            reply: None,
+        };
+        let hostile = Self { number, hello, cluster, key, link, heard, _runtime: runtime };
+        hostile.send(number, &Message::Hello(hostile.hello.clone()));
+        hostile.wait_for(|message| matches!(message, Message::Ledger(LedgerMessage::Append(_))));
+        hostile
+    }
+
+    /// Sends a message to both other members, under any member's number.
+    pub(super) fn send(&self, from: MemberId, message: &Message) {
+        until(SOON, || (self.link.peers().len() == 2).then_some(())).expect("both are connected");
+        let (cluster, age, message) = (self.cluster, Age::default(), message.clone());
+        let envelope = Envelope { cluster, from, age, message };
+        assert_eq!(self.send_frame(&tierce_wire::encode(Version::V3, 0, &envelope).unwrap()), 2);
+    }
+
+    /// Sends any bytes to all that are connected. Returns how many queues took them.
+    pub(super) fn send_frame(&self, bytes: &[u8]) -> usize {
+        let send = |to: Identity| self.link.send_frame(&to.tenant, &to.name, bytes.to_vec().into());
+        self.link.peers().into_iter().filter_map(|peer| send(peer.identity).ok()).count()
+    }
+
+    /// Claims the lead and commits `ops` behind the entry `last`.
+    pub(super) fn decide(&self, from: MemberId, last: LogIndex, ops: &[Op]) {
+        let ballots =
+            self.heard.lock().unwrap().iter().fold(0, |most, (_, message)| match message {
+                Message::Ledger(message) => most.max(message.ballot().0),
+                _ => most,
+            });
+        let (ballot, index) = (Ballot(ballots + 10), last.next());
+        // It tries each ballot that the last entry can have.
+        for prev_ballot in (0..ballot.0).map(Ballot) {
+            let payload = Payload::Batch(ops.to_vec());
+            let entries = vec![Entry { index, ballot, wall_ms: 0, payload }];
+            let (prev_index, commit, round) = (last, index, Round(1));
+            let append = Append { ballot, prev_index, prev_ballot, entries, commit, round };
+            self.send(from, &Message::Ledger(LedgerMessage::Append(append)));
+        }
+    }
+
+    /// Signs with its own key, under any member's number.
+    pub(super) fn sign(&self, by: MemberId, statement: Statement) -> Signed {
+        Signed::new(&self.key, self.cluster, by, statement)
+    }
+
+    /// The last hello of another member.
+    pub(super) fn hello_of(&self, member: usize) -> Hello {
+        let heard = self.heard.lock().unwrap();
+        let hello = heard.iter().rev().find_map(|(from, message)| match message {
+            Message::Hello(hello) if *from == identity(member) => Some(hello.clone()),
+            _ => None,
+        });
+        hello.unwrap()
+    }
+
+    /// Waits until it has heard such a message.
+    #[track_caller]
+    pub(super) fn wait_for(&self, wanted: impl Fn(&Message) -> bool) {
+        let heard = || self.heard.lock().unwrap().iter().any(|(_, m)| wanted(m)).then_some(());
+        until(SOON, heard).expect("the message comes");
+    }
+}
+
+#[derive(Debug)]
+struct Key(Ed25519KeyPair);
+
+impl Scheme for Key {
+    fn public_key(&self) -> PublicKey {
+        PublicKey(self.0.public_key().as_ref().try_into().unwrap())
+    }
+
+    fn sign(&self, bytes: &[u8]) -> Signature {
+        let mut signature = Signature::default();
+        signature.0.as_flattened_mut().copy_from_slice(self.0.sign(bytes).as_ref());
+        signature
+    }
+
+    fn verify(&self, _: &PublicKey, _: &[u8], _: &Signature) -> bool {
+        unreachable!("an intruder checks nothing")
+    }
+}

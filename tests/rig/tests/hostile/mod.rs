@@ -1,0 +1,149 @@
+//! A hostile member against real daemons. The service at paris must not notice it.
+
+mod member;
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use tierce_rig::tierce::{Cluster, Lease, NAMES, Options, THIRD};
+use tierce_rig::until;
+use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::durable::Age;
+use tierce_ticket::entry::{FenceTarget, Op, Proof};
+use tierce_ticket::ids::{LogIndex, MemberId, RequestId, SessionId, Term, TicketId};
+use tierce_ticket::message::{Hello, HelloReply, Message};
+use tierce_ticket::signature::Statement;
+use tierce_ticket::timing::{Profile, Timing};
+use tierce_wire::control::{Ask, StatusView};
+
+use member::Hostile;
+
+const SOON: Duration = Duration::from_secs(30);
+const PARIS: usize = 0;
+const ROME: usize = 1;
+const WEB: TicketId = TicketId(1);
+
+struct Scene {
+    hostile: Hostile,
+    rig: Cluster,
+    term: Term,
+}
+
+impl Scene {
+    /// Paris serves, and then an intruder takes this member over. `None`: the test is skipped.
+    fn new(member: usize) -> Option<Self> {
+        if !crate::rig::may_run() {
+            return None;
+        }
+        crate::rig::programs();
+        let lease = Lease { promise: Profile::Lan.timing().promise, profile: "lan", timing: "" };
+        let mut rig = Cluster::start(Options { lease, ..Options::one_ticket("web", 25) }).unwrap();
+        rig.finish_upgrade().unwrap();
+        let term = Term(rig.grant("web", PARIS).unwrap());
+        rig.calm("web").unwrap();
+        let hostile = Hostile::take_over(&mut rig, member);
+        Some(Self { hostile, rig, term })
+    }
+
+    fn status(&self) -> StatusView {
+        self.rig.status(PARIS).unwrap_or_else(|| panic!("{}", self.rig.tails()))
+    }
+
+    /// A site's member number and session.
+    fn site(&self, site: usize) -> (MemberId, SessionId) {
+        let view = self.status().members.into_iter().find(|m| m.name == NAMES[site]).unwrap();
+        (MemberId(view.number), SessionId(view.session.unwrap()))
+    }
+
+    fn decide(&self, from: MemberId, ops: &[Op]) {
+        sleep(Duration::from_millis(300)); // the last entry reaches everybody
+        self.hostile.decide(from, LogIndex(self.status().applied), ops);
+    }
+
+    fn command(&self, from: MemberId, command: Command) {
+        self.hostile.send(from, &Message::Command { request: RequestId(1), command });
+    }
+
+    /// After a whole lease, the service has never stopped at paris and never run at rome.
+    #[track_caller]
+    fn assert_undisturbed(&self) {
+        sleep(self.rig.options().lease.promise);
+        let (status, logs) = (self.status(), self.rig.tails());
+        assert_eq!(self.rig.lives("web").map(|lives| lives.len()), [1, 0], "{logs}");
+        assert_eq!(status.tickets[0].term, Some(self.term.0), "{logs}");
+        assert_eq!(status.standing, "taking-part", "{logs}");
+        until(SOON, || self.rig.witness(PARIS, "web").runs().then_some(())).expect(&logs);
+    }
+}
+
+#[test]
+fn an_arbitrator_cannot_give_a_ticket_away_by_asking_or_by_leading() {
+    let Some(scene) = Scene::new(THIRD) else { return };
+    let (Scene { hostile, .. }, term) = (&scene, scene.term);
+    let ((paris, session), (_, at_rome)) = (scene.site(PARIS), scene.site(ROME));
+    let release = Statement::Release { session, tickets: vec![(WEB, term)] };
+    for from in [hostile.number, paris] {
+        scene.command(from, Command::Released { ticket: WEB, session, term });
+        scene.command(from, Command::CloseSession { session });
+        let target = FenceTarget::Session(session);
+        hostile.send(from, &Message::FenceRequest { target, device_proof: true });
+        let off = hostile.sign(from, Statement::Down { session, proof: Proof::Fenced });
+        hostile.send(from, &Message::Signed(off));
+    }
+    hostile.wait_for(|m| matches!(m, Message::CommandDone { outcome: Outcome::Refused(_), .. }));
+
+    let signed = |by| Op::Signed(Box::new(hostile.sign(by, release.clone())));
+    let ops = [
+        signed(hostile.number),
+        signed(paris),
+        Op::Release { ticket: WEB, session, term },
+        Op::CloseSession { session },
+        Op::Grant { ticket: WEB, to: at_rome, automatic: false },
+    ];
+    scene.decide(hostile.number, &ops);
+    let alarmed = || scene.status().alarms.iter().any(|a| a.text.contains("forges")).then_some(());
+    until(SOON, alarmed).unwrap_or_else(|| panic!("{}", scene.rig.tails()));
+    scene.assert_undisturbed();
+}
+
+#[test]
+fn a_removed_site_has_no_say_even_if_nobody_revokes_its_certificate() {
+    let Some(scene) = Scene::new(ROME) else { return };
+    let (Scene { hostile, rig, .. }, term) = (&scene, scene.term);
+    std::fs::remove_dir_all(rig.path("ca")).unwrap();
+    rig.must(PARIS, &Ask::RemoveMember { member: NAMES[ROME].to_owned() }).unwrap();
+
+    for from in [hostile.number, scene.site(PARIS).0, MemberId(99)] {
+        scene.command(from, Command::Revoke { name: "web".parse().unwrap(), note: String::new() });
+        scene.decide(from, &[Op::Handover { ticket: WEB, term, to: None, note: String::new() }]);
+    }
+    let seen = Age { opened: 99, written: 1 << 20 };
+    for verdict in [HelloReply::Older { seen }, HelloReply::Stranger] {
+        for member in [PARIS, THIRD] {
+            let reply = Some((hostile.hello_of(member).boot, verdict));
+            let mut hello = Hello { reply, ..hostile.hello.clone() };
+            hello.config_index.0 = 1_000;
+            hostile.send(hostile.number, &Message::Hello(hello));
+        }
+    }
+    scene.assert_undisturbed();
+}
+
+#[test]
+fn impossible_values_and_a_flood_of_frames_stop_no_daemon() {
+    let Some(mut scene) = Scene::new(ROME) else { return };
+    let (own, usual) = (scene.hostile.number, Profile::Lan.timing());
+    scene.command(own, Command::SetTiming(Timing { promise: Duration::MAX, ..usual }));
+    scene.command(own, Command::SetTiming(Timing { election: Duration::MAX, ..usual }));
+    let (target, wait) = (FenceTarget::Session(scene.site(PARIS).1), Some(Duration::MAX));
+    scene.hostile.send(own, &Message::FenceReply { target, vote: None, wait });
+
+    let (begun, mut frames) = (Instant::now(), 0);
+    while begun.elapsed() < usual.promise {
+        frames += (0..100).map(|_| scene.hostile.send_frame(&[])).sum::<usize>();
+        sleep(Duration::from_millis(1));
+    }
+    assert!(frames > 5_000, "{frames}");
+    scene.assert_undisturbed();
+    assert!(scene.rig.runs(THIRD));
+}

@@ -136,6 +136,9 @@ pub struct QuotaArgs {
     /// Bytes of its store; more are reported, twice as many stop the tenant here.
     #[arg(long, value_name = "N")]
     pub store_bytes: Option<u64>,
+    /// Bytes of memory; more stop the tenant here, and it starts again after a pause.
+    #[arg(long, value_name = "N")]
+    pub memory_bytes: Option<usize>,
 }
 
 impl QuotaArgs {
@@ -150,6 +153,7 @@ impl QuotaArgs {
         set(&mut quota.frames_per_second, self.frames_per_second);
         set(&mut quota.max_tickets, self.max_tickets);
         set(&mut quota.store_bytes, self.store_bytes);
+        set(&mut quota.memory_bytes, self.memory_bytes);
     }
 }
 

@@ -314,6 +314,9 @@ fn run(args: &RunArgs, ground: Ground) -> Result<ExitCode, Trouble> {
             ready: AtomicBool::new(false),
         });
         report::answer(&shared);
+        if !tierce_link::memory::Metered::is_installed() {
+            tracing::info!("memory budgets are off: only the program tierce-arbitrator has them");
+        }
         let listen = shared.roster.host.local_addr();
         let http_at = metrics.as_ref().and_then(|m| m.local_addr().ok());
         let shown = |a: Option<SocketAddr>| a.map_or("none".to_owned(), |a| a.to_string());

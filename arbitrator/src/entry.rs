@@ -22,7 +22,7 @@ pub(crate) struct Noted {
 /// Why a tenant is not served, and what could change that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// The disk failed under it or is full: tried again by itself, as soon as there is room.
+    /// Its member failed, or the disk is full: tried again by itself, as soon as there is room.
     Disk,
     /// Its certificate or folder: tried again when the files change.
     Files,

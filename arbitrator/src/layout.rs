@@ -35,7 +35,7 @@ const MAX_LOCK_BYTES: u64 = 64 << 10;
 ///
 /// Connections, datagrams and frames are enforced by the link. Tickets and store are the tenant's own
 /// decisions, which a voter cannot refuse without being another voter than its peers: they are
-/// reported when over the quota. Only a store over twice its quota stops the tenant's member, since
+/// reported when over the quota. A store over twice its quota stops the tenant's member, since
 /// the disk is everybody's, and a stopped voter is a safe one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -50,6 +50,8 @@ pub struct Quota {
     pub max_tickets: u32,
     /// Bytes of the store.
     pub store_bytes: u64,
+    /// Bytes of heap memory. The tenant's member stops when it holds more.
+    pub memory_bytes: usize,
 }
 
 impl Default for Quota {
@@ -62,6 +64,7 @@ impl Default for Quota {
             frames_per_second: 2_000,
             max_tickets: 16_384,
             store_bytes: 512 << 20,
+            memory_bytes: 256 << 20,
         }
     }
 }
@@ -85,8 +88,8 @@ impl Quota {
         {
             return Err("connections, datagrams and frames per second must be above zero");
         }
-        if self.store_bytes < 1 << 20 {
-            return Err("the store needs a quota of 1 MiB at least");
+        if self.store_bytes < 1 << 20 || self.memory_bytes < 1 << 20 {
+            return Err("store and memory each need a quota of 1 MiB at least");
         }
         Ok(())
     }

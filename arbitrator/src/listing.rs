@@ -24,7 +24,10 @@ pub(crate) struct Listed {
     over_quota: Option<u64>,
     /// Frames that waited because they were beyond its quota.
     delayed: Option<u64>,
+    /// Messages refused because its memory budget had no room for them.
+    over_memory: Option<u64>,
     store_bytes: u64,
+    memory_bytes: Option<u64>,
     certificate: Option<Certificate>,
     quota: Option<Quota>,
     /// The most memory for received messages that wait for the voter.
@@ -79,7 +82,9 @@ impl Listed {
             refused: view.map(|v| v.refused),
             over_quota: view.map(|v| v.over_quota),
             delayed: view.map(|v| v.delayed),
+            over_memory: view.map(|v| v.over_memory),
             store_bytes: dir.store_bytes(),
+            memory_bytes: view.and_then(|v| v.memory_bytes),
             certificate,
             quota: dir.quota().ok(),
             inbox_bytes: TENANT_PLACES as usize * PLACE_BYTES,
@@ -114,6 +119,7 @@ fn limited(t: &Listed) -> String {
         (t.refused, "connections refused"),
         (t.over_quota, "datagrams dropped"),
         (t.delayed, "frames delayed"),
+        (t.over_memory, "messages refused for lack of memory"),
     ];
     let parts: Vec<String> = parts
         .iter()
@@ -132,9 +138,9 @@ pub(crate) fn table(tenants: &[Listed]) -> String {
         "CONNECTED",
         "TICKETS",
         "STORE (KiB)",
+        "MEMORY (KiB)",
         "DATAGRAMS/S",
         "FRAMES/S",
-        "INBOX (KiB)",
         "RENEWALS",
         "LIMITED",
         "CERTIFICATE",
@@ -148,9 +154,9 @@ pub(crate) fn table(tenants: &[Listed]) -> String {
             of(t.connected.map(u64::from), t.quota.map(|q| q.max_connections as u64)),
             of(t.tickets.map(u64::from), t.quota.map(|q| q.max_tickets.into())),
             of(Some(t.store_bytes / 1024), t.quota.map(|q| q.store_bytes / 1024)),
+            of(t.memory_bytes.map(|n| n / 1024), t.quota.map(|q| q.memory_bytes as u64 / 1024)),
             t.quota.map_or("-".to_owned(), |q| format!("max {}", q.datagrams_per_second)),
             t.quota.map_or("-".to_owned(), |q| format!("max {}", q.frames_per_second)),
-            format!("max {}", t.inbox_bytes / 1024),
             t.renewals.map_or("-".to_owned(), |n| n.to_string()),
             limited(t),
             t.certificate_words(),

@@ -2,6 +2,11 @@
 
 use std::process::ExitCode;
 
+use tierce_link::memory::Metered;
+
+#[global_allocator]
+static HEAP: Metered = Metered;
+
 fn main() -> ExitCode {
     tierce_trace::abort_on_panic();
     tierce_arbitrator::run(std::env::args_os())

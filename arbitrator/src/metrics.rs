@@ -6,6 +6,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use tierce_link::memory::Account;
 use tierce_link::{CountersSnapshot, Refusal};
 use tierce_metrics::arbitrator as list;
 use tierce_metrics::{Metric, Page};
@@ -66,6 +67,7 @@ fn each_tenant(page: &mut Page, all: &[Seen]) {
     sums(&list::TICKETS, &|t| t.tickets.into());
     sums(&list::TICKETS_UNHELD, &|t| t.unheld.into());
     sums(&list::STORE, &|t| t.store_bytes as f64);
+    sums(&list::MEMORY, &|t| Account::of(&t.name).used() as f64);
     sums(&list::OVER_QUOTA, &|t| flag(t.over_quota));
     sums(&list::APPLIED, &|t| t.applied as f64);
     sums(&list::JOURNAL_WRITE, &|t| t.stats.persist_us as f64 / 1e6);

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use tierce_link::memory::Account;
 use tierce_link::{CertInfo, LinkError, PkiError};
 use tierce_member::{Host, HostError, MemberEvent, MemberHandle, MemberOptions, OLDER_STORE};
 use tierce_store::StoreError;
@@ -124,7 +125,7 @@ impl Roster {
                 Ok(quota) => {
                     let link_part = self.with(name, |e| e.quota.link() == quota.link());
                     if link_part == Some(true) {
-                        self.with(name, |e| e.quota = quota);
+                        self.set_quota(name, quota);
                         return;
                     }
                     tracing::info!(tenant = name, "new quotas; its member starts anew");
@@ -136,6 +137,11 @@ impl Roster {
             }
         }
         let _ = self.start(name).await;
+    }
+
+    fn set_quota(&self, name: &str, quota: Quota) {
+        Account::of(name).set_budget(quota.memory_bytes);
+        self.with(name, |e| e.quota = quota);
     }
 
     /// Takes in a tenant whose folder is in its place; for commands.
@@ -169,7 +175,7 @@ impl Roster {
         let files = Stamp::of(&dir.pki());
         let started = match dir.quota() {
             Ok(quota) => {
-                self.with(name, |e| e.quota = quota);
+                self.set_quota(name, quota);
                 self.start_member(name, &dir, quota).await
             }
             Err(e) => Err(e),
@@ -226,7 +232,9 @@ impl Roster {
         loop {
             attempt += 1;
             let (host, dir, tenant) = (self.host.clone(), dir.clone(), name.to_owned());
-            let work = move || contain(|| start_blocking(&host, &dir, &tenant, quota));
+            let account = Account::of(name);
+            let start = move || start_blocking(&host, &dir, &tenant, quota);
+            let work = move || contain(|| account.charge(start));
             let result = match tokio::task::spawn_blocking(work).await {
                 Ok(Ok(result)) => result,
                 Ok(Err(broken)) => {

@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime};
 
+use tierce_link::memory::{Account, Metered};
 use tierce_link::{Tenant, TenantCountersSnapshot};
 use tierce_member::{MemberHandle, StatsView};
 use tierce_ticket::docket::{Docket, Ticket};
@@ -51,6 +52,7 @@ impl Seen {
             "" => self.word.to_owned(),
             because => format!("{}: {because}", self.word),
         };
+        let account = Account::of(&self.name);
         TenantView {
             name: self.name.clone(),
             state,
@@ -61,6 +63,8 @@ impl Seen {
             over_quota: self.limited.datagrams_over_quota,
             delayed: self.limited.frames_delayed,
             store_bytes: self.store_bytes,
+            memory_bytes: Metered::is_installed().then(|| account.used() as u64),
+            over_memory: account.refused() as u64,
         }
     }
 }

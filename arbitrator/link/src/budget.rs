@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::bucket::Bucket;
 use crate::counters::{Counters, TenantCounters};
-use crate::limits::{FRAME_TOKEN_BYTES, PLACE_BYTES, TENANT_PLACES, TenantQuota};
+use crate::limits::{FRAME_TOKEN_BYTES, PLACE_BYTES, TENANT_PLACES, TENANT_REPORTS, TenantQuota};
 use crate::sync::lock;
 
 /// One tenant's budget and what is counted of its use; kept for as long as the tenant is on the
@@ -20,6 +20,7 @@ use crate::sync::lock;
 #[derive(Debug)]
 pub(crate) struct Budget {
     pub(crate) counters: TenantCounters,
+    pub(crate) reports: Semaphore,
     frames: Mutex<Bucket>,
     places: Arc<Semaphore>,
 }
@@ -41,6 +42,7 @@ impl Budget {
         let frames = Bucket::new(Instant::now(), quota.frames_per_second, quota.frames_per_second);
         Self {
             counters: TenantCounters::default(),
+            reports: Semaphore::new(TENANT_REPORTS),
             frames: Mutex::new(frames),
             places: Arc::new(Semaphore::new(TENANT_PLACES as usize)),
         }

@@ -33,6 +33,7 @@ pub mod join;
 pub mod lease;
 pub mod limits;
 pub mod link;
+pub mod memory;
 pub mod pki;
 pub mod relay;
 pub mod report;

@@ -53,7 +53,9 @@ pub const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest message of that protocol.
 pub const MAX_VERDICT_MESSAGE_BYTES: usize = 128;
 /// Reports that are made at once; each reads recordings and packs them.
-pub const MAX_CONCURRENT_REPORTS: usize = 2;
+pub const MAX_CONCURRENT_REPORTS: usize = 3;
+/// One tenant's share of them.
+pub const TENANT_REPORTS: usize = 2;
 /// Time that one report may take, on either side: tens of megabytes over a slow line.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Who is not reached within this time has no part in a report.

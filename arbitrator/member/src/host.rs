@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use tierce_link::memory::Account;
 use tierce_link::pki::KEY_FILE;
 use tierce_link::{
     Identity, Link, LinkError, LinkEvent, Name, PeerStatus, Refusal, RefusedBy, Role as LinkRole,
@@ -341,7 +342,7 @@ impl Host {
             }
             let _ = link.remove_tenant(&identity.tenant);
         };
-        tokio::spawn(running.instrument(span));
+        tokio::spawn(Account::of(&options.tenant).charge_task(running.instrument(span)));
         (MemberHandle::new(input, stats), events)
     }
 

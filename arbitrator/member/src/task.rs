@@ -422,7 +422,9 @@ impl Task {
         if matches!(decoded.envelope.message, Message::Renew(_)) {
             Stats::bump(&self.stats.renewals_answered);
         }
-        self.step(Input::Received { from, envelope: decoded.envelope });
+        if self.has_room_for(&decoded.envelope.message) {
+            self.step(Input::Received { from, envelope: decoded.envelope });
+        }
     }
 
     fn completed(&mut self, done: Done) {

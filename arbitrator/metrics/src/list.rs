@@ -79,6 +79,7 @@ pub mod arbitrator {
         TICKETS = Gauge "tierce_tickets" ["tenant"] "Tickets in the ledger";
         TICKETS_UNHELD = Gauge "tierce_tickets_unheld" ["tenant"] "Tickets that should have a holder and have none; 0 without a majority, which then nobody here knows";
         STORE = Gauge "tierce_tenant_store_bytes" ["tenant"] "Size of the store";
+        MEMORY = Gauge "tierce_tenant_memory_bytes" ["tenant"] "Heap memory that the tenant holds";
         OVER_QUOTA = Gauge "tierce_tenant_over_quota" ["tenant"] "1 while tickets or store are over the tenant's quota";
         CERTIFICATE = Gauge "tierce_cert_expiry_timestamp_seconds" ["tenant"] "When the arbitrator's certificate for the tenant ends, Unix time";
         APPLIED = Gauge "tierce_ledger_applied" ["tenant"] "Index of the last entry applied";

@@ -68,8 +68,8 @@ fn write_durably(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     file.sync_data()
 }
 
-/// Keeps the newest dumps of this process, and the one just written in any case: after the wall
-/// clock stepped back its name sorts first. A file that will not go is tried again next time.
+/// Removes the oldest dumps of the most frequent reason, so that one tenant's alarms cannot push
+/// out another's. The dump just written stays: after the wall clock stepped back, it sorts first.
 fn remove_oldest(dir: &Path, prefix: &str, just_written: &Path) {
     let Ok(listing) = fs::read_dir(dir) else { return };
     let mut dumps: Vec<PathBuf> = listing
@@ -77,9 +77,17 @@ fn remove_oldest(dir: &Path, prefix: &str, just_written: &Path) {
         .filter(|p| p != just_written && is_dump_of(p, prefix))
         .collect();
     dumps.sort();
-    let surplus = (dumps.len() + 1).saturating_sub(MAX_DUMPS);
-    for old in &dumps[..surplus] {
-        let _ = fs::remove_file(old);
+    // After the prefix come the time, the sequence number and the reason.
+    let reason = |path: &Path| {
+        let name = path.file_name()?.to_str()?.strip_prefix(prefix)?;
+        name.splitn(3, '-').nth(2).map(str::to_owned)
+    };
+    while dumps.len() >= MAX_DUMPS {
+        let all = dumps.iter().map(PathBuf::as_path).chain([just_written]);
+        let reasons: Vec<_> = all.map(reason).collect();
+        let count = |at: &usize| reasons.iter().filter(|other| **other == reasons[*at]).count();
+        let oldest = (0..dumps.len()).rev().max_by_key(count).unwrap_or(0);
+        let _ = fs::remove_file(dumps.remove(oldest)); // else it is tried again next time
     }
 }
 
@@ -138,6 +146,20 @@ mod tests {
         assert_eq!(budget.take(start), Err(DUMP_REFILL));
         assert_eq!(budget.take(start + DUMP_REFILL), Ok(()));
         assert!(budget.take(start + DUMP_REFILL).is_err());
+    }
+
+    #[test]
+    fn a_frequent_reason_does_not_push_out_a_rare_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let path =
+            |n, tenant| dir.path().join(format!("a-20260102T{n:06}Z-{n}-alarm-{tenant}.tfr"));
+        fs::write(path(0, "calm"), "").unwrap();
+        for n in 1..=2 * MAX_DUMPS {
+            fs::write(path(n, "loud"), "").unwrap();
+            remove_oldest(dir.path(), "a-", &path(n, "loud"));
+        }
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), MAX_DUMPS);
+        assert!(path(0, "calm").exists() && path(MAX_DUMPS + 2, "loud").exists());
     }
 
     #[test]

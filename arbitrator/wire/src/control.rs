@@ -447,4 +447,10 @@ pub struct TenantView {
     pub delayed: u64,
     /// Bytes in its store.
     pub store_bytes: u64,
+    /// Bytes of heap memory that it holds; none if the daemon does not count them.
+    #[serde(default)]
+    pub memory_bytes: Option<u64>,
+    /// Messages refused because its memory budget had no room for them.
+    #[serde(default)]
+    pub over_memory: u64,
 }

@@ -149,9 +149,11 @@ async fn welcome(
             verdict::serve(quic, &site, &inner.verdicts).await;
             Ok(())
         }
-        Admitted::Reader { site } => {
+        Admitted::Reader { site, tls } => {
             let teller = inner.teller.get().cloned();
             let teller = teller.ok_or_else(|| turn(Refusal::NoCommonVersion, None))?;
+            let share = tls.budget.reports.try_acquire();
+            let _share = share.map_err(|_| turn(Refusal::TooManyHandshakes, None))?;
             let permit = inner.report_permits.try_acquire();
             let _permit = permit.map_err(|_| turn(Refusal::TooManyHandshakes, None))?;
             drop(guard);
@@ -199,6 +201,7 @@ enum Admitted {
     /// Somebody at a site who wants a report; it may be this one.
     Reader {
         site: Identity,
+        tls: Arc<TenantTls>,
     },
     /// A command that another node of this member's own site passes on.
     Operator,
@@ -249,7 +252,7 @@ fn admit(inner: &Inner, quic: &quinn::Connection) -> Result<Admitted, (Refusal, 
             Err((Refusal::StandsBy, Some(peer.identity)))
         }
         (Some(alpn), Some(peer)) if alpn == REPORT.alpn => match peer.identity {
-            site if site.role == Role::Site => Ok(Admitted::Reader { site }),
+            site if site.role == Role::Site => Ok(Admitted::Reader { site, tls }),
             other => Err((Refusal::NameMismatch, Some(other))),
         },
         (Some(alpn), Some(peer)) if alpn == LEASE.alpn || alpn == RELAY.alpn => match peer.identity

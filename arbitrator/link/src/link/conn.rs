@@ -21,6 +21,7 @@ use crate::counters::Counters;
 use crate::error::{DownReason, Refusal};
 use crate::frame::{FRAME_HEADER_BYTES, FrameDecoder, frame_header};
 use crate::limits::{MAX_FRAME_BYTES, MAX_HELLO_BYTES, STREAM_RECEIVE_WINDOW, TenantQuota};
+use crate::memory::Account;
 use crate::pki::CertInfo;
 use crate::sync::lock;
 use crate::tls::TenantTls;
@@ -106,12 +107,13 @@ pub(super) async fn read_hello(recv: &mut RecvStream) -> Option<(Hello, FrameDec
 pub(super) fn run(inner: &Arc<Inner>, conn: Arc<Conn>, streams: Streams, tls: &TenantTls) {
     let Streams { send, answer, recv, decoder, queue } = streams;
     let (inner_b, conn_b, budget_b) = (inner.clone(), conn.clone(), tls.budget.clone());
-    tokio::spawn(async move {
+    let account = Account::of(conn.peer.identity.tenant.as_str());
+    tokio::spawn(account.charge_task(async move {
         tokio::join!(
             write_frames(&inner_b, &conn_b, send, answer, queue),
-            read_frames(&inner_b, &conn_b, &budget_b, recv, decoder),
+            read_frames(&inner_b, &conn_b, &budget_b, account, recv, decoder),
         );
-    });
+    }));
     let (inner, quota, budget) = (inner.clone(), tls.quota, tls.budget.clone());
     tokio::spawn(async move {
         let error = read_datagrams(&inner, &conn, quota, &budget).await;
@@ -197,6 +199,7 @@ async fn read_frames(
     inner: &Inner,
     conn: &Conn,
     budget: &Budget,
+    account: &Account,
     mut recv: RecvStream,
     mut decoder: FrameDecoder,
 ) {
@@ -221,6 +224,10 @@ async fn read_frames(
             Counters::add(&counters.frame_bytes_in, len);
         }
         match recv.read_chunk(STREAM_RECEIVE_WINDOW as usize, true).await {
+            // The member never sees an incomplete frame, and its buffer can double with each chunk.
+            Ok(Some(_)) if !account.admit(decoder.buffered()) => {
+                return conn.close(DownReason::Transport, Refusal::TooManyConnections);
+            }
             Ok(Some(chunk)) => decoder.push(&chunk.bytes),
             // The connection has ended; the other task says why.
             Err(quinn::ReadError::ConnectionLost(_)) => return,

@@ -3,8 +3,11 @@
 //! All tenants of an arbitrator share one thread, and a signature check takes about 0.05 ms. So a
 //! tenant yields after each step with a check. A step that may need many runs on another thread.
 
+use tierce_link::memory::Account;
 use tierce_link::{LinkEvent, Role};
+use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::member::Input;
+use tierce_ticket::message::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{Instant as Timer, sleep_until};
@@ -16,6 +19,8 @@ use crate::journal::{Done, Written};
 /// About 3 ms of checks.
 const MANY_SIGNATURES: usize = 64;
 const SIGNATURE_BYTES: usize = 64;
+/// A snapshot is decoded in one step. It needs room for this many times its size beforehand.
+const SNAPSHOT_GROWTH: usize = 12;
 
 #[allow(clippy::large_enum_variant)] // one at a time, on the stack
 enum Work {
@@ -39,6 +44,7 @@ impl Task {
         self.carry_out();
         let mut ending: Option<oneshot::Sender<()>> = None;
         let shares_thread = self.identity.role == Role::Arbitrator;
+        let account = Account::of(self.identity.tenant.as_str());
         loop {
             if let Some(why) = self.fatal.take() {
                 tracing::error!(tenant = %self.identity.tenant, "the member stops (R6): {why}");
@@ -76,7 +82,7 @@ impl Task {
                 && (work.is_large() || self.member.has_unchecked_signatures(MANY_SIGNATURES))
             {
                 let Some(task) = aside(move || {
-                    self.work(work);
+                    account.charge(|| self.work(work));
                     self
                 })
                 .await
@@ -87,6 +93,17 @@ impl Task {
             } else {
                 self.work(work);
             }
+            // Before anything is written: the next start must not load what exceeds the budget.
+            if account.is_exceeded() {
+                self.fatal = Some(format!(
+                    "it holds {} bytes of memory, and its budget is {}; it starts again after a \
+                     pause; next: tierce-arbitrator tenant quota {} --memory-bytes N",
+                    account.used(),
+                    account.budget(),
+                    self.identity.tenant
+                ));
+                continue;
+            }
             self.pulse();
             self.carry_out();
             if shares_thread && self.key.take_checked() {
@@ -94,6 +111,18 @@ impl Task {
             }
         }
         drop(ending);
+    }
+
+    /// Whether there is memory for what a message unpacks to. If not, the message counts as lost.
+    /// It does not stop the member, because its sender has not passed the gate yet (R20).
+    pub(super) fn has_room_for(&self, message: &Message) -> bool {
+        let snapshot = match message {
+            Message::Ledger(LedgerMessage::SnapshotPart(part)) => part.total as usize,
+            Message::Admitted { snapshot, .. } => snapshot.state.len(),
+            _ => return true,
+        };
+        let needs = snapshot.saturating_mul(SNAPSHOT_GROWTH);
+        Account::of(self.identity.tenant.as_str()).admit(needs)
     }
 
     fn work(&mut self, work: Work) {

@@ -1,17 +1,18 @@
-//! One transition after the other, and the releases of lost tickets between them.
+//! One transition after the other, and the releases of lost tickets beside them.
 
+mod release;
 mod slow;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tierce_scheduler::history::Change;
-use tierce_scheduler::{Job, Operation, Release, Remains, Work};
+use tierce_scheduler::{Families, Job, Operation, Release, Remains, Work};
 
-use crate::families::{Families, Family};
 use crate::graph::Graph;
 use crate::limits::{LEAVING, Limits, SLACK, SLOW};
-use slow::{Tail, is_owed};
+use release::Releases;
+use slow::{Busy, Tail, is_owed};
 
 /// An order that was given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -164,7 +165,6 @@ enum Run {
     Idle,
     Planning,
     Regular(Graph),
-    Release(Graph, Vec<(String, Release)>),
 }
 
 /// An order that was not answered yet.
@@ -172,6 +172,12 @@ enum Run {
 struct Call {
     /// The job of the running graph; none: of one that is over.
     job: Option<usize>,
+    /// The job of the running releases.
+    step: Option<usize>,
+    /// Resources of other families that waited for it in its own plan. Later plans may not say so.
+    followers: BTreeSet<String>,
+    /// The ticket whose share of the limits it uses.
+    ticket: Option<String>,
     /// Who carries it out; none: whoever can fence.
     node: Option<String>,
     /// The resource and what is done to it.
@@ -214,6 +220,9 @@ pub struct Controller {
     stale: Option<String>,
     /// Lost tickets that are not told as released.
     lost: BTreeSet<String>,
+    releases: Option<Releases>,
+    /// The releases of the lost tickets have to be planned. Nothing else begins meanwhile.
+    releases_due: bool,
     /// Nodes that have gone since the plan was made: nobody waits for them.
     gone: BTreeSet<String>,
     spared: BTreeSet<String>,
@@ -221,8 +230,8 @@ pub struct Controller {
     /// Fencings that failed, since the last change.
     failed: BTreeMap<String, u32>,
     families: Families,
-    /// Families that the running plan leaves alone.
-    held: BTreeSet<Family>,
+    /// What the running plan leaves alone.
+    held: BTreeSet<Busy>,
     tails: Vec<Tail>,
     effects: VecDeque<Effect>,
 }
@@ -237,6 +246,8 @@ impl Controller {
             calls: BTreeMap::new(),
             last_call: first,
             stale: Some("the controller begins".to_owned()),
+            releases: None,
+            releases_due: !lost.is_empty(),
             lost,
             gone: BTreeSet::new(),
             spared: BTreeSet::new(),
@@ -254,11 +265,11 @@ impl Controller {
         match input {
             Input::Changed { why } => {
                 self.failed.clear();
-                self.outdated(why);
+                self.all_outdated(why);
             }
             Input::TicketLost { ticket } => {
-                self.outdated(format!("{ticket} is lost"));
-                self.lost.insert(ticket);
+                self.lost.insert(ticket.clone());
+                self.all_outdated(format!("{ticket} is lost"));
             }
             Input::Planned(planned) => self.planned(now, planned),
             Input::Ended { call, ok } => self.ended(call, ok),
@@ -266,6 +277,7 @@ impl Controller {
             Input::Tick => {}
         }
         self.expire(now);
+        self.follow_releases(now);
         self.follow_slow(now);
         self.advance(now);
     }
@@ -296,6 +308,14 @@ impl Controller {
         self.stale.get_or_insert(why);
     }
 
+    /// The plan of the releases does not hold either.
+    fn all_outdated(&mut self, why: String) {
+        self.outdated(why);
+        self.releases = None;
+        self.releases_due = !self.lost.is_empty();
+        self.calls.values_mut().for_each(|call| call.step = None);
+    }
+
     // ---- answers ------------------------------------------------------------------------------
 
     fn planned(&mut self, now: Duration, planned: Planned) {
@@ -308,14 +328,14 @@ impl Controller {
         self.gone.clear();
         self.look_again = planned.look_again.map(|after| now + after);
         if planned.releases.is_empty() {
-            let mut graph = Graph::new(planned.jobs, None);
-            self.hold_back(&mut graph);
-            self.run = Run::Regular(graph);
+            self.run = Run::Regular(self.hold_back(planned.jobs));
             return;
         }
-        let steps = planned.releases.iter().flat_map(|(_, release)| &release.steps);
-        let steps: BTreeSet<usize> = steps.map(|number| number - 1).collect();
-        self.run = Run::Release(Graph::new(planned.jobs, Some(&steps)), planned.releases);
+        self.run = Run::Idle;
+        self.outdated("a ticket was lost".to_owned());
+        if !self.releases_due {
+            self.begin_releases(now, planned.jobs, planned.releases);
+        }
     }
 
     fn ended(&mut self, id: CallId, ok: bool) {
@@ -324,14 +344,28 @@ impl Controller {
             self.fenced(node, action, ok);
         }
         if !ok {
-            return self.outdated(format!("{} did not end as planned", call.what));
+            let why = format!("{} did not end as planned", call.what);
+            let beside_releases = call.job.is_some() && call.fences.is_none();
+            return if beside_releases { self.outdated(why) } else { self.all_outdated(why) };
         }
         for tail in &mut self.tails {
             tail.succeeded(id);
         }
-        if let (Some(at), Run::Regular(graph) | Run::Release(graph, _)) = (call.job, &mut self.run)
-        {
+        if let (Some(at), Run::Regular(graph)) = (call.job, &mut self.run) {
             graph.done(at);
+        }
+        let Some(releases) = &mut self.releases else { return };
+        if let Some(at) = call.step {
+            releases.graph.done(at);
+        }
+        // A plan that does not know of this fencing would repeat it, or wait for the node.
+        if call.fences.is_some_and(|(_, action)| action != "on") {
+            let why = format!("{} has ended", call.what);
+            if call.step.is_none() {
+                self.all_outdated(why);
+            } else if call.job.is_none() {
+                self.outdated(why);
+            }
         }
     }
 
@@ -356,7 +390,7 @@ impl Controller {
         for tail in &mut self.tails {
             tail.gone.insert(node.to_owned());
         }
-        self.outdated(format!("{node} is gone"));
+        self.all_outdated(format!("{node} is gone"));
     }
 
     fn expire(&mut self, now: Duration) {
@@ -372,7 +406,7 @@ impl Controller {
         }
         if self.look_again.is_some_and(|at| at <= now) {
             self.look_again = None;
-            self.outdated("a date that a rule names has come".to_owned());
+            self.all_outdated("a date that a rule names has come".to_owned());
         }
     }
 
@@ -384,12 +418,13 @@ impl Controller {
                 Run::Idle => {
                     // What a lost ticket allowed waits for nobody.
                     let busy = self.calls.values().any(Call::holds_plan);
-                    if self.lost.is_empty() && (self.stale.is_none() || busy) {
+                    if !self.releases_due && (self.stale.is_none() || busy) {
                         return;
                     }
                     let why = self.stale.take().unwrap_or_default();
                     self.held.clear();
-                    let lost = self.lost.iter().cloned().collect();
+                    let due = std::mem::take(&mut self.releases_due);
+                    let lost = self.lost.iter().filter(|_| due).cloned().collect();
                     self.effects.push_back(Effect::Plan { lost, why });
                     self.run = Run::Planning;
                     return;
@@ -399,29 +434,14 @@ impl Controller {
                     return;
                 }
                 Run::Regular(graph) => {
-                    if !self.lost.is_empty() {
-                        self.leave_behind();
+                    if self.releases_due {
+                        self.keep_tail(graph);
                     } else if !self.regular(now, graph) {
-                        return;
-                    }
-                }
-                Run::Release(graph, releases) => {
-                    if self.stale.is_some() {
-                        // A step has failed, or another ticket is lost: what is left is planned anew.
-                        self.leave_behind();
-                        continue;
-                    }
-                    if !self.release(now, graph, releases) {
                         return;
                     }
                 }
             }
         }
-    }
-
-    /// The graph is over (no-stale-step); its orders are answered all the same.
-    fn leave_behind(&mut self) {
-        self.calls.values_mut().for_each(|call| call.job = None);
     }
 
     /// Begins what may begin. Of a plan that does not hold any more that is only what follows from things that
@@ -432,7 +452,7 @@ impl Controller {
         loop {
             graph.settle(counts);
             if holds {
-                self.take_fencings_over(&mut graph);
+                self.take_fencings_over(&mut graph, |call| &mut call.job);
             }
             let may = |at: &usize| counts(graph.job(*at)) && self.may_begin(graph.job(*at));
             let Some(at) = graph.ready().find(may) else { break };
@@ -441,7 +461,7 @@ impl Controller {
                 graph.done(at);
             }
         }
-        if graph.is_done() && holds && self.held.is_empty() {
+        if graph.is_done() && holds && self.held.is_empty() && self.lost.is_empty() {
             self.effects.push_back(Effect::Tell(Told::Settled));
             return true;
         }
@@ -454,16 +474,18 @@ impl Controller {
         false
     }
 
-    /// A fencing that an earlier plan has begun is this plan's, too.
-    fn take_fencings_over(&mut self, graph: &mut Graph) {
-        for call in self.calls.values_mut().filter(|call| call.job.is_none()) {
+    /// A fencing that another plan has begun is this plan's, too. `slot` holds its job here.
+    fn take_fencings_over(&mut self, graph: &mut Graph, slot: fn(&mut Call) -> &mut Option<usize>) {
+        for call in self.calls.values_mut().filter(|call| call.fences.is_some()) {
             let same = |at: &usize| match (&graph.job(*at).work, &graph.job(*at).node) {
                 (Work::Fence { action }, Some(node)) => action != "on" && call.ends_node(node),
                 _ => false,
             };
             let found = graph.ready().find(same);
-            if let Some(at) = found {
-                call.job = Some(at);
+            if let Some(at) = found
+                && slot(call).is_none()
+            {
+                *slot(call) = Some(at);
                 graph.begin(at);
             }
         }
@@ -484,8 +506,13 @@ impl Controller {
             let subjects = on_node().filter_map(|call| call.subject.as_ref());
             subjects.filter(|(_, task)| migrates(task)).count()
         };
-        self.calls.len() < self.limits.batch
-            && on_node().count() < self.limits.per_node
+        let ticket = self.families.ticket(rsc);
+        let shares = if ticket.is_some() { self.limits.shares } else { 1 };
+        let own = |call: &&Call| call.ticket.as_deref() == ticket;
+        self.calls.len() < self.limits.batch * shares
+            && self.calls.values().filter(own).count() < self.limits.batch
+            && on_node().count() < self.limits.per_node * shares
+            && on_node().filter(own).count() < self.limits.per_node
             && !on_node().any(|call| call.subject.as_ref().is_some_and(|(of, _)| of == rsc))
             && (!migrates(&operation.record.task)
                 || self.limits.migrations.is_none_or(|most| migrating() < most))
@@ -505,89 +532,15 @@ impl Controller {
         attempts < self.limits.fencings
     }
 
-    /// The steps of a release know no limits; what is under way on their resources gives way.
-    fn release(
-        &mut self,
-        now: Duration,
-        mut graph: Graph,
-        releases: Vec<(String, Release)>,
-    ) -> bool {
-        loop {
-            graph.settle(|_| true);
-            self.take_fencings_over(&mut graph);
-            let ready: Vec<usize> = graph.ready().collect();
-            let mut begun = false;
-            for at in ready {
-                let job = graph.job(at).clone();
-                if self.in_the_way(at, &job, &mut graph) {
-                    continue;
-                }
-                if let (Work::Fence { .. }, Some(node)) = (&job.work, &job.node)
-                    && (self.calls.values().any(|c| c.ends_node(node)) || !self.may_fence(node))
-                {
-                    continue;
-                }
-                graph.begin(at);
-                if self.order(now, Some(at), &job) {
-                    graph.done(at);
-                }
-                begun = true;
-            }
-            if !begun {
-                break;
-            }
-        }
-        let stuck = !graph.is_done() && self.calls.values().all(|call| call.job.is_none());
-        let interrupted = self.calls.values().any(|call| call.interrupted);
-        if !graph.is_done() && (!stuck || interrupted) {
-            self.run = Run::Release(graph, releases);
-            return false;
-        }
-        for (ticket, release) in releases {
-            self.lost.remove(&ticket);
-            let told = if release.remains.is_empty() && !stuck {
-                Told::Released { ticket }
-            } else {
-                Told::Remains { ticket, remains: release.remains }
-            };
-            self.effects.push_back(Effect::Tell(told));
-        }
-        // What else follows from the loss is no release and waits its turn.
-        self.outdated("a ticket was lost".to_owned());
-        true
-    }
-
-    /// Whether an operation on the job's resource is under way there. The same one is taken over as the
-    /// job; another is interrupted.
-    fn in_the_way(&mut self, at: usize, job: &Job, graph: &mut Graph) -> bool {
-        let Work::Operation(operation) = &job.work else { return false };
-        let record = &operation.record;
-        let same = |call: &Call| {
-            call.node.as_ref() == Some(&record.node)
-                && call.subject.as_ref().is_some_and(|(rsc, _)| *rsc == record.rsc)
-        };
-        let Some((id, call)) = self.calls.iter_mut().find(|(_, call)| same(call)) else {
-            return false;
-        };
-        if call.subject.as_ref().is_some_and(|(_, task)| *task == record.task) {
-            if call.job.is_none() {
-                call.job = Some(at);
-                graph.begin(at);
-            }
-        } else if !call.interrupted {
-            call.interrupted = true;
-            let (call, node) = (*id, record.node.clone());
-            self.effects.push_back(Effect::Interrupt { call, node });
-        }
-        true
-    }
-
     /// Gives the order for a job. Whether it is done with that.
     fn order(&mut self, now: Duration, at: Option<usize>, job: &Job) -> bool {
         let call = CallId(self.last_call + 1);
         let node = job.node.clone().unwrap_or_default();
         let mut order = Call {
             job: at,
+            step: None,
+            followers: BTreeSet::new(),
+            ticket: None,
             slow_at: Some(now + SLOW),
             node: Some(node.clone()),
             subject: None,
@@ -605,6 +558,7 @@ impl Controller {
             Work::Operation(operation) => {
                 let record = &operation.record;
                 order.subject = Some((record.rsc.clone(), record.task.clone()));
+                order.ticket = self.families.ticket(&record.rsc).map(str::to_owned);
                 order.until += Duration::from_millis(operation.timeout);
                 let operation = operation.clone();
                 Effect::Execute { call, node, operation }

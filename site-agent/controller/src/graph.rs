@@ -67,6 +67,10 @@ impl Graph {
         self.open == 0
     }
 
+    pub(crate) fn has_done(&self, at: usize) -> bool {
+        self.state[at] == State::Done
+    }
+
     /// What could begin, the most urgent first.
     pub(crate) fn ready(&self) -> impl Iterator<Item = usize> + '_ {
         self.ready.iter().map(|(_, at)| *at)
@@ -80,10 +84,19 @@ impl Graph {
         self.jobs.iter().zip(&self.state).any(waits)
     }
 
+    /// The jobs that wait for this one, directly or through others.
+    pub(crate) fn behind(&self, at: usize) -> impl Iterator<Item = &Job> {
+        let (mut found, mut open) = (BTreeSet::new(), vec![at]);
+        while let Some(at) = open.pop() {
+            open.extend(self.then[at].iter().filter(|then| found.insert(**then)));
+        }
+        found.into_iter().map(|at| &self.jobs[at])
+    }
+
     /// These jobs never begin, nor do those that wait for them.
     pub(crate) fn hold(&mut self, which: impl Fn(&Job) -> bool) {
         for at in 0..self.jobs.len() {
-            if which(&self.jobs[at]) {
+            if self.state[at] == State::Waits && which(&self.jobs[at]) {
                 self.state[at] = State::Held;
                 self.waits[at] += 1;
                 let rank = self.rank(at);

@@ -14,8 +14,9 @@
 //! | module | what it does |
 //! |---|---|
 //! | `graph` | jobs, and which of them may begin |
-//! | `controller` | one transition after the other, and releases between them |
-//! | `families` | which resources wait for a slow operation, and which do not |
+//! | `controller` | one transition after the other |
+//! | `controller::release` | the releases of lost tickets, beside the transitions |
+//! | `controller::slow` | what waits for a slow operation, and what does not |
 //! | `limits` | every bound |
 //!
 //! Invariants:
@@ -28,10 +29,8 @@
 #![forbid(unsafe_code)]
 
 mod controller;
-mod families;
 mod graph;
 pub mod limits;
 
 pub use controller::{CallId, Controller, Effect, Input, Planned, Told};
-pub use families::Families;
 pub use limits::Limits;

@@ -8,6 +8,8 @@ use tierce_scheduler::Plan;
 pub const BATCH: usize = 32;
 /// Operations under way on one node, where `node-action-limit` does not say.
 pub const PER_NODE: usize = 8;
+/// Each ticket has these two limits to itself, up to so many times the limits in all.
+pub const SHARES: usize = 4;
 /// Fencings of one node that may fail in a row before it waits for a change (`stonith-max-attempts`).
 pub const FENCINGS: u32 = 10;
 /// A node that has not answered so long after an operation's own timeout is not going to.
@@ -26,6 +28,8 @@ pub struct Limits {
     pub batch: usize,
     /// On one node.
     pub per_node: usize,
+    /// [`SHARES`], or 1 if an operator has set one of the two limits.
+    pub shares: usize,
     /// Live migrations on one node; none: as many as the others allow.
     pub migrations: Option<usize>,
     /// Longest time of a fencing.
@@ -39,6 +43,7 @@ impl Default for Limits {
         Self {
             batch: BATCH,
             per_node: PER_NODE,
+            shares: SHARES,
             migrations: None,
             fencing: FENCING,
             fencings: FENCINGS,
@@ -57,6 +62,7 @@ impl Limits {
         Self {
             batch: number("batch-limit").unwrap_or(usual.batch),
             per_node: number("node-action-limit").unwrap_or(usual.per_node),
+            shares: number("batch-limit").or(number("node-action-limit")).map_or(SHARES, |_| 1),
             migrations: number("migration-limit"),
             fencing: fencing.map_or(usual.fencing, Duration::from_millis),
             fencings: attempts.and_then(|n| n.try_into().ok()).unwrap_or(usual.fencings),

@@ -1,5 +1,6 @@
 //! What becomes of a transition when something goes otherwise than planned.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::site::{Order, Site};
@@ -17,12 +18,14 @@ fn site(more: &str, constraints: &str) -> Site {
     };
     let text = format!(
         r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="1" num_updates="0" have-quorum="1"><configuration>
-<crm_config><cluster_property_set id="o"><nvpair id="o1" name="stonith-enabled" value="true"/></cluster_property_set></crm_config>
+<crm_config><cluster_property_set id="o"><nvpair id="o1" name="stonith-enabled" value="true"/>
+<nvpair id="o2" name="placement-strategy" value="utilization"/></cluster_property_set></crm_config>
 <nodes><node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>
 <resources><primitive id="power" class="stonith" type="fence_dummy"/>
 <primitive id="web" class="ocf" provider="pacemaker" type="Dummy"/>{more}</resources>
 <constraints><rsc_ticket id="c" ticket="t" rsc="web" loss-policy="stop"/>{constraints}</constraints>
-</configuration><status>{}{}<tickets><ticket_state id="t" granted="true"/></tickets></status></cib>"#,
+</configuration><status>{}{}<tickets><ticket_state id="t" granted="true"/>
+<ticket_state id="u" granted="true"/></tickets></status></cib>"#,
         state(1),
         state(2)
     );
@@ -40,10 +43,18 @@ fn settled(more: &str, constraints: &str) -> Site {
     site
 }
 
+fn set(site: &mut Site, ticket: &str, granted: bool) {
+    let (attribute, value) = ("granted".to_owned(), Some(granted.to_string()));
+    site.write(&[Change::Ticket { ticket: ticket.to_owned(), attribute, value }]);
+    site.step(if granted {
+        Input::Changed { why: "a grant".to_owned() }
+    } else {
+        Input::TicketLost { ticket: ticket.to_owned() }
+    });
+}
+
 fn lose(site: &mut Site) {
-    let (ticket, attribute) = ("t".to_owned(), "granted".to_owned());
-    site.write(&[Change::Ticket { ticket, attribute, value: Some("false".to_owned()) }]);
-    site.step(Input::TicketLost { ticket: "t".to_owned() });
+    set(site, "t", false);
 }
 
 const SLOW: &str = r#"<primitive id="slow" class="ocf" provider="pacemaker" type="Dummy"/>"#;
@@ -208,7 +219,9 @@ fn pass(site: &mut Site) {
 /// Answers all orders but those of one kind, such as `start slow`.
 fn all_but(site: &mut Site, hangs: &str) {
     let quick = |order: &Order| match order {
-        Order::Operation(o) => format!("{} {}", o.record.task, o.record.rsc) != hangs,
+        Order::Operation(o) => {
+            hangs.is_empty() || !format!("{} {}", o.record.task, o.record.rsc).starts_with(hangs)
+        }
         _ => true,
     };
     pass(site);
@@ -229,9 +242,7 @@ fn granted_beside(more: &str, constraints: &str, hangs: &str) -> Site {
     all_but(&mut site, hangs);
     assert!(!site.orders.is_empty() && count(&site, "start web") == 0, "{:?}", site.log);
     site.log.clear();
-    let (ticket, attribute) = ("t".to_owned(), "granted".to_owned());
-    site.write(&[Change::Ticket { ticket, attribute, value: Some("true".to_owned()) }]);
-    site.step(Input::Changed { why: "a grant".to_owned() });
+    set(&mut site, "t", true);
     all_but(&mut site, hangs);
     site
 }
@@ -263,4 +274,185 @@ fn copies_hear_of_a_slow_start_that_a_takeover_has_overtaken() {
     assert_eq!((count(&site, "start web"), count(&site, "notify db")), (1, 0), "{:?}", site.log);
     all_but(&mut site, "");
     assert_eq!(count(&site, "notify db"), 2, "{:?}", site.log);
+}
+
+fn dummy(id: &str, inner: &str) -> String {
+    format!(
+        "<primitive id='{id}' class='ocf' provider='pacemaker' type='Dummy'>{inner}</primitive>"
+    )
+}
+
+fn under(ticket: &str, rsc: &str) -> String {
+    format!("<rsc_ticket id='t-{rsc}' ticket='{ticket}' rsc='{rsc}' loss-policy='stop'/>")
+}
+
+fn released(site: &Site, ticket: &str) -> bool {
+    site.told.contains(&Told::Released { ticket: ticket.to_owned() })
+}
+
+const REMOTE: &str = "<primitive id='far' class='ocf' provider='pacemaker' type='remote'/>";
+
+#[test]
+fn a_takeover_waits_for_no_unrelated_bundle_or_remote_node() {
+    let bundle = "<bundle id='slow'><podman image='i'/></bundle>";
+    let on_far = "<rsc_location id='l' rsc='slow' node='far' score='INFINITY'/>";
+    let not_far = "<rsc_location id='l' rsc='web' node='far' score='-INFINITY'
+        resource-discovery='never'/>";
+    for (more, constraints, hangs) in [
+        (bundle, "", "start slow"),
+        (&format!("{REMOTE}{SLOW}"), on_far, "start slow"),
+        (REMOTE, not_far, "start far"),
+    ] {
+        let site = granted_beside(more, constraints, hangs);
+        assert_eq!(count(&site, "start web"), 1, "{more}: {:?}", site.log);
+    }
+}
+
+#[test]
+fn a_takeover_on_a_remote_node_waits_for_its_connection() {
+    let on_far = "<rsc_location id='l' rsc='web' node='far' score='INFINITY'/>";
+    let mut site = granted_beside(REMOTE, on_far, "start far");
+    assert_eq!(count(&site, "start web"), 0, "{:?}", site.log);
+    all_but(&mut site, "");
+    assert_eq!(count(&site, "start web on far"), 1, "{:?}", site.log);
+}
+
+#[test]
+fn groups_sets_tags_templates_and_capacity_join_resources() {
+    let needs = |id| {
+        let pair = format!("<nvpair id='p{id}' name='cpu' value='1'/>");
+        dummy(id, &format!("<utilization id='u{id}'>{pair}</utilization>"))
+    };
+    let ([a, b, c, alone], [e, f]) =
+        (["a", "b", "c", "alone"].map(|id| dummy(id, "")), ["e", "f"].map(needs));
+    let text = format!(
+        "<cib validate-with='pacemaker-3.9'><configuration><crm_config><cluster_property_set id='o'>
+        <nvpair id='p' name='placement-strategy' value='balanced'/></cluster_property_set>
+        </crm_config><nodes/><resources><template id='t' class='lsb' type='x'/>{alone}{e}{f}
+        <group id='g'>{a}{b}</group><clone id='k'>{c}</clone><primitive id='d' template='t'/>
+        </resources><tags><tag id='x'><obj_ref id='k'/></tag></tags><constraints>
+        <rsc_order id='c1' first='b' then='x'/><rsc_ticket id='c2' ticket='u'><resource_set id='s'>
+        <resource_ref id='t'/><resource_ref id='k'/></resource_set></rsc_ticket>
+        <rsc_colocation id='c3' score='1'><resource_set id-ref='s'/></rsc_colocation>
+        </constraints></configuration><status/></cib>"
+    );
+    let (mut doc, now) = (Document::parse(text).unwrap(), Moment::from_epoch(0, 0).unwrap());
+    let all = tierce_scheduler::schedule(&mut doc, now).unwrap().families();
+    assert!(["b", "c:1", "d"].iter().all(|name| all.family(name) == all.family("a")));
+    assert_eq!(all.family("e"), all.family("f"));
+    assert!(["a", "e"].iter().all(|name| all.family(name) != all.family("alone")));
+    assert_eq!((all.family("removed"), all.ticket("a")), (None, Some("u")));
+}
+
+#[test]
+fn hanging_operations_of_others_do_not_use_up_the_limits_of_a_takeover() {
+    let names = || (0..40).map(|n| format!("slow{n}"));
+    let many: String = names().map(|id| dummy(&id, "")).collect();
+    for constraints in [String::new(), names().map(|id| under("u", &id)).collect()] {
+        let site = granted_beside(&many, &constraints, "start slow");
+        assert_eq!(count(&site, "start web"), 1, "{:?}", site.log);
+        assert!(site.orders.len() <= 2 * tierce_controller::limits::PER_NODE);
+    }
+}
+
+#[test]
+fn a_slow_release_delays_neither_the_release_nor_the_takeover_of_another_ticket() {
+    for (more, rsc, hangs) in [(SLOW, "slow", "stop slow"), (COPIES, "copies", "stop db")] {
+        let mut site = settled(more, &under("u", rsc));
+        set(&mut site, "u", false);
+        all_but(&mut site, hangs);
+        site.log.clear();
+        lose(&mut site);
+        all_but(&mut site, hangs);
+        assert_eq!(count(&site, "interrupt"), 0, "{:?}", site.log);
+        assert!(released(&site, "t"), "{:?}", site.log);
+        set(&mut site, "t", true);
+        all_but(&mut site, hangs);
+        assert!(count(&site, "start web") == 1 && !released(&site, "u"), "{:?}", site.log);
+        all_but(&mut site, "");
+        assert!(released(&site, "u") && site.controller.is_idle(), "{:?}", site.log);
+        assert_eq!(count(&site, hangs), 0, "{:?}", site.log);
+    }
+}
+
+/// Tickets come and go, and operations hang. The test keeps its own list of what may run.
+#[test]
+fn at_random_orders_hold_and_a_ticket_is_released_only_when_nothing_runs_under_it() {
+    let tickets = [("t", ["web", "a"]), ("u", ["b", "c"])];
+    let more = ["a", "b", "c", "d"].map(|id| dummy(id, "")).concat();
+    for seed in 0..150 {
+        let mut random = crate::site::random(seed);
+        let mut orders = vec![("web", "a"), ("b", "c"), ("d", "b"), ("a", "c")];
+        orders.retain(|_| random(2) == 0);
+        let order =
+            |(a, b): &(&str, &str)| format!("<rsc_order id='{a}{b}' first='{a}' then='{b}'/>");
+        let tied = [under("t", "a"), under("u", "b"), under("u", "c")];
+        let mut site = site(&more, &orders.iter().map(order).chain(tied).collect::<String>());
+        // A resource is in `active` from the order to start it until its stop has succeeded.
+        let (mut active, mut up) = (BTreeSet::new(), BTreeSet::new());
+        let (mut granted, mut releasing) = ([true; 2], [false; 2]);
+        for turn in 0..200 {
+            let (seen, which) = (site.log.len(), random(2));
+            match if turn < 120 { random(8) } else { 7 } {
+                0 if !releasing[which] => {
+                    (releasing[which], granted[which]) = (granted[which], !granted[which]);
+                    set(&mut site, tickets[which].0, granted[which]);
+                }
+                1 => site.step(Input::Changed { why: "an attribute".to_owned() }),
+                2 | 3 => pass(&mut site),
+                _ if site.orders.is_empty() => {}
+                _ => {
+                    let (&call, order) = site.orders.iter().nth(random(site.orders.len())).unwrap();
+                    let Order::Operation(o) = order else { panic!("{seed}: {:?}", site.log) };
+                    match o.record.task.as_str() {
+                        "start" => up.insert(o.record.rsc.clone()),
+                        "stop" => active.remove(&o.record.rsc),
+                        _ => false,
+                    };
+                    site.answer(call);
+                }
+            }
+            for line in &site.log[seen..] {
+                let in_order = match line.split(' ').collect::<Vec<_>>()[..] {
+                    ["start", rsc, ..] => {
+                        active.insert(rsc.to_owned())
+                            && orders.iter().all(|(a, b)| *b != rsc || up.contains(*a))
+                    }
+                    ["stop", rsc, ..] => {
+                        up.remove(rsc);
+                        orders.iter().all(|(a, b)| *a != rsc || !active.contains(*b))
+                    }
+                    _ => true,
+                };
+                assert!(in_order, "{seed}: {line}: {orders:?} {:?}", site.log);
+            }
+            for (at, (ticket, parts)) in tickets.iter().enumerate() {
+                releasing[at] &= !released(&site, ticket);
+                let runs = parts.iter().any(|rsc| active.contains(*rsc));
+                assert!(granted[at] || releasing[at] || !runs, "{seed}: {:?}", site.log);
+            }
+            site.told.clear();
+        }
+        assert!(releasing == [false; 2] && site.controller.is_idle(), "{seed}: {:?}", site.log);
+    }
+}
+
+#[test]
+fn a_new_plan_takes_no_stop_or_demotion_under_way_for_done() {
+    for hangs in ["stop db", "demote db"] {
+        let mut site = settled(COPIES, &under("u", "copies"));
+        let (node, name, value) = ("n1".to_owned(), "master-db".to_owned(), Some("9".to_owned()));
+        site.write(&[Change::Attribute { node, name, value }]);
+        site.step(Input::Changed { why: "a score".to_owned() });
+        all_but(&mut site, "");
+        set(&mut site, "u", false);
+        all_but(&mut site, hangs);
+        site.step(Input::Changed { why: "an attribute".to_owned() });
+        all_but(&mut site, hangs);
+        assert!(!released(&site, "u"), "{hangs}: {:?}", site.log);
+        all_but(&mut site, "");
+        assert!(released(&site, "u"), "{hangs}: {:?}", site.log);
+        let counts = ["interrupt", "demote db", "stop db"].map(|order| count(&site, order));
+        assert_eq!(counts, [0, 1, 2], "{hangs}: {:?}", site.log);
+    }
 }

@@ -42,6 +42,7 @@ mod bundle;
 mod cluster;
 mod constraints;
 mod error;
+mod families;
 mod graph;
 pub mod history;
 mod implied;
@@ -60,6 +61,7 @@ mod steps;
 mod unpack;
 
 pub use error::Error;
+pub use families::{Families, Family};
 pub use jobs::{Ending, Job, Operation, Work};
 pub use plan::{Plan, schedule};
 pub use prepared::{Needs, Prepared};

@@ -7,11 +7,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tierce_cib::values::INFINITY;
-use tierce_scheduler::{Job, Work};
+use tierce_scheduler::{Families, Family, Job, Work};
 
-use super::{CallId, Controller};
-use crate::families::Family;
+use super::{CallId, Controller, Releases};
 use crate::graph::Graph;
+
+/// Work under way that a new plan does not control.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Busy {
+    pub(super) family: Family,
+    /// The family of the connection to its node. On a cluster node, its own family.
+    connection: Family,
+}
+
+impl Busy {
+    fn of(families: &Families, resource: &str, node: Option<&str>) -> Self {
+        let family = families.family(resource);
+        Self { family, connection: node.and_then(|n| families.connection(n)).unwrap_or(family) }
+    }
+
+    pub(super) fn of_job(families: &Families, job: &Job) -> Option<Self> {
+        Some(Self::of(families, job.resource.as_ref()?, job.node.as_deref()))
+    }
+}
 
 /// What is left of an outdated plan: the notifications that follow its slow operations.
 #[derive(Debug)]
@@ -41,16 +59,32 @@ impl Controller {
         let operations = self.calls.iter().filter(|(_, call)| call.subject.is_some());
         let calls: BTreeMap<_, _> =
             operations.filter_map(|(id, call)| Some((*id, call.job?))).collect();
+        for call in self.calls.values_mut() {
+            if let (Some(at), Some((rsc, _))) = (call.job.take(), &call.subject) {
+                let mut seen = BTreeSet::from([self.families.family(rsc), None]);
+                let behind = graph.behind(at).filter(|job| !matches!(job.work, Work::Nothing));
+                let behind = behind.filter_map(|job| job.resource.as_ref());
+                let others = behind.filter(|rsc| seen.insert(self.families.family(rsc)));
+                call.followers = others.cloned().collect();
+            }
+        }
         if !calls.is_empty() && graph.has_waiting(|job| is_owed(job, &self.gone)) {
             self.tails.push(Tail { graph, calls, gone: self.gone.clone() });
         }
-        self.leave_behind();
+    }
+
+    /// Drops the notifications that would stand in the way of a release of these families.
+    pub(super) fn cut_tails(&mut self, released: &BTreeSet<Family>) {
+        let family = |job: &Job| self.families.family(job.resource.as_ref()?);
+        for tail in &mut self.tails {
+            tail.graph.hold(|job| released.contains(&family(job)));
+        }
     }
 
     /// Sends the notifications that are due, and asks for a plan when a family has come to rest.
     pub(super) fn follow_slow(&mut self, now: Duration) {
-        if !self.lost.is_empty() {
-            self.tails.clear(); // they would stand in the way of the release
+        if !self.lost.is_empty() && self.releases.is_none() {
+            return; // nobody knows yet what would stand in the way of the release
         }
         for Tail { mut graph, mut calls, gone } in std::mem::take(&mut self.tails) {
             let owed = |job: &Job| is_owed(job, &gone);
@@ -77,25 +111,37 @@ impl Controller {
         }
     }
 
-    /// The families in which an earlier plan is still at work.
-    fn busy(&self) -> BTreeSet<Family> {
+    /// Where a release or an earlier plan is still at work.
+    fn busy(&self) -> BTreeSet<Busy> {
         let in_tail = |id| self.tails.iter().any(|tail| tail.calls.contains_key(id));
         let earlier = self.calls.iter().filter(|(_, call)| call.job.is_none());
         let earlier = earlier.filter(|(id, call)| !call.only_tells() || in_tail(*id));
-        let subjects = earlier.filter_map(|(_, call)| call.subject.as_ref());
-        subjects.map(|(rsc, _)| self.families.family(rsc)).collect()
+        let earlier = earlier.flat_map(|(_, call)| {
+            let own = call.subject.iter().map(|(rsc, _)| (rsc, call.node.as_deref()));
+            let all = own.chain(call.followers.iter().map(|rsc| (rsc, None)));
+            all.map(|(rsc, node)| Busy::of(&self.families, rsc, node))
+        });
+        earlier.chain(self.releases.iter().flat_map(Releases::busy)).collect()
     }
 
-    /// Holds back the jobs of a new plan that depend on how a slow operation ends.
-    pub(super) fn hold_back(&mut self, graph: &mut Graph) {
+    /// The graph of a new plan, without the jobs that depend on how other work ends.
+    pub(super) fn hold_back(&mut self, jobs: Vec<Job>) -> Graph {
         self.held = self.busy();
         if self.held.is_empty() {
-            return;
+            return Graph::new(jobs, None);
         }
+        let busy: BTreeSet<Family> = self.held.iter().map(|busy| busy.family).collect();
+        // A family with a job behind a busy connection waits as a whole: it may be moving there.
+        let planned = jobs.iter().filter_map(|job| Busy::of_job(&self.families, job));
+        let behind = planned.filter(|job| job.family.is_some() && busy.contains(&job.connection));
+        let mut held: BTreeSet<Family> = behind.map(|job| job.family).collect();
+        held.extend(self.held.iter().flat_map(|busy| [busy.family, busy.connection]));
+        let mut graph = Graph::new(jobs, None);
         graph.hold(|job| {
             let family = job.resource.as_ref().and_then(|rsc| self.families.family(rsc));
             !matches!(job.work, Work::Nothing | Work::Fence { .. })
-                && (family.is_none() || self.held.contains(&None) || self.held.contains(&family))
+                && (family.is_none() || held.contains(&None) || held.contains(&family))
         });
+        graph
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
-use tierce_controller::{CallId, Controller, Effect, Families, Input, Limits, Planned, Told};
+use tierce_controller::{CallId, Controller, Effect, Input, Limits, Planned, Told};
 use tierce_scheduler::history::{self, Change, Ended};
 use tierce_scheduler::{Ending, Operation, schedule};
 
@@ -63,7 +63,7 @@ impl Site {
                 let releases = lost.into_iter().map(|t| (t.clone(), plan.release(&t))).collect();
                 let limits = Limits::of(&plan);
                 let jobs = plan.jobs();
-                let families = Families::of(&self.doc);
+                let families = plan.families();
                 let planned = Planned { jobs, families, releases, limits, ..Planned::default() };
                 self.controller.step(self.now, Input::Planned(planned));
             }
@@ -148,5 +148,16 @@ impl Site {
     pub fn order_of(&self, rsc: &str) -> CallId {
         let of = |order: &Order| matches!(order, Order::Operation(o) if o.record.rsc == rsc);
         *self.orders.iter().find(|(_, order)| of(order)).expect(rsc).0
+    }
+}
+
+/// Picks one of so many, again and again.
+pub fn random(seed: u64) -> impl FnMut(usize) -> usize {
+    let mut state = 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(seed + 1);
+    move |n| {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        usize::try_from(state % n as u64).unwrap()
     }
 }

@@ -7,7 +7,7 @@ use tierce_cib::time::Moment;
 use tierce_cib::values::is_true;
 use tierce_cib::xml::{Document, Element};
 use tierce_controller as controller;
-use tierce_controller::{Families, Limits, Planned};
+use tierce_controller::{Limits, Planned};
 use tierce_ring::{Guarantee, VoteRules};
 use tierce_scheduler::history::Change;
 use tierce_scheduler::{Work, schedule};
@@ -63,7 +63,6 @@ fn think(
     now: Moment,
     lost: &[String],
 ) -> Result<Thought, tierce_scheduler::Error> {
-    let families = Families::of(&doc);
     let plan = schedule(&mut doc, now)?;
     let again = plan.look_again().map(|at| at.saturating_sub(now.epoch()));
     let again = again.and_then(|s| u64::try_from(s).ok()).map(Duration::from_secs);
@@ -83,7 +82,7 @@ fn think(
         limits: Limits::of(&plan),
         look_again: Some(again.unwrap_or(RECHECK).min(RECHECK)),
         spared: BTreeSet::new(),
-        families,
+        families: plan.families(),
     };
     Ok((planned, fenced.into_iter().map(reason).collect()))
 }

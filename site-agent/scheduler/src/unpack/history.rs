@@ -383,6 +383,13 @@ impl<'a> Cluster<'a> {
                 r.role = if promotable { Role::Unpromoted } else { Role::Started };
             }
             "promote" => r.role = Role::Promoted,
+            // The entry has replaced that of the start or promotion, which still holds: a release
+            // must wait for this operation. Pacemaker's pending entries have no call number, and
+            // are read as Pacemaker reads them.
+            "stop" if entry.call >= 0 => {
+                r.role = if promotable { Role::Unpromoted } else { Role::Started };
+            }
+            "demote" if entry.call >= 0 => r.role = Role::Promoted,
             "migrate_to" if unclean => {
                 // Where it is now can not be known; fencing will tell.
                 r.failed = true;

@@ -147,6 +147,19 @@ pub(crate) fn attribute<'a>(ticket: &'a Ticket, site: &MemberName, name: &str) -
 pub(crate) struct Missing {
     agent: Option<String>,
     link: Option<String>,
+    /// Status leaves this to the route, which knows its neighbours.
+    ospf_link: Option<String>,
+}
+
+/// What this site's tickets need on this machine and do not find, in a sentence each.
+pub fn missing_here(config: &Config) -> Vec<String> {
+    let mut all = Vec::new();
+    for (ticket, m) in missing(config, Vip::open().ok().as_mut()) {
+        let lacks = [m.agent, m.link, m.ospf_link].into_iter().flatten();
+        all.extend(lacks.map(|what| format!("{ticket}: {what}")));
+    }
+    all.dedup();
+    all
 }
 
 /// Looks for the resource agents and interfaces of all tickets. It blocks on the file system.
@@ -159,13 +172,15 @@ pub(crate) fn missing(config: &Config, mut links: Option<&mut Vip>) -> BTreeMap<
             (!program.is_file()).then(|| format!("the agent {} is not installed", resource.agent))
         });
         let interface = ticket.address.as_ref().and_then(|address| address.interface.as_ref());
-        let link = interface.and_then(|name| match links.as_mut()?.link(name) {
+        let mut fault = |name: &String| match links.as_mut()?.link(name) {
             Ok(link) if link.is_up() => None,
             Ok(_) => Some(format!("the interface {name} is down")),
             Err(_) => Some(format!("the interface {name} does not exist")),
-        });
-        if agent.is_some() || link.is_some() {
-            all.insert(ticket.name.clone(), Missing { agent, link });
+        };
+        let link = interface.and_then(&mut fault);
+        let ospf_link = ticket.ospf.iter().find_map(|ospf| fault(&ospf.interface));
+        if agent.is_some() || link.is_some() || ospf_link.is_some() {
+            all.insert(ticket.name.clone(), Missing { agent, link, ospf_link });
         }
     }
     all

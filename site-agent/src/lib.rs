@@ -40,3 +40,4 @@ mod told;
 mod view;
 
 pub use cli::{AgentArgs, AgentCommand, Cli, run};
+pub use health::missing_here;

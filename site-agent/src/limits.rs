@@ -48,7 +48,7 @@ pub const TURN_RETRY: Duration = Duration::from_millis(100);
 pub const UPLINK_LOOK: Duration = Duration::from_millis(100);
 /// It believes what so many looks in a row have shown.
 pub const UPLINK_LOOKS: u32 = 3;
-/// For these looks, a member's name that did not resolve is tried again after this long.
+/// For these looks, the members' names are resolved again after this long.
 pub const RESOLVE_AGAIN: Duration = Duration::from_secs(10);
 /// An agent acts at least this long before it yields. By then the CIB says who else stands by.
 pub const SHORTEST_TURN: Duration = Duration::from_secs(7);
@@ -109,3 +109,5 @@ pub const ASSUMED_FSYNC: Duration = Duration::from_millis(2);
 pub const REPORT_ASKS: Duration = Duration::from_secs(4);
 /// Longest answer of a command in a report.
 pub const REPORT_TEXT_BYTES: usize = 8 << 20;
+/// A grant or move waits so long for clients to reach a service that runs. Then it fails.
+pub const REACH_WAIT: Duration = Duration::from_secs(10);

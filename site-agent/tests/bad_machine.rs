@@ -271,12 +271,34 @@ fn a_full_disk_ends_the_voter_behind_a_shut_gate_with_a_recording_and_its_code()
             std::thread::sleep(Duration::from_millis(50));
         }
         assert!(cluster.lives(rome), "it does not wait\n{}", cluster.logs());
+        let said = must(&cluster, rome, &json!({"ask": "status", "linear": false}), "error");
+        assert!(said["code"] == 112 && said.to_string().contains("waits for disk space"), "{said}");
         if starts == 1 {
             assert_eq!(cluster.terminate(rome), Some(0), "{}", cluster.logs());
         }
     }
     drop(filler);
     fs::remove_file(store.join("filler")).expect("removed");
+    until(&cluster, paris, "rome has begun", |_| cluster.log(rome).contains("there is room again"));
     until(&cluster, rome, "rome is back", quorate);
     assert_eq!(status(&cluster, rome)["standing"], "taking-part");
+}
+
+#[test]
+fn a_grant_to_a_site_whose_interface_is_down_fails_with_the_reason() {
+    if !may_run() {
+        return;
+    }
+    own_namespaces();
+    let add =
+        std::process::Command::new("ip").args(["link", "add", "dark", "type", "veth"]).status();
+    assert!(add.expect("ip runs").success());
+    let address = "[ticket.address]\nip = \"192.0.2.10\"\ninterface = \"dark\"\n";
+    let mut cluster = Cluster::new(|site, text| if site == "rome" { text + address } else { text });
+    for site in SITES {
+        cluster.start(site);
+    }
+    until(&cluster, "rome", "the cluster", quorate);
+    let said = must(&cluster, "rome", &grant("rome", 25_000), "error");
+    assert!(said["code"] == 1 && said.to_string().contains("dark is down"), "{said}");
 }

@@ -72,6 +72,8 @@ causes! {
     Moving = "moving",
     /// The ticket was revoked, or never granted.
     NotGranted = "not-granted",
+    /// Both sites of a pair have had the ticket during a cut.
+    Diverged = "diverged",
     /// A member does not answer.
     MemberLost = "member-lost",
     /// A member is connected and has no vote.

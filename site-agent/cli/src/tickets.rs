@@ -126,7 +126,7 @@ pub(crate) enum TicketsCommand {
         #[arg(long, value_name = "TEXT", default_value = "")]
         note: String,
     },
-    /// Ends a hold, and retries failed starts.
+    /// Ends a hold, retries failed starts, and clears a warning of diverged data.
     Resume {
         /// The ticket.
         ticket: String,
@@ -265,7 +265,8 @@ pub(crate) fn run(ctx: &Ctx, command: TicketsCommand) -> Result<Exit, Failure> {
             small(ctx, &client, &what, Ask::Hold { name: ticket, note })
         }
         T::Resume { ticket } => {
-            let what = format!("The hold of {ticket} ends, and failed starts are retried. Go on?");
+            let what =
+                format!("This clears the hold, failed starts and warnings of {ticket}. Go on?");
             small(ctx, &client, &what, Ask::Resume { name: ticket })
         }
         T::Set(args) => {

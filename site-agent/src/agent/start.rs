@@ -11,6 +11,7 @@
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 
 use nix::errno::Errno;
@@ -30,6 +31,7 @@ use tokio::time::timeout;
 use super::turn::Turn;
 use super::{Agent, Heard, Signals};
 use crate::config::{Cluster, Config, Level, check};
+use crate::control::answer::{code, error};
 use crate::history::{History, HistoryError};
 use crate::limits::{MAX_REQUESTS, ROOM_EVERY, ROOM_PATIENCE};
 use crate::runner::{Runner, RunnerError, RunnerOptions};
@@ -132,24 +134,32 @@ pub(crate) fn lock(data: &Path) -> Result<Lock, StartError> {
 
 /// Waits until the disk has room for the next decisions; false when told to end meanwhile.
 pub(super) async fn room(config: &Config, signals: &mut Signals) -> bool {
-    let mut said = false;
-    while let Err(e) = check_room(&store_dir(config)) {
-        if !said {
-            let (effect, next) = (e.effect(), e.next_step());
-            tracing::error!("{e}; {effect}; inspect: df {}; {next}", config.data.display());
-            said = true;
+    let Err(e) = check_room(&store_dir(config)) else { return true };
+    let inspect = format!("df {}", config.data.display());
+    tracing::error!("{e}; {}; inspect: {inspect}; {}", e.effect(), e.next_step());
+    let what = format!("the agent of {} waits for disk space: {e}", config.site);
+    let effect = "this site does not vote and starts nothing; ask another site about the services";
+    let why = error(code::NOT_NOW, what, effect, inspect, e.next_step());
+    let mut answering = pin!(async {
+        match control::bind(&config.control_path()) {
+            Ok(listener) => control::refuse(listener, why).await,
+            Err(e) => tracing::warn!("commands get no answer meanwhile: {e}"),
         }
+        std::future::pending::<()>().await;
+    });
+    while let Err(e) = check_room(&store_dir(config)) {
         let status = format!("waiting for room: {e}");
         let more = ROOM_PATIENCE.as_micros() as u32;
         notify(&[NotifyState::ExtendTimeoutUsec(more), NotifyState::Status(&status)]);
-        if let Ok(Heard::End) = timeout(ROOM_EVERY, signals.next()).await {
-            return false;
+        tokio::select! {
+            heard = timeout(ROOM_EVERY, signals.next()) => if let Ok(Heard::End) = heard {
+                return false;
+            },
+            () = &mut answering => {}
         }
     }
-    if said {
-        tracing::info!("there is room again: the agent begins");
-        notify(&[NotifyState::Status("")]);
-    }
+    tracing::info!("there is room again: the agent begins");
+    notify(&[NotifyState::Status("")]);
     true
 }
 

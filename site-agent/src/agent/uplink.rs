@@ -31,29 +31,34 @@ impl Uplink {
         let others = config.members.iter().filter(|member| member.name != config.site);
         let names: Vec<String> = others.flat_map(|member| member.addresses.clone()).collect();
         let source = config.listen.ip();
-        let look = move || {
-            let targets: Vec<_> = loop {
-                match names
-                    .iter()
-                    .map(ToSocketAddrs::to_socket_addrs)
-                    .collect::<Result<Vec<_>, _>>()
-                {
-                    Ok(all) => break all.into_iter().flatten().collect(),
-                    Err(_) => std::thread::sleep(RESOLVE_AGAIN),
+        // A lookup can block for seconds when the link is down, so it has a thread of its own.
+        let (resolved, targets) = watch::channel(Vec::new());
+        let resolve = move || {
+            while !resolved.is_closed() {
+                let all: Result<Vec<_>, _> = names.iter().map(String::to_socket_addrs).collect();
+                if let Ok(all) = all {
+                    resolved.send_replace(all.into_iter().flatten().collect());
                 }
-            };
+                std::thread::sleep(RESOLVE_AGAIN);
+            }
+        };
+        let look = move || {
             let mut looks = 0;
             while !tell.is_closed() {
-                looks =
-                    if links::cut_off(source, &targets) { UPLINK_LOOKS.min(looks + 1) } else { 0 };
+                looks = if links::cut_off(source, &targets.borrow()) {
+                    UPLINK_LOOKS.min(looks + 1)
+                } else {
+                    0
+                };
                 let now = looks == UPLINK_LOOKS;
                 tell.send_if_modified(|cut| std::mem::replace(cut, now) != now);
                 std::thread::sleep(UPLINK_LOOK);
             }
         };
+        let thread = || std::thread::Builder::new().name("uplink".to_owned());
         // A frozen ticket runs on without a link. A change of agents could only stop it.
         if config.policies().iter().all(|(_, policy)| policy.loss != LossPolicy::Freeze)
-            && let Err(e) = std::thread::Builder::new().name("uplink".to_owned()).spawn(look)
+            && let Err(e) = thread().spawn(resolve).and_then(|_| thread().spawn(look))
         {
             tracing::warn!("this node's link is not watched: {e}");
         }

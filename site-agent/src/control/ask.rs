@@ -265,6 +265,11 @@ impl Client<'_> {
                 steps.extend(set_attribute(scope, ATTRIBUTE, None).map(|command| (command, text)));
             }
         }
+        if let Some(site) = t.diverged() {
+            let scope = AttributeScope::TicketAt(n.clone(), site.clone());
+            let command = set_attribute(scope, tierce_ticket::docket::Ticket::DIVERGED, None);
+            steps.extend(command.map(|c| (c, format!("the data of {n} counts as checked"))));
+        }
         if steps.is_empty() || t.hold.is_some() {
             steps.push((
                 Command::Resume { name: n.clone() },

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nix::unistd::Uid;
-use tierce_wire::control::{API_VERSION, Ask, Reply, Request};
+use tierce_wire::control::{API_VERSION, Ask, ErrorView, Reply, Request};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
@@ -43,6 +43,21 @@ pub(crate) fn bind(path: &Path) -> std::io::Result<UnixListener> {
 /// Serves clients until the runtime ends.
 pub(crate) async fn serve(listener: UnixListener, shared: Arc<Shared>) {
     accept(listener, |reader, writer| client(reader, writer, shared.clone())).await;
+}
+
+/// Tells each client why the agent does not work yet.
+pub(crate) async fn refuse(listener: UnixListener, why: ErrorView) {
+    accept(listener, |mut reader, mut writer| {
+        let mut why = why.clone();
+        async move {
+            let Some((ask, _)) = request(&mut reader, &mut writer).await else { return };
+            if matches!(ask, Ask::Status { .. }) {
+                why.code = code::UNKNOWN;
+            }
+            let _ = send(&mut writer, &Reply::Error(why)).await;
+        }
+    })
+    .await;
 }
 
 /// Gives each client that is welcome a task.

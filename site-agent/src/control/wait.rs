@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use super::answer::{self, Failure, code};
 use crate::facts::TicketFacts;
 use crate::health::Fault;
-use crate::limits::{MAX_WAIT, PROGRESS_EVERY};
+use crate::limits::{MAX_WAIT, PROGRESS_EVERY, REACH_WAIT};
 use crate::shared::Shared;
 use crate::told::Told;
 use crate::view::words::{about, ms};
@@ -64,6 +64,7 @@ pub(super) async fn wait(
     let deadline = begun + limit;
     let mut changed = shared.changed.subscribe();
     let mut speak = begun + PROGRESS_EVERY;
+    let mut hidden_since = None;
     loop {
         changed.borrow_and_update();
         let asked = name.clone();
@@ -74,8 +75,15 @@ pub(super) async fn wait(
             .ok_or_else(answer::ended)?;
         let told = facts.ticket.as_ref().and_then(|t| told_of(shared, t, &goal));
         let mut step = step(&facts, &goal, name, told.as_ref());
-        if matches!(step, Step::Reached { .. }) {
-            step = hidden(shared, &facts, &goal).await.map_or(step, Step::Wait);
+        if matches!(step, Step::Reached { .. })
+            && let Some(why) = hidden(shared, &facts, &goal).await
+        {
+            if hidden_since.get_or_insert_with(Instant::now).elapsed() >= REACH_WAIT {
+                let inspect = answer::inspect(Some(name.as_str()));
+                let (effect, next) = ("the ticket stays there", "repair that, or move the ticket");
+                return Err(answer::error(code::ERROR, why, effect, inspect, next).into());
+            }
+            step = Step::Wait(why);
         }
         let waits_for = match step {
             Step::Reached { text, term } => {

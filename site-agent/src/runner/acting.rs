@@ -411,6 +411,8 @@ fn verdict(action: Action, outcome: &Outcome) -> Verdict {
     let monitor = matches!(action, Action::Probe | Action::Monitor);
     match outcome.status {
         _ if outcome.cancelled => Verdict::Cancelled,
+        // Each restart would cost the whole timeout again, while another site could serve.
+        _ if outcome.timed_out && action == Action::Start => failed(true),
         status if monitor && status.is_running() => Verdict::Ok,
         Status::Ok => Verdict::Ok,
         Status::NotRunning => Verdict::NotRunning,

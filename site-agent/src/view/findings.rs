@@ -28,11 +28,21 @@ fn of(t: &Ticket, severity: Severity, cause: Cause, text: String, next: String) 
     Finding { ticket: Some(t.name.to_string()), ..general(severity, cause, text, next) }
 }
 
+fn of_data(t: &Ticket) -> Option<Finding> {
+    let (name, site) = (&t.name, t.diverged()?);
+    let text = format!(
+        "the data of {name} may have diverged: both sites used --force, and {site} gave way"
+    );
+    let next = format!("compare the data of both sites, then: tierce tickets resume {name}");
+    Some(of(t, Degraded, Cause::Diverged, text, next))
+}
+
 /// Whether the ledger shows anything of a ticket that could be a finding.
 pub(crate) fn needs_a_look(t: &Ticket) -> bool {
     let failed = |value: &str| Told::read(value).is_some_and(|told| told.result.is_err());
     !matches!(t.holding, Holding::Held { handover: None, .. })
         || matches!(t.hold, Some(Hold::Operator(_)))
+        || t.diverged().is_some()
         || t.attributes.iter().any(|((_, name), value)| name.as_str() == FAULT || failed(value))
 }
 
@@ -46,6 +56,7 @@ impl Scene {
             let sites = self.facts.sites();
             for t in tickets {
                 all.extend(self.of_service(t));
+                all.extend(of_data(t));
                 all.extend(sites.iter().filter_map(|site| self.of_standby(t, site)));
                 all.extend(self.of_failover(t, &sites));
             }

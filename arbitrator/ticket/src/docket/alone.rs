@@ -87,6 +87,21 @@ impl Docket {
         Some(self)
     }
 
+    /// If both sites have forced and `me` gives way to `winner`: the tickets that both have had.
+    pub(crate) fn overruled_by(&self, winner: &Self, me: MemberId) -> Vec<TicketId> {
+        let (Some((_, other)), Some((loser, here))) =
+            (self.configuration.left_behind(), winner.configuration.left_behind())
+        else {
+            return Vec::new();
+        };
+        let both = |t: &&Ticket| {
+            t.last_site() == Some(&here.name)
+                && winner.ticket(t.id).and_then(Ticket::last_site) == Some(&other.name)
+        };
+        let gives_way = loser == me && other.name != here.name;
+        self.tickets().filter(|t| gives_way && both(t)).map(|t| t.id).collect()
+    }
+
     /// Whether the holder may start the ticket's services. Until a pair is whole again, only forced
     /// tickets start: the other site may have forced the rest.
     pub(crate) fn may_start(&self, ticket: TicketId) -> bool {
@@ -130,6 +145,22 @@ impl Docket {
 }
 
 impl Ticket {
+    /// The attribute that says that both sites of a pair have had the ticket during a cut.
+    pub const DIVERGED: &str = "tierce.diverged";
+
+    /// The site that gave way after both had forced, until an operator has checked the data.
+    pub fn diverged(&self) -> Option<&MemberName> {
+        self.attributes.keys().find(|(_, name)| name.as_str() == Self::DIVERGED).map(|key| &key.0)
+    }
+
+    fn last_site(&self) -> Option<&MemberName> {
+        match &self.holding {
+            Holding::Held { site, .. }
+            | Holding::Free { because: FreeBecause::Released { by: site }, .. } => Some(site),
+            Holding::Free { .. } => None,
+        }
+    }
+
     /// An operator says that no other site runs it.
     fn free_by_operator(&mut self, entry: &Entry) {
         if let Some((session, site, _)) = self.holder() {

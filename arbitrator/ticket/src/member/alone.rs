@@ -8,9 +8,9 @@
 
 use super::commands::refuse;
 use super::{Formed, Member, Standing};
-use crate::command::{Command, Outcome, Refusal, RefusalCode};
+use crate::command::{AttributeScope, Command, Outcome, Refusal, RefusalCode};
 use crate::configuration::Role;
-use crate::docket::{Docket, Holding};
+use crate::docket::{Docket, Holding, Ticket};
 use crate::entry::FenceTarget;
 use crate::holder::Holder;
 use crate::ids::{LogIndex, TicketName};
@@ -199,6 +199,22 @@ impl Member {
             whole.voters.append(&mut whole.learners);
             // A refusal means "not yet" (R11).
             let _ = f.ledger.propose_configuration(now.voter, now.wall_ms, whole);
+        }
+    }
+
+    /// Asks the leader to mark the tickets that both sites have had. Only the site that gave way
+    /// knows them.
+    pub(super) fn record_divergence(&mut self, now: Now) {
+        let Some(f) = &self.formed else { return };
+        let mark = |t: &Ticket| {
+            let scope = AttributeScope::TicketAt(t.name.clone(), self.settings.name.clone());
+            let (name, value) = (Ticket::DIVERGED.parse().ok()?, Some("true".to_owned()));
+            Some(Command::SetAttribute { scope, name, value })
+        };
+        let marks: Vec<_> =
+            f.diverged.iter().filter_map(|id| mark(f.docket.ticket(*id)?)).collect();
+        for command in marks {
+            self.internal_command(now, command);
         }
     }
 

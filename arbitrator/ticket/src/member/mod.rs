@@ -249,6 +249,8 @@ struct Formed {
     snapshot_at: LogIndex,
     /// Operations applied since then.
     since_snapshot: usize,
+    /// Tickets that both sites of a pair have had, until the ledger has a mark of that.
+    diverged: Vec<TicketId>,
 }
 
 #[derive(Debug, Default)]
@@ -603,6 +605,7 @@ impl Member {
             config_index: index,
             snapshot_at,
             since_snapshot: 0,
+            diverged: Vec::new(),
         });
         self.require_promise(configuration.timing.promise);
         self.effects.push_back(Effect::Reconfigured);

@@ -174,6 +174,7 @@ impl Member {
         match Docket::from_bytes(&snapshot.state) {
             Ok(docket) if !docket.keeps_keys_of(&f.docket) => self.out(Alarm::KeysDropped),
             Ok(docket) => {
+                f.diverged.extend(f.docket.overruled_by(&docket, f.me));
                 f.docket = docket;
                 (f.snapshot_at, f.since_snapshot) = (f.docket.applied(), 0);
                 let promise = f.config_seen.timing.promise;
@@ -199,6 +200,7 @@ impl Member {
             let Some(entry) = f.ledger.entry(next).cloned() else { break };
             f.since_snapshot += entry.weight();
             let events = f.docket.apply_signed(&entry, &*self.signing.scheme);
+            f.diverged.retain(|id| f.docket.ticket(*id).is_some_and(|t| t.diverged().is_none()));
             if let Some(Event::Forged { what, .. }) =
                 events.iter().find(|e| matches!(e, Event::Forged { .. }))
             {
@@ -398,6 +400,7 @@ impl Member {
             Request::Renew(renew) => {
                 self.renew_everywhere(now, renew);
                 self.record_revokes(now);
+                self.record_divergence(now);
             }
             // An opening must name the session of the process before, or that one's tickets would
             // only be lost with it.

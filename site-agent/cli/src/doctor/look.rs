@@ -8,8 +8,6 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tierce_agent::config::Config;
-use tierce_agent::runner::executor_settings;
-use tierce_executor::AgentName;
 use tierce_fencing::{Fencer, Settings};
 
 use crate::codes;
@@ -35,26 +33,6 @@ pub(super) fn disk(data: &Path) -> Result<Vec<Duration>, String> {
         Ok(took)
     };
     measure().map_err(|e| format!("{}: {e}", data.display()))
-}
-
-/// What this site's tickets need on this machine and would not find, in a sentence each.
-pub(super) fn missing(config: &Config) -> Vec<String> {
-    let settings = executor_settings(config);
-    let mut missing = Vec::new();
-    for ticket in &config.tickets {
-        for resource in &ticket.resources {
-            let agent = resource.agent.parse::<AgentName>().ok();
-            let program = agent.and_then(|agent| settings.program(&agent));
-            missing.extend(program.filter(|file| !file.is_file()).map(|file| {
-                format!("{}: no agent {} ({})", resource.id, resource.agent, file.display())
-            }));
-        }
-        let address = ticket.address.iter().filter_map(|address| address.interface.as_ref());
-        let interfaces = address.chain(ticket.ospf.iter().map(|ospf| &ospf.interface));
-        let gone = interfaces.filter(|name| !Path::new("/sys/class/net").join(name).exists());
-        missing.extend(gone.map(|name| format!("{}: no interface {name}", ticket.name)));
-    }
-    missing
 }
 
 /// By which interface and gateway the kernel would send to each other member.

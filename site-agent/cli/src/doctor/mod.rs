@@ -9,12 +9,14 @@
 mod look;
 mod nodes;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
 use tierce_agent::config::{Config, Finding, Level, check, check_keys};
+use tierce_agent::missing_here;
+use tierce_ticket::timing::Profile;
 use tierce_wire::control::{MemberView, StatusView};
 
 use crate::Ctx;
@@ -75,30 +77,44 @@ impl Found {
 /// Looks at everything.
 pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
     let path = args.config.clone().unwrap_or_else(usual_config);
-    let config = load(&path)?;
-    let mut all = vec![file(&check(&config)), keys(&check_keys(&config, &path))];
-    let status = match local::client(ctx).status(false) {
-        Ok(seen) => {
-            all.splice(..0, findings(&seen));
-            all.extend([round_trips(&seen, &config), certificate(&seen), protection(&seen)]);
-            crate::status::check(&seen)
-        }
+    let seen = local::client(ctx).status(false);
+    let (mut all, status) = match &seen {
+        Ok(seen) => (findings(seen), crate::status::check(seen)),
         Err(failure) => {
-            all.push(Found::bad("daemon", &failure.view.error, &failure.view.safer));
-            Exit::Unwell(failure.view.code)
+            let found = Found::bad("daemon", &failure.view.error, &failure.view.safer);
+            (vec![found], Exit::Unwell(failure.view.code))
         }
     };
-    all.push(needs(&look::missing(&config)));
-    all.push(disk(&look::disk(&config.data), &config));
-    all.push(ways(&look::ways(&config)));
-    all.extend(look::devices(&config)?.into_iter().map(device));
-    all.extend(nodes::fencing(&config));
+    let arbitrator = match &seen {
+        Ok(seen) => seen.role == "arbitrator",
+        Err(_) => !path.exists() && Path::new(tierce_arbitrator::PACKAGE_DATA).exists(),
+    };
+    let name = if arbitrator && args.config.is_none() {
+        // An arbitrator keeps its socket among its data.
+        let data = ctx.globals.socket.as_deref().and_then(Path::parent);
+        let data = Path::new(".").join(data.unwrap_or(Path::new(tierce_arbitrator::PACKAGE_DATA)));
+        // Its tenants choose their lease times; these are the default.
+        all.push(disk(&look::disk(&data), &data, Profile::Wan.timing().renew_every));
+        "the arbitrator".to_owned()
+    } else {
+        let config = load(&path)?;
+        all.extend([file(&check(&config)), keys(&check_keys(&config, &path))]);
+        if let Ok(seen) = &seen {
+            all.extend([round_trips(seen, &config), certificate(seen), protection(seen)]);
+        }
+        all.push(needs(&missing_here(&config)));
+        all.push(disk(&look::disk(&config.data), &config.data, config.timing().renew_every));
+        all.push(ways(&look::ways(&config)));
+        all.extend(look::devices(&config)?.into_iter().map(device));
+        all.extend(nodes::fencing(&config));
+        config.site
+    };
     all.sort_by_key(|found| std::cmp::Reverse(found.grade));
     let worst = all.iter().map(|found| found.grade).max().unwrap_or(Grade::Good);
     if ctx.out.is_json() {
         ctx.out.json(&serde_json::json!({ "worst": worst, "checks": all }))?;
     } else {
-        ctx.out.text(&text(&config.site, &all, ctx.out.colour()))?;
+        ctx.out.text(&text(&name, &all, ctx.out.colour()))?;
     }
     Ok(match status {
         Exit::Ok if worst == Grade::Bad => Exit::Unwell(codes::DEGRADED),
@@ -160,9 +176,9 @@ fn keys(found: &[Finding]) -> Found {
 /// What `tierce status` says, so that the two never disagree.
 fn findings(seen: &StatusView) -> Vec<Found> {
     if seen.findings.is_empty() {
-        // An agent of an earlier release has a verdict and no findings.
+        // An arbitrator, or an agent of an earlier release, has a verdict and no findings.
         let grade = if seen.verdict == "ok" { Grade::Good } else { Grade::Bad };
-        return vec![Found { grade, ..Found::good("status", &seen.summary) }];
+        return vec![Found { grade, ..Found::weak("status", &seen.summary, &seen.next) }];
     }
     let all = seen.findings.iter();
     all.map(|f| Found::bad("status", format!("{}: {}", f.severity.word(), f.text), &f.next))
@@ -221,11 +237,11 @@ fn needs(missing: &[String]) -> Found {
 }
 
 /// A vote and a grant wait for one write each; a renewal must find the disk able within its period.
-fn disk(seen: &Result<Vec<Duration>, String>, config: &Config) -> Found {
+fn disk(seen: &Result<Vec<Duration>, String>, data: &Path, period: Duration) -> Found {
     let writes = match seen {
         Ok(writes) => writes,
         Err(why) if nix::unistd::geteuid().is_root() => {
-            return Found::bad("disk", why, format!("df {}", config.data.display()));
+            return Found::bad("disk", why, format!("df {}", data.display()));
         }
         Err(why) => return Found::weak("disk", format!("not measured: {why}"), "run it as root"),
     };
@@ -236,7 +252,6 @@ fn disk(seen: &Result<Vec<Duration>, String>, config: &Config) -> Found {
         writes.len(),
         ms(worst.as_millis() as u64)
     );
-    let period = config.timing().renew_every;
     if worst * 2 > period {
         return Found::bad("disk", found, "a faster disk for `data`, or a slower profile");
     }
@@ -300,9 +315,10 @@ mod tests {
     #[test]
     fn a_disk_that_outlasts_the_renewal_period_is_bad() {
         let config = Config::parse(SOUND, std::path::Path::new("x.toml")).unwrap();
-        let grade = |ms: u64| disk(&Ok(vec![Duration::from_millis(ms); 3]), &config).grade;
+        let disk = |seen| disk(&seen, &config.data, config.timing().renew_every);
+        let grade = |ms: u64| disk(Ok(vec![Duration::from_millis(ms); 3])).grade;
         assert_eq!([2, 100, 500].map(grade), [Grade::Good, Grade::Weak, Grade::Bad]);
-        assert_ne!(disk(&Err("no right".into()), &config).grade, Grade::Good);
+        assert_ne!(disk(Err("no right".into())).grade, Grade::Good);
     }
 
     #[test]
@@ -319,9 +335,9 @@ interface = "ether9"
 "#;
         let text = format!("{SOUND}{more}");
         let config = Config::parse(&text, std::path::Path::new("x.toml")).unwrap();
-        let missing = look::missing(&config);
-        assert!(missing.len() == 2 && missing[0].starts_with("nginx: no agent"), "{missing:?}");
-        assert_eq!(missing[1], "web: no interface ether9");
+        let missing = missing_here(&config);
+        assert!(missing.len() == 2 && missing[0].contains("nginks is not"), "{missing:?}");
+        assert_eq!(missing[1], "web: the interface ether9 does not exist");
         assert_eq!(needs(&missing).grade, Grade::Bad);
     }
 

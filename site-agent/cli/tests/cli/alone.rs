@@ -96,6 +96,7 @@ fn two_sites_keep_a_manual_ticket_force_it_and_become_whole_again() {
         run
     });
     says(&rome, "tickets move web --to paris", "runs at paris");
+    assert!(!tierce_at(&rome, &["status"]).out.contains("diverged"), "only one site has forced");
 
     // Rome is lost. Paris keeps the ticket, revokes it, and takes it again after a restart.
     c.sites[1] = None;
@@ -111,6 +112,45 @@ fn two_sites_keep_a_manual_ticket_force_it_and_become_whole_again() {
     c.start_site(1);
     says(&paris, "tickets move web --to rome", "runs at rome");
     assert_eq!(runs(), [false, true]);
+}
+
+#[test]
+fn status_warns_after_both_sites_have_forced_until_the_data_is_checked() {
+    let mut c = Cluster::of(2, FROZEN, file_agent);
+    says(&c.paris, "tickets grant web --to paris", "runs at paris");
+    says(&c.rome, "status", "ok");
+    c.sites[0] = None;
+    says(&c.rome, "tickets grant web --to rome --force --yes", "runs at rome");
+    c.sites[1] = None;
+    c.start_site(0);
+    says(&c.paris, "tickets grant web --to paris --force --yes", "runs at paris");
+    c.start_site(1);
+    for site in [&c.paris, &c.rome] {
+        says(site, "status", "degraded: the data of web may have diverged");
+    }
+    says(&c.rome, "tickets resume web", "counts as checked");
+    until("the end of the warning", || tierce_at(&c.paris, &["status", "--check"]));
+}
+
+#[test]
+fn doctor_works_at_an_arbitrator() {
+    let c = Cluster::of(3, FROZEN, file_agent);
+    says(&c.at("z/control.sock"), "doctor", "1 served");
+}
+
+#[test]
+fn a_start_that_times_out_is_not_repeated_before_the_ticket_moves() {
+    let ticket = FROZEN.replace("loss-policy = \"freeze\"", "mode = \"auto\"");
+    let c = Cluster::of(3, &(ticket + "start-timeout = \"1s\"\n"), |dir| {
+        file_agent(dir);
+        let agent = dir.join("ocf/resource.d/test/file");
+        let hangs = "start) case $f in *paris.runs) echo >>$f.tries; sleep 9;; esac;";
+        fs::write(&agent, fs::read_to_string(&agent).unwrap().replace("start)", hangs)).unwrap();
+    });
+    says(&c.rome, "tickets grant web --to rome", "rome");
+    let moved = tierce_at(&c.paris, &["tickets", "move", "web", "--to", "paris", "--yes"]);
+    assert!(moved.err.contains("did not start"), "{moved:#?}");
+    assert_eq!(fs::read_to_string(c.at("paris.runs.tries")).unwrap(), "\n");
 }
 
 #[test]

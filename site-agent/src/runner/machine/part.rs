@@ -58,7 +58,7 @@ pub(crate) enum Verdict {
     /// Of a probe: it has not run since the boot, and its agent could not start it.
     Unusable(String),
     /// Anything else, a timeout too. `fatal`: trying again cannot help (not installed, not
-    /// configured, not permitted).
+    /// configured, not permitted), or takes too long (a start that timed out).
     Failed { why: String, fatal: bool },
     /// It was killed on request, and nothing is known.
     Cancelled,

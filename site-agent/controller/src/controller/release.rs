@@ -105,8 +105,8 @@ impl Controller {
         ready.iter().any(|at| graph.has_done(*at))
     }
 
-    /// Whether an operation on the job's resource is under way there. The same one is taken over as the
-    /// job; another is interrupted.
+    /// Whether an operation on the job's resource is under way there. The same one is taken over
+    /// as the job; another is interrupted.
     fn in_the_way(&mut self, at: usize, job: &Job, graph: &mut Graph) -> bool {
         let Work::Operation(operation) = &job.work else { return false };
         let record = &operation.record;

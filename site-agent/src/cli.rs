@@ -9,7 +9,6 @@ use clap::{Args, Parser, Subcommand};
 use crate::agent;
 use crate::config::{Config, ConfigError};
 #[cfg(target_env = "gnu")]
-use crate::limits::{LARGE_BLOCK_BYTES, MAX_HEAPS};
 use crate::runner;
 
 /// Exit codes, as everywhere in Tierce.
@@ -73,7 +72,7 @@ pub fn run(args: AgentArgs) -> ExitCode {
 }
 
 fn run_agent(path: &Path, foreground: bool) -> ExitCode {
-    save_memory();
+    crate::heap::configure();
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let config = match Config::load(&path) {
         Ok(config) => config,
@@ -129,26 +128,6 @@ fn begin_anew() -> ExitCode {
     let effect = "this node's agent has ended, and another node acts for the site";
     refuse(&format!("{program}: {error}"), effect, "the program's file", "start the agent again")
 }
-
-/// Tells the allocator what this process is like; of 33 MB with 1,000 tickets it saves 7.
-///
-/// Large blocks come from the system and go back to it whole. Otherwise, once one is freed, glibc
-/// serves larger and larger ones from its heap: the text of a file with a thousand tickets is such a
-/// block, and the tables of the history, which stay nearly empty, fill what it left and are zeroed
-/// there. And one thread does nearly all the work here: the dozen others need no heap each.
-#[cfg(target_env = "gnu")]
-fn save_memory() {
-    for (what, value) in
-        [(libc::M_MMAP_THRESHOLD, LARGE_BLOCK_BYTES), (libc::M_ARENA_MAX, MAX_HEAPS)]
-    {
-        // SAFETY: mallopt only sets a number of the allocator; no thread has been started yet.
-        let set = unsafe { libc::mallopt(what, value) };
-        debug_assert_eq!(set, 1, "glibc takes these");
-    }
-}
-
-#[cfg(not(target_env = "gnu"))]
-fn save_memory() {}
 
 /// Log and recorder; a recorder that cannot be had is a warning: the service comes first.
 fn start_trace(options: tierce_trace::Options) -> tierce_trace::Result<tierce_trace::Guard> {

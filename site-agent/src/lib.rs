@@ -29,6 +29,7 @@ pub mod config;
 mod control;
 mod facts;
 mod health;
+mod heap;
 mod history;
 pub mod limits;
 mod metrics;

@@ -30,6 +30,8 @@ pub const DUMPS_WAITING: usize = 4;
 pub const LARGE_BLOCK_BYTES: i32 = 128 * 1024;
 /// Heaps of the allocator: one for the thread that does the work, one for all others.
 pub const MAX_HEAPS: i32 = 2;
+/// How often free pages of the heap go back to the system.
+pub const TRIM_EVERY: Duration = Duration::from_secs(10);
 /// Decisions in one answer.
 pub const MAX_HISTORY: u32 = 10_000;
 

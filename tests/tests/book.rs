@@ -82,9 +82,10 @@ fn tables(source: &str) -> BTreeMap<String, Table> {
         } else if let Some(((_, table), field)) = inside.as_mut().zip(line.strip_prefix("pub ")) {
             let (field, kind) = field.trim_end_matches(',').split_once(": ").expect("a field");
             let optional = kind.strip_prefix("Option<").and_then(|kind| kind.strip_suffix('>'));
+            let boxed = optional.and_then(|kind| kind.strip_prefix("Box<")?.strip_suffix('>'));
             table.keys.push(Key {
                 name: name.take().unwrap_or_else(|| field.replace('_', "-")),
-                kind: optional.unwrap_or(kind).to_owned(),
+                kind: boxed.or(optional).unwrap_or(kind).to_owned(),
                 about: std::mem::take(&mut about),
                 may_be_left_out: std::mem::take(&mut left_out) || table.all || optional.is_some(),
             });

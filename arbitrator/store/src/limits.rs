@@ -56,7 +56,7 @@ pub const INDEX_DAMAGED_KEPT: usize = 3;
 pub const INDEX_OPEN_ATTEMPTS: u32 = 2;
 
 /// Page cache of the index: it answers operators, not machines.
-pub const INDEX_CACHE_BYTES: u64 = 1024 * 1024;
+pub const INDEX_CACHE_BYTES: u64 = 256 * 1024;
 
 /// One value in the index; larger ones would land in files that our own sync does not reach.
 pub const INDEX_VALUE_MAX_BYTES: usize = 64 * 1024;

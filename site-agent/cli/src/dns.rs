@@ -106,7 +106,7 @@ impl Which {
         let wanted = |name: &str| self.ticket.as_deref().is_none_or(|ticket| ticket == name);
         let found = config.tickets.iter().filter(|t| wanted(&t.name));
         let names: Result<Vec<Named>, Failure> = found
-            .filter_map(|t| Some((&t.name, t.dns.as_ref()?)))
+            .filter_map(|t| Some((&t.name, t.dns.as_deref()?)))
             .map(|(ticket, dns)| Named::new(ticket, dns, &config.site))
             .collect();
         match names? {

@@ -159,13 +159,13 @@ pub struct TicketConfig {
     /// The service address.
     pub address: Option<AddressConfig>,
     /// DNS records that follow the ticket.
-    pub dns: Option<DnsConfig>,
+    pub dns: Option<Box<DnsConfig>>,
     /// Route that follows the ticket, over BGP.
-    pub bgp: Option<BgpConfig>,
+    pub bgp: Option<Box<BgpConfig>>,
     /// The same over OSPF.
-    pub ospf: Option<OspfConfig>,
+    pub ospf: Option<Box<OspfConfig>>,
     /// The same by a routing daemon.
-    pub router: Option<RouterConfig>,
+    pub router: Option<Box<RouterConfig>>,
 }
 
 /// A resource.
@@ -353,9 +353,9 @@ pub enum RouteConfig {
 impl TicketConfig {
     /// All ways in which its routes go out.
     pub fn routes(&self) -> Vec<RouteConfig> {
-        let bgp = self.bgp.iter().cloned().map(RouteConfig::Bgp);
-        let ospf = self.ospf.iter().cloned().map(RouteConfig::Ospf);
-        let router = self.router.iter().cloned().map(RouteConfig::Router);
+        let bgp = self.bgp.as_deref().into_iter().cloned().map(RouteConfig::Bgp);
+        let ospf = self.ospf.as_deref().into_iter().cloned().map(RouteConfig::Ospf);
+        let router = self.router.as_deref().into_iter().cloned().map(RouteConfig::Router);
         bgp.chain(ospf).chain(router).collect()
     }
 }

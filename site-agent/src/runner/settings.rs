@@ -165,7 +165,7 @@ impl Setting {
             gates: ticket.gates.clone(),
             lag: ticket.lag_command.clone().filter(|words| !words.is_empty()),
             address: ticket.address.clone(),
-            dns: ticket.dns.clone(),
+            dns: ticket.dns.as_deref().cloned(),
             routes,
         }
     }

@@ -53,7 +53,7 @@ impl Names {
                 _ => return Ok(Self::default()),
             },
         };
-        let found = config.tickets.iter().filter_map(|t| Some((&t.name, t.dns.as_ref()?)));
+        let found = config.tickets.iter().filter_map(|t| Some((&t.name, t.dns.as_deref()?)));
         let names: Result<Vec<Named>, Failure> =
             found.map(|(ticket, dns)| Named::new(ticket, dns, &config.site)).collect();
         match names {

@@ -238,6 +238,21 @@ fn failures(doc: &Document) -> BTreeSet<String> {
     failed.collect()
 }
 
+/// Makes the scheduler count a resource as active until its pending stop or demotion has ended.
+///
+/// Pacemaker writes the pending entry over that of the start, without a call number. Read as
+/// Pacemaker reads it, the resource would count as stopped, and its ticket would be released.
+pub(super) fn await_pending_ends(doc: &mut Document) {
+    let entries = doc.root().child("status").into_iter().flat_map(Element::descendants);
+    let pending = entries.filter(|entry| {
+        entry.attr("op-status") == Some("-1")
+            && matches!(entry.attr("operation"), Some("stop" | "demote"))
+    });
+    for entry in pending.map(Element::node_id).collect::<Vec<_>>() {
+        doc.set(entry, "call-id", &i32::MAX.to_string());
+    }
+}
+
 /// Resources with an action under way: the plan takes a start for done.
 fn pending(doc: &Document) -> BTreeSet<String> {
     let status = doc.root().child("status");
@@ -455,6 +470,18 @@ mod tests {
         assert_eq!((minor.failed, minor.missing), (None, None));
         let pending = node("", 0).replace(r#"op-status="0""#, r#"op-status="-1""#);
         assert!(state(&mut cib(WEB, &pending)).missing.is_some(), "its start is under way");
+    }
+
+    #[test]
+    fn a_resource_is_active_while_pacemaker_stops_it() {
+        let done = r#"call-id="1" rc-code="0" op-status="0""#;
+        let pending = r#"call-id="-1" rc-code="193" op-status="-1""#;
+        let stopping = node("", 0).replace("start", "stop").replace(done, pending);
+        let (mut doc, now) = (cib(WEB, &stopping), Moment::from_epoch(1_700_000_000, 0).unwrap());
+        assert!(remains(&mut doc.clone(), "t", now).unwrap().is_empty(), "as Pacemaker reads it");
+        await_pending_ends(&mut doc);
+        assert!(!remains(&mut doc.clone(), "t", now).unwrap().is_empty());
+        assert!(schedule(&mut doc, now).unwrap().ends("t", "n1")[0].active);
     }
 
     #[test]

@@ -283,7 +283,9 @@ pub(super) async fn take_back(name: &str) -> Result<(), String> {
 
 async fn cib(until: Instant) -> Result<Document, String> {
     let text = call("cibadmin", &["--query"], until).await?;
-    Document::parse(text).map_err(|e| format!("the CIB: {e}"))
+    let mut doc = Document::parse(text).map_err(|e| format!("the CIB: {e}"))?;
+    cib::await_pending_ends(&mut doc);
+    Ok(doc)
 }
 
 /// What the cluster calls this node.

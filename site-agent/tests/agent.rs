@@ -580,20 +580,18 @@ fn the_authority_revokes_after_a_removal_elsewhere_but_not_for_a_new_store() {
 }
 
 #[tokio::test]
-async fn the_removal_of_the_site_with_the_authority_bars_it_and_names_the_way_to_a_new_one() {
+async fn the_removal_of_the_site_with_the_authority_locks_it_out() {
     if !may_run() {
         return;
     }
     let cluster = with_authority();
     let paris = tierce_link::report::Reporter::open(&cluster.path("paris/pki")).unwrap();
     let said = remove_at_rome(&cluster, "paris");
-    for part in
-        ["paris has the authority's", "init --tenant test", "--role arbitrator --name zurich"]
-    {
+    for part in ["paris has the authority's", "all members use a new authority"] {
         assert!(said.contains(part), "{said}");
     }
     let file = std::fs::read_to_string(cluster.path("rome.toml")).unwrap();
     let at = file.lines().find_map(|l| l.strip_prefix("listen = ")).unwrap().trim_matches('"');
     let why = paris.ask(tierce_link::Role::Site, &"rome".parse().unwrap(), at).await.unwrap_err();
-    assert!(why.contains("revoked"), "{why}");
+    assert!(why.contains("authority"), "{why}");
 }

@@ -1,5 +1,6 @@
 //! One member's task: owns the core, feeds it, carries out what it asks.
 
+pub(crate) mod authority;
 mod run;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -101,6 +102,7 @@ pub(crate) enum TaskInput {
     Addresses(Vec<PeerAddress>),
     Command(Command, oneshot::Sender<Outcome>),
     Look(Look),
+    Authority(authority::AuthorityInput),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -180,6 +182,7 @@ impl std::fmt::Debug for TaskInput {
             TaskInput::Core(_) => "Core",
             TaskInput::Addresses(_) => "Addresses",
             TaskInput::Command(..) => "Command",
+            TaskInput::Authority(_) => "Authority",
             TaskInput::Look(_) => "Look",
             TaskInput::Shutdown(_) => "Shutdown",
         })
@@ -279,6 +282,7 @@ pub(crate) struct Task {
     pulse_out: bool,
     next_pulse: Option<Timer>,
     fatal: Option<String>,
+    authority: authority::AuthorityMove,
 }
 
 impl Task {
@@ -312,6 +316,7 @@ impl Task {
             pulse_out: false,
             next_pulse: site.then(Timer::now),
             fatal: None,
+            authority: authority::AuthorityMove::default(),
         };
         task.read_addresses(peers.to_vec());
         (task, receiver, stats)
@@ -354,6 +359,7 @@ impl Task {
                 self.step(Input::Command { request, command });
             }
             TaskInput::Look(look) => look(&self.member, clocks::now()),
+            TaskInput::Authority(input) => _ = self.authority_input(input),
             TaskInput::Shutdown(_) => {}
         }
     }
@@ -396,6 +402,11 @@ impl Task {
 
     fn message(&mut self, peer: &Identity, bytes: &Bytes) {
         let Some(from) = name_of(peer) else { return };
+        if let Some((&authority::TAG, frame)) = bytes.split_first() {
+            return self
+                .authority_frame(from, frame)
+                .unwrap_or_else(|| Stats::bump(&self.stats.malformed));
+        }
         let decoded = match tierce_wire::decode(bytes) {
             Ok(d) => d,
             Err(e) => {

@@ -69,6 +69,8 @@ pub enum Ask {
     Admit { member: String },
     /// Removes a voter.
     RemoveMember { member: String },
+    /// This site makes a new certificate authority and moves all members to it.
+    NewAuthority,
     /// This site goes on alone: all other members are gone for good. `unsigned`: also without the
     /// authority's folder, so that the others cannot be told to stop.
     GoAlone { unsigned: bool },

@@ -51,6 +51,8 @@ pub(crate) enum SitesCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Makes a new certificate authority at this site, and moves all members to it.
+    NewAuthority,
     /// Goes on with this site alone, after all other members are gone for good.
     GoAlone {
         /// Also if the authority's folder is lost: then the others cannot be told to stop.
@@ -127,6 +129,10 @@ pub(crate) fn run(ctx: &Ctx, command: SitesCommand) -> Result<Exit, Failure> {
             let what = format!("{name} loses its vote for good, and must join anew to come back");
             approve::grave(ctx, &what, &name)?;
             change(ctx, &client, Ask::RemoveMember { member: name }, Duration::ZERO)
+        }
+        SitesCommand::NewAuthority => {
+            let what = "All certificates and invitations of the old authority stop working. Go on?";
+            small(ctx, &client, what, Ask::NewAuthority)
         }
         SitesCommand::GoAlone { without_authority } => go_alone(ctx, &client, without_authority),
     }

@@ -55,6 +55,7 @@ use crate::runner::RunnerEvent;
 use crate::shared::{LoopRequest, Shared};
 pub(crate) use certificate::take_up_revocations;
 pub(crate) use publish::set as set_attribute;
+pub(crate) use start::serve_joins;
 pub(crate) use start::{StartError, lock};
 
 /// An input that found no room is given again after this long.

@@ -19,7 +19,9 @@ use nix::fcntl::{Flock, FlockArg};
 use sd_notify::NotifyState;
 use tierce_link::pki::{CERT_FILE, MemberDir};
 use tierce_link::{Ca, Settings, TenantQuota};
-use tierce_member::{Host, HostError, HostOptions, MemberOptions, OLDER_STORE, PeerAddress};
+use tierce_member::{
+    Host, HostError, HostOptions, MemberHandle, MemberOptions, OLDER_STORE, PeerAddress,
+};
 use tierce_store::{check_room, secret};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::ids::NameError;
@@ -221,7 +223,7 @@ pub(super) async fn start(
     } else {
         host.add_member(member_options(&config)?)?
     };
-    serve_joins(&host, &config);
+    serve_joins(&host, &member, &config);
 
     let mut options = RunnerOptions::new(config.clone(), path.clone());
     options.stop_command = stop_command;
@@ -289,7 +291,15 @@ fn member_options(config: &Config) -> Result<MemberOptions, StartError> {
 }
 
 /// The one site that has the authority's folder serves joins and renewals for the others.
-fn serve_joins(host: &Host, config: &Config) {
+///
+/// That site follows no other authority. Nor does a site of many nodes: its other nodes would keep
+/// their old certificates.
+pub(crate) fn serve_joins(host: &Host, member: &MemberHandle, config: &Config) {
+    if config.cluster().is_some() {
+        let _ = member.keep_authority("has several nodes, which need their certificates by hand");
+    } else if config.ca.is_some() {
+        let _ = member.keep_authority("has the authority (`ca` in agent.toml, or DATA/authority)");
+    }
     let Some(dir) = &config.ca else { return };
     let closed = secret::check(&dir.join("ca-key.pem")).map_err(|e| e.to_string());
     let served = closed.and_then(|()| Ca::open(dir).map_err(|e| e.to_string()));

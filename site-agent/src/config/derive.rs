@@ -260,6 +260,11 @@ impl Config {
         self.cluster.iter_mut().flat_map(|cluster| &mut cluster.socket).for_each(fix);
     }
 
+    /// Where `tierce sites new-authority` puts the authority.
+    pub(crate) fn own_authority(&self) -> PathBuf {
+        self.data.join("authority")
+    }
+
     /// Directory of this member's certificate.
     pub fn pki_dir(&self) -> PathBuf {
         self.pki.clone().unwrap_or_else(|| self.data.join("pki"))

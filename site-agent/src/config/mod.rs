@@ -94,6 +94,9 @@ impl Config {
             return Err(ConfigError::Unsound { path: path.to_owned(), findings });
         }
         config.resolve_paths(path);
+        if config.ca.is_none() {
+            config.ca = Some(config.own_authority()).filter(|dir| dir.is_dir());
+        }
         // The nodes have guards of their own. One beside an agent that stands by would give the ticket back that the
         // acting one holds.
         if matches!(config.cluster(), Some(Cluster::Nodes(_))) {

@@ -22,7 +22,7 @@ pub struct Config {
     pub data: PathBuf,
     /// Directory of ca.pem, cert.pem, key.pem; default: `data`/pki.
     pub pki: Option<PathBuf>,
-    /// Directory of the tenant's CA, at the one site that issues certificates.
+    /// Directory of the tenant's CA, at one site only; default: `data`/authority, if that exists.
     pub ca: Option<PathBuf>,
     /// Where QUIC listens.
     pub listen: SocketAddr,

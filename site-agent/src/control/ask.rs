@@ -1,6 +1,7 @@
 //! What each request does. Names and words are checked here, where they enter.
 
 mod alone;
+mod authority;
 mod remove;
 
 use std::collections::BTreeMap;
@@ -93,6 +94,7 @@ impl Client<'_> {
                 self.simple(Command::Read, None, text.to_owned()).await
             }
             Ask::Admit { member } => self.admit(&member).await,
+            Ask::NewAuthority => self.new_authority().await,
             Ask::RemoveMember { member } => self.remove_member(&member).await,
             Ask::GoAlone { unsigned } => self.go_alone(unsigned).await,
             Ask::ForceGrant { name: n, wait_ms } => self.force_grant(name(&n)?, wait_ms).await,

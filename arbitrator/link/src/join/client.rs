@@ -148,6 +148,31 @@ pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinErr
     }
 }
 
+/// A new key that waits for its certificate from another authority.
+#[derive(Debug)]
+pub struct PendingKey {
+    key: KeyPair,
+    /// The signing request, DER.
+    pub csr: Vec<u8>,
+}
+
+impl PendingKey {
+    /// Makes the key and its signing request.
+    pub fn new() -> Result<Self, PkiError> {
+        new_key().map(|(key, csr)| Self { key, csr })
+    }
+
+    /// Replaces authority, certificate and key in a member's folder. The name must stay the same.
+    pub(crate) fn install(self, dir: &Path, ca: Vec<u8>, cert: Vec<u8>) -> Result<(), JoinError> {
+        let address = "the new authority".to_owned();
+        let grant = Grant::read(JoinResponse::Granted { cert, ca, crl: None }, &address)?;
+        if grant.info.identity != MemberDir::load(dir)?.info.identity {
+            return Err(JoinError::Answer { address, what: "the certificate is somebody else's" });
+        }
+        grant.store(dir, &self.key, &address).map(drop)
+    }
+}
+
 // --- what was granted -----------------------------------------------------------------------
 
 struct Grant {

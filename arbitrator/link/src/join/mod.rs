@@ -16,7 +16,7 @@ mod message;
 pub(crate) mod server;
 mod string;
 
-pub use client::{JoinError, fetch_crl, join, renew};
+pub use client::{JoinError, PendingKey, fetch_crl, join, renew};
 pub use message::{JoinRefusal, JoinRequest, JoinResponse};
 pub(crate) use string::check_addresses;
 pub use string::{JoinString, JoinStringError, Secret};

@@ -278,8 +278,12 @@ fn admit(inner: &Inner, quic: &quinn::Connection) -> Result<Admitted, (Refusal, 
 
 /// What the peer's certificate says. The handshake has checked it.
 pub(super) fn peer_certificate(quic: &quinn::Connection) -> Option<CertInfo> {
+    CertInfo::from_der(&peer_der(quic)?)
+}
+
+pub(super) fn peer_der(quic: &quinn::Connection) -> Option<CertificateDer<'static>> {
     let chain = quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    CertInfo::from_der(chain.first()?)
+    chain.into_iter().next()
 }
 
 /// Reads the dialler's greeting, decides, answers.

@@ -44,7 +44,7 @@ use crate::counters::{Counters, CountersSnapshot, TenantCountersSnapshot};
 use crate::error::{DownReason, LinkError, Refusal, RefusedBy, SendError};
 use crate::frame::FRAME_HEADER_BYTES;
 use crate::identity::{Identity, Name, Tenant};
-use crate::join::{JoinError, check_addresses, fetch_crl, renew};
+use crate::join::{JoinError, PendingKey, check_addresses, fetch_crl, renew};
 use crate::lease::Lessor;
 use crate::limits::{MAX_FRAME_BYTES, MAX_TENANTS, Settings, TenantQuota};
 use crate::pki::{Ca, CertInfo};
@@ -282,6 +282,29 @@ impl Link {
             self.reload_tenant(tenant)?;
         }
         Ok(newer)
+    }
+
+    /// Moves a tenant to another authority; both certificates are DER. It blocks on the disk.
+    /// Connections that are up go on until [`Self::drop_old_authority`].
+    pub fn change_authority(
+        &self,
+        tenant: &Tenant,
+        key: PendingKey,
+        ca: Vec<u8>,
+        cert: Vec<u8>,
+    ) -> Result<(), JoinError> {
+        let unknown = || LinkError::UnknownTenant(tenant.clone());
+        key.install(&self.inner.tenants.get(tenant).ok_or_else(unknown)?.dir, ca, cert)?;
+        self.reload_tenant(tenant)?;
+        Ok(())
+    }
+
+    /// Closes the connections whose certificate the tenant's present authority has not signed. It
+    /// does so once more when handshakes that were under way have ended.
+    pub async fn drop_old_authority(&self, tenant: &Tenant) {
+        self.inner.drop_foreign(tenant);
+        tokio::time::sleep(self.inner.settings.handshake_timeout * 2).await;
+        self.inner.drop_foreign(tenant);
     }
 
     /// Sets the members that the tenant's ledger has removed. They get no certificate, report or

@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
+use super::accept::peer_der;
 use super::conn::Conn;
 use super::hello::{Accepted, DialSeq, Hello, Incarnation, Keep, arbitrate};
 use super::{ConnId, LinkEvent, transport};
@@ -25,7 +26,7 @@ use crate::lease::Lessor;
 use crate::limits::{
     MAX_CONCURRENT_DIALS, MAX_CONCURRENT_REPORTS, MAX_CONCURRENT_VERDICTS, MAX_FOLLOWERS, Settings,
 };
-use crate::pki::Ca;
+use crate::pki::{Ca, is_signed_by};
 use crate::report::Teller;
 use crate::sync::lock;
 use crate::tls::{TenantTable, TenantTls};
@@ -318,6 +319,17 @@ impl Inner {
         for conn in slots.values().filter_map(|slot| slot.current.as_ref()) {
             if tls.revokes(&conn.peer) {
                 conn.close(DownReason::Revoked, Refusal::Revoked);
+            }
+        }
+    }
+
+    pub(super) fn drop_foreign(&self, tenant: &Tenant) {
+        let Some(tls) = self.tenants.get(tenant) else { return };
+        let peers = lock(&self.peers);
+        let slots = peers.get(tenant).into_iter().flat_map(HashMap::values);
+        for conn in slots.filter_map(|slot| slot.current.as_ref()) {
+            if !peer_der(&conn.quic).is_some_and(|cert| is_signed_by(&cert, &tls.ca)) {
+                conn.close(DownReason::Removed, Refusal::WrongCa);
             }
         }
     }

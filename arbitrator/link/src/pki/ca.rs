@@ -360,6 +360,13 @@ impl Ca {
         self.grant(cert)
     }
 
+    /// Signs a request that the caller has authenticated as this member's.
+    pub fn certify(&self, identity: Identity, csr: &[u8]) -> Result<Granted, JoinRefusal> {
+        let key = parse_csr(csr)?.public_key;
+        let signed = self.sign(&mut self.ledger().map_err(internal)?, identity, &key);
+        self.grant(signed.map_err(internal)?.0)
+    }
+
     fn grant(&self, cert: Vec<u8>) -> Result<Granted, JoinRefusal> {
         let crl = self.crl().map_err(internal)?;
         Ok(Granted { cert, ca: self.der.to_vec(), crl })

@@ -64,7 +64,7 @@ impl MemberDir {
     }
 }
 
-fn is_signed_by(cert: &[u8], ca: &[u8]) -> bool {
+pub(crate) fn is_signed_by(cert: &[u8], ca: &[u8]) -> bool {
     let (Ok((_, cert)), Ok((_, ca))) =
         (X509Certificate::from_der(cert), X509Certificate::from_der(ca))
     else {

@@ -30,7 +30,7 @@ pub(crate) use cert::identity_of;
 pub use cert::{CertInfo, Fingerprint, Serial};
 pub(crate) use crl::{Crl, certificate_pem};
 pub use member::MemberDir;
-pub(crate) use member::{take_up_crl, write_member};
+pub(crate) use member::{is_signed_by, take_up_crl, write_member};
 
 use crate::identity::{Identity, IdentityError, Tenant};
 

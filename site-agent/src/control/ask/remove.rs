@@ -47,16 +47,20 @@ impl Client<'_> {
         }
         said.push(self.wait_until_known(index).await?);
         if lost {
-            said.push(format!("{member} has the authority's folder and can pose as any member"));
+            said.push(format!("{member} has the authority's folder and could pose as any member"));
+            match self.move_authority().await {
+                Ok(text) => said.push(text),
+                Err(mut failed) => {
+                    failed.effect = format!("{}; {}", said.join("; "), failed.effect);
+                    return Err((*failed).into());
+                }
+            }
         } else if unknown {
             said.push(format!(
-                "no connected site has the authority's folder; where it is, type: \
-                 tierce pki revoke --ca DIR --name {member}"
+                "no connected site has the authority's folder\n\
+                 If {member} had it, type: tierce sites new-authority\n\
+                 Otherwise type where it is: tierce pki revoke --ca DIR --name {member}"
             ));
-        }
-        if lost || unknown {
-            let when = if lost { "next".to_owned() } else { format!("if {member} had it") };
-            said.push(format!("{when}, move to a new authority:\n{}", self.new_authority().await));
         }
         Ok(self.done(said.join("; "), index, None))
     }
@@ -100,26 +104,6 @@ impl Client<'_> {
                 return Ok(words.collect::<Vec<_>>().join("; "));
             }
         }
-    }
-
-    /// The steps that move the remaining members to a new authority, one on each line.
-    async fn new_authority(&self) -> String {
-        const DIR: &str = "/etc/tierce/new-ca";
-        let issue = self.shared.member.read(|m, _| {
-            let members = m.docket().into_iter().flat_map(|d| d.configuration().members());
-            let lines = members.map(|(_, m)| {
-                let (role, n) = (m.role, &m.name);
-                format!("  tierce pki issue --ca {DIR} --role {role} --name {n} --dir {n}.new")
-            });
-            lines.collect::<Vec<_>>().join("\n")
-        });
-        let issue = issue.await.unwrap_or_default();
-        format!(
-            "  tierce pki init --tenant {} --dir {DIR}\n{issue}\n\
-             Replace each member's pki folder with its new one. At each site: tierce config reload\n\
-             Then set ca = \"{DIR}\" in agent.toml here and restart the agent (docs/trust.md)",
-            self.shared.config().tenant
-        )
     }
 
     /// Takes the certificates of a member back, and says what became of that.

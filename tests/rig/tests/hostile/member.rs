@@ -1,6 +1,8 @@
 //! An intruder on a member's machine. It has that member's certificate, store and signing key, and
 //! sends any message, in any name, at any rate.
 
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,6 +34,7 @@ pub(super) struct Hostile {
     link: Link,
     /// All messages so far, with their senders.
     heard: Arc<Mutex<Vec<(Identity, Message)>>>,
+    other_frames: Arc<AtomicUsize>,
     _runtime: Runtime,
 }
 
@@ -75,14 +78,17 @@ impl Hostile {
             link.add_peer(PeerSpec { identity: identity(THIRD), addresses }).unwrap();
         }
         let heard = Arc::new(Mutex::new(Vec::new()));
-        let log = heard.clone();
+        let other_frames = Arc::new(AtomicUsize::new(0));
+        let (log, counted) = (heard.clone(), other_frames.clone());
         runtime.spawn(async move {
             while let Some(event) = events.recv().await {
                 if let LinkEvent::Frame { peer, bytes } | LinkEvent::Datagram { peer, bytes } =
                     event
                 {
-                    let message = tierce_wire::decode(&bytes).unwrap().envelope.message;
-                    log.lock().unwrap().push((peer, message));
+                    match tierce_wire::decode(&bytes) {
+                        Ok(read) => log.lock().unwrap().push((peer, read.envelope.message)),
+                        Err(_) => _ = counted.fetch_add(1, Relaxed),
+                    }
                 }
             }
         });
@@ -96,7 +102,8 @@ impl Hostile {
             wall_ms: 0,
             reply: None,
         };
-        let hostile = Self { number, hello, cluster, key, link, heard, _runtime: runtime };
+        let hostile =
+            Self { number, hello, cluster, key, link, heard, other_frames, _runtime: runtime };
         hostile.send(number, &Message::Hello(hostile.hello.clone()));
         hostile.wait_for(|message| matches!(message, Message::Ledger(LedgerMessage::Append(_))));
         hostile
@@ -137,6 +144,17 @@ impl Hostile {
     /// Signs with its own key, under any member's number.
     pub(super) fn sign(&self, by: MemberId, statement: Statement) -> Signed {
         Signed::new(&self.key, self.cluster, by, statement)
+    }
+
+    /// Offers a member a new authority, with or without its signature. Returns whether it answers.
+    pub(super) fn offers_authority(&self, to: usize, signed: bool) -> bool {
+        let (nonce, offer) = ([1_u8; 16], [0_u8; 2]);
+        let covered = ("tierce authority 1", self.cluster, NAMES[to], nonce, offer);
+        let signature = signed.then(|| self.key.sign(&postcard::to_stdvec(&covered).unwrap()));
+        let frame = (0_u8, nonce, offer, signature.unwrap_or_default());
+        assert_eq!(self.send_frame(&postcard::to_stdvec(&frame).unwrap()), 2);
+        let answered = || (self.other_frames.swap(0, Relaxed) > 0).then_some(());
+        until(Duration::from_secs(1), answered).is_some()
     }
 
     /// The last hello of another member.

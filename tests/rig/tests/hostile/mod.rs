@@ -1,4 +1,4 @@
-//! A hostile member against real daemons. The service at paris must not notice it.
+//! A hostile member against real daemons. The service must not notice it.
 
 mod member;
 
@@ -29,18 +29,24 @@ struct Scene {
     term: Term,
 }
 
+/// A cluster in which this site serves. `None`: the test is skipped.
+fn served_at(site: usize) -> Option<(Cluster, Term)> {
+    if !crate::rig::may_run() {
+        return None;
+    }
+    crate::rig::programs();
+    let lease = Lease { promise: Profile::Lan.timing().promise, profile: "lan", timing: "" };
+    let mut rig = Cluster::start(Options { lease, ..Options::one_ticket("web", 25) }).unwrap();
+    rig.finish_upgrade().unwrap();
+    let term = Term(rig.grant("web", site).unwrap());
+    rig.calm("web").unwrap();
+    Some((rig, term))
+}
+
 impl Scene {
-    /// Paris serves, and then an intruder takes this member over. `None`: the test is skipped.
+    /// Paris serves, and then an intruder takes this member over.
     fn new(member: usize) -> Option<Self> {
-        if !crate::rig::may_run() {
-            return None;
-        }
-        crate::rig::programs();
-        let lease = Lease { promise: Profile::Lan.timing().promise, profile: "lan", timing: "" };
-        let mut rig = Cluster::start(Options { lease, ..Options::one_ticket("web", 25) }).unwrap();
-        rig.finish_upgrade().unwrap();
-        let term = Term(rig.grant("web", PARIS).unwrap());
-        rig.calm("web").unwrap();
+        let (mut rig, term) = served_at(PARIS)?;
         let hostile = Hostile::take_over(&mut rig, member);
         Some(Self { hostile, rig, term })
     }
@@ -91,6 +97,7 @@ fn an_arbitrator_cannot_give_a_ticket_away_by_asking_or_by_leading() {
         hostile.send(from, &Message::Signed(off));
     }
     hostile.wait_for(|m| matches!(m, Message::CommandDone { outcome: Outcome::Refused(_), .. }));
+    assert!(!hostile.offers_authority(ROME, true));
 
     let signed = |by| Op::Signed(Box::new(hostile.sign(by, release.clone())));
     let ops = [
@@ -110,8 +117,11 @@ fn an_arbitrator_cannot_give_a_ticket_away_by_asking_or_by_leading() {
 fn a_removed_site_has_no_say_even_if_nobody_revokes_its_certificate() {
     let Some(scene) = Scene::new(ROME) else { return };
     let (Scene { hostile, rig, .. }, term) = (&scene, scene.term);
+    assert!(!hostile.offers_authority(THIRD, false), "a certificate alone proves nothing");
+    assert!(hostile.offers_authority(THIRD, true));
     std::fs::remove_dir_all(rig.path("ca")).unwrap();
     rig.must(PARIS, &Ask::RemoveMember { member: NAMES[ROME].to_owned() }).unwrap();
+    assert!(!hostile.offers_authority(THIRD, true));
 
     for from in [hostile.number, scene.site(PARIS).0, MemberId(99)] {
         scene.command(from, Command::Revoke { name: "web".parse().unwrap(), note: String::new() });
@@ -146,4 +156,34 @@ fn impossible_values_and_a_flood_of_frames_stop_no_daemon() {
     assert!(frames > 5_000, "{frames}");
     scene.assert_undisturbed();
     assert!(scene.rig.runs(THIRD));
+}
+
+#[test]
+fn removing_the_site_with_the_authority_moves_the_others_to_a_new_one() {
+    let Some((mut rig, term)) = served_at(ROME) else { return };
+    let read = |rig: &Cluster, dir: &str| std::fs::read(rig.path(dir).join("ca.pem")).unwrap();
+    let trusted = |rig: &Cluster| ["rome/pki", "zurich/tenants/rig/pki"].map(|dir| read(rig, dir));
+    let refused = rig.must(ROME, &Ask::NewAuthority).unwrap_err().to_string();
+    assert!(refused.contains("paris has the authority"), "{refused}");
+    assert!(trusted(&rig).iter().all(|ca| *ca == read(&rig, "ca")));
+
+    sleep(Duration::from_secs(1));
+    rig.must(ROME, &Ask::RemoveMember { member: NAMES[PARIS].to_owned() }).unwrap();
+    assert!(trusted(&rig).iter().all(|ca| *ca == read(&rig, "rome/authority")));
+    let locked_out = || {
+        rig.status(PARIS)
+            .filter(|status| status.members.iter().all(|m| m.name == NAMES[PARIS] || !m.connected))
+    };
+    until(SOON, locked_out).unwrap_or_else(|| panic!("{}", rig.tails()));
+    sleep(rig.options().lease.promise);
+    assert_eq!(rig.lives("web").map(|lives| lives.len()), [0, 1], "{}", rig.tails());
+    assert_eq!(rig.status(ROME).unwrap().tickets[0].term, Some(term.0));
+    rig.must(ROME, &Ask::Reload).unwrap();
+
+    // Both come back with the new certificates, and rome still knows that it has the authority.
+    rig.restart_daemon(ROME).unwrap();
+    rig.restart_daemon(THIRD).unwrap();
+    until(SOON, || rig.status(ROME).filter(|status| status.quorate)).unwrap();
+    let refused = rig.must(ROME, &Ask::NewAuthority).unwrap_err().to_string();
+    assert!(refused.contains("rome has the authority"), "{refused}");
 }

@@ -16,6 +16,7 @@ use tierce_wire::finding::Cause;
 
 use crate::config::Config;
 use crate::runner::{Concern, TicketRun, executor_settings};
+use crate::told::Told;
 
 /// The attribute of a ticket at a site that holds its [`Fault`].
 pub(crate) const FAULT: &str = "tierce.fault";
@@ -97,6 +98,12 @@ impl Fault {
         let cause = Cause::ALL.iter().copied().find(|cause| cause.word() == word)?;
         Some(Self { term, cause, why: words.next()?.to_owned() })
     }
+}
+
+/// Whether a site has published neither a fault with the ticket nor a failed start.
+pub(crate) fn is_fit(ticket: &Ticket, site: &MemberName) -> bool {
+    let failed = Told::by(ticket, site).is_some_and(|told| told.result.is_err());
+    !failed && Fault::published(ticket, site).is_none()
 }
 
 /// Splits a reason from its cure, if it has one.

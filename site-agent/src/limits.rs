@@ -111,5 +111,5 @@ pub const ASSUMED_FSYNC: Duration = Duration::from_millis(2);
 pub const REPORT_ASKS: Duration = Duration::from_secs(4);
 /// Longest answer of a command in a report.
 pub const REPORT_TEXT_BYTES: usize = 8 << 20;
-/// A grant or move waits so long for clients to reach a service that runs. Then it fails.
+/// Clients must reach a service so soon after its start. Otherwise the ticket goes back or on.
 pub const REACH_WAIT: Duration = Duration::from_secs(10);

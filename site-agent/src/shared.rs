@@ -57,6 +57,15 @@ impl Blocked {
     }
 }
 
+/// A service that has started here, and that clients could not reach yet.
+#[derive(Clone, Debug)]
+pub(crate) struct Unreached {
+    pub(crate) term: Term,
+    pub(crate) started: Instant,
+    /// The site from which the ticket was moved here.
+    pub(crate) from: Option<MemberName>,
+}
+
 /// How long starts and stops of a ticket took here the last time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Measured {
@@ -75,6 +84,7 @@ pub(crate) struct State {
     names_untold: bool,
     pub(crate) blocked: BTreeMap<TicketId, Blocked>,
     pub(crate) measured: BTreeMap<TicketId, Measured>,
+    pub(crate) unreached: BTreeMap<TicketId, Unreached>,
     /// What became of the newest grant to this site.
     pub(crate) told: BTreeMap<TicketId, Told>,
     /// The names of the nodes and resources of the site's cluster, which are no secrets.

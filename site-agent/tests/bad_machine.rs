@@ -285,7 +285,7 @@ fn a_full_disk_ends_the_voter_behind_a_shut_gate_with_a_recording_and_its_code()
 }
 
 #[test]
-fn a_grant_to_a_site_whose_interface_is_down_fails_with_the_reason() {
+fn a_grant_to_a_site_whose_interface_is_down_fails_and_the_ticket_goes_on() {
     if !may_run() {
         return;
     }
@@ -301,4 +301,7 @@ fn a_grant_to_a_site_whose_interface_is_down_fails_with_the_reason() {
     until(&cluster, "rome", "the cluster", quorate);
     let said = must(&cluster, "rome", &grant("rome", 25_000), "error");
     assert!(said["code"] == 1 && said.to_string().contains("dark is down"), "{said}");
+    until(&cluster, "paris", "the other site serves", |s| {
+        holder(s) == Some("paris") && cluster.runs_at("paris")
+    });
 }

@@ -4,6 +4,9 @@
 //! while, so that the ticket does not go round in circles. If no other site takes the ticket, this
 //! site tries again after the same time. `tierce tickets resume` ends the wait. So does the loss of
 //! another site.
+//!
+//! A service that clients cannot reach after its start counts as failed too, but only if another
+//! site has no known fault. Otherwise it keeps running, so that it answers right after the repair.
 
 use std::time::{Duration, Instant};
 
@@ -15,9 +18,10 @@ use tierce_ticket::member::Member;
 use tierce_ticket::time::Now;
 
 use super::Agent;
-use crate::limits::{HAND_OVER_AGAIN, RETRY_FIRST, RETRY_LONGEST};
+use crate::health::{Fault, is_fit};
+use crate::limits::{HAND_OVER_AGAIN, REACH_WAIT, RETRY_FIRST, RETRY_LONGEST};
 use crate::runner::{self, RunnerOrder};
-use crate::shared::{Blocked, note};
+use crate::shared::{Blocked, Unreached, note};
 use crate::told::Told;
 
 impl Agent {
@@ -37,6 +41,28 @@ impl Agent {
             self.trouble(&format!("start-failed-{name}"), text);
         }
         self.offer_failed();
+    }
+
+    /// Gives up the services that clients have not reached since their start.
+    pub(super) async fn fail_unreached(&mut self) {
+        let late = |_: &TicketId, u: &mut Unreached| u.started.elapsed() >= REACH_WAIT;
+        let late: Vec<_> = self.shared.state().unreached.extract_if(.., late).collect();
+        if late.is_empty() {
+            return;
+        }
+        let read = self.shared.member.read(move |m, now| {
+            let failed = |(id, u): (TicketId, Unreached)| {
+                let t = m.docket()?.ticket(id)?;
+                let fault = Fault::published(t, &m.settings().name).filter(Fault::hides_service)?;
+                let (_, to) = taker(m, now, id, u.term, u.from.as_ref())?;
+                is_fit(t, &to).then_some((id, u, fault.why))
+            };
+            late.into_iter().filter_map(failed).collect::<Vec<_>>()
+        });
+        for (ticket, Unreached { term, from, .. }, why) in read.await.unwrap_or_default() {
+            self.moved_from.extend(from.map(|from| (ticket, from)));
+            self.start_failed(ticket, term, &format!("clients cannot reach it: {why}"));
+        }
     }
 
     /// Ends the waits that are over.
@@ -131,7 +157,7 @@ fn taker(
     if t.policy.mode == Mode::Auto && !matches!(t.hold, Some(Hold::Operator(_))) {
         takers.extend(t.ranked_sites(&sites));
     }
-    takers.sort_by_key(|site| failed(site));
+    takers.sort_by_key(|site| (failed(site), !is_fit(t, site)));
     let to = takers.into_iter().find(|s| *s != me && m.eligibility(now, ticket, s).is_ok())?;
     Some((t.name.clone(), to.clone()))
 }

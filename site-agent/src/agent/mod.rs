@@ -397,6 +397,7 @@ impl Agent {
         if self.sync_due || self.sync_again.swap(false, Ordering::AcqRel) {
             self.sync_tickets();
         }
+        self.fail_unreached().await;
         self.retry_failed();
         self.offer_failed();
         self.monitor_devices();

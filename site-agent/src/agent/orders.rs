@@ -11,7 +11,7 @@ use super::Agent;
 use crate::config::TicketConfig;
 use crate::limits::GATHER;
 use crate::runner::{RunnerEvent, RunnerOrder, now};
-use crate::shared::{Blocked, names_of};
+use crate::shared::{Blocked, Unreached, names_of};
 use crate::told::Told;
 
 impl Agent {
@@ -147,7 +147,8 @@ impl Agent {
                 state.started += 1;
                 let measured = state.measured.entry(ticket).or_default();
                 (measured.start, measured.failed_starts) = (Some(took), 0);
-                self.moved_from.remove(&ticket);
+                let (started, from) = (Instant::now(), self.moved_from.remove(&ticket));
+                state.unreached.insert(ticket, Unreached { term, started, from });
                 let unblocked = state.blocked.remove(&ticket).is_some();
                 drop(state);
                 if unblocked {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use tierce_gate::vip::Vip;
 use tierce_ticket::command::{AttributeScope, Command, Outcome};
@@ -44,7 +45,9 @@ pub(super) async fn publish(shared: Arc<Shared>) {
             .read(|m, now| (Facts::beside_tickets(m, now), m.docket().map(Docket::applied)));
         let Some((facts, applied)) = read.await else { return };
         let Some(applied) = applied.filter(|_| facts.quorate()) else { continue };
+        let looked = Instant::now();
         let scene = Scene::around(&shared, facts).await;
+        forget_reached(&shared, &scene, looked);
         if !Arc::ptr_eq(&config, &scene.config) {
             (config, secrets) = (scene.config.clone(), redactor(&scene.config));
         }
@@ -67,6 +70,15 @@ pub(super) async fn publish(shared: Arc<Shared>) {
             }
         }
     }
+}
+
+/// A start is complete as soon as clients can reach the service.
+fn forget_reached(shared: &Shared, scene: &Scene, looked: Instant) {
+    let state = &mut *shared.state();
+    let fault = |id: &TicketId| scene.local.faults.get(state.names.get(id)?);
+    state
+        .unreached
+        .retain(|id, u| looked < u.started || fault(id).is_some_and(Fault::hides_service));
 }
 
 fn wanted(scene: &Scene, mut secrets: Redactor) -> Wanted {

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use super::answer::{self, Failure, code};
 use crate::facts::TicketFacts;
 use crate::health::Fault;
-use crate::limits::{MAX_WAIT, PROGRESS_EVERY, REACH_WAIT};
+use crate::limits::{LOOK_AROUND, MAX_WAIT, PROGRESS_EVERY, REACH_WAIT};
 use crate::shared::Shared;
 use crate::told::Told;
 use crate::view::words::{about, ms};
@@ -78,7 +78,10 @@ pub(super) async fn wait(
         if matches!(step, Step::Reached { .. })
             && let Some(why) = hidden(shared, &facts, &goal).await
         {
-            if hidden_since.get_or_insert_with(Instant::now).elapsed() >= REACH_WAIT {
+            // By then the site has handed the ticket on, if another one can serve.
+            if hidden_since.get_or_insert_with(Instant::now).elapsed()
+                >= REACH_WAIT + 3 * LOOK_AROUND
+            {
                 let inspect = answer::inspect(Some(name.as_str()));
                 let (effect, next) = ("the ticket stays there", "repair that, or move the ticket");
                 return Err(answer::error(code::ERROR, why, effect, inspect, next).into());

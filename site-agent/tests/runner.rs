@@ -188,7 +188,8 @@ fn the_last_resort_kill_reaches_daemons_that_no_stop_ends() {
     let ticket = "[[ticket]]\nname = \"web\"\n[[ticket.resource]]\nid = \"daemon\"\n\
                   agent = \"lsb:daemon\"\nmonitor-interval = \"0s\"\n";
     let mut place = Place::new("kill", ticket);
-    let body = "case $1 in start) setsid sleep 1000 </dev/null >/dev/null 2>&1 & \
+    // As with nginx, the daemon's environment does not show its ticket.
+    let body = "case $1 in start) env -i setsid sleep 1000 </dev/null >/dev/null 2>&1 & \
                 echo $! >DIR/pid;; stop) exit 1;; \
                 status) kill -0 $(cat DIR/pid 2>/dev/null) 2>/dev/null || exit 3;; esac";
     place.script("daemon", body);

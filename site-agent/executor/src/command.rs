@@ -13,6 +13,7 @@ use nix::unistd::setsid;
 use crate::outcome::{Outcome, Status};
 use crate::settings::Settings;
 use crate::spec::{Action, Class, Context, ResourceSpec};
+use crate::tag::Tag;
 
 /// How an exit code is read.
 pub(crate) type ReadCode = fn(i32) -> Status;
@@ -29,7 +30,8 @@ pub(crate) fn build(
         Class::Lsb | Class::Service | Class::Systemd => init_script(settings, spec, action)?,
     };
     command.envs(&context.env);
-    separate(&mut command, settings).map_err(|e| Box::new(no_netns(settings, &e)))?;
+    let tag = context.env.get("TIERCE_TICKET").map(|ticket| settings.tag(ticket));
+    separate(&mut command, settings, tag).map_err(|e| Box::new(no_netns(settings, &e)))?;
     Ok((command, read))
 }
 
@@ -117,10 +119,10 @@ fn ocf_environment(
 }
 
 /// Gives the action a session of its own, so that all its processes can be signalled at once,
-/// and puts it into the network namespace, if one is set.
-fn separate(command: &mut Command, settings: &Settings) -> std::io::Result<()> {
+/// its tag, and its network namespace.
+fn separate(command: &mut Command, settings: &Settings, tag: Option<Tag>) -> std::io::Result<()> {
     let netns = settings.enter_netns.as_ref().map(std::fs::File::open).transpose()?;
-    // SAFETY: runs in the child between fork and exec; both calls are plain system calls that
+    // SAFETY: runs in the child between fork and exec; all calls are plain system calls that
     // neither allocate nor take locks, and the file is owned by the closure.
     unsafe {
         command.pre_exec(move || {
@@ -128,6 +130,7 @@ fn separate(command: &mut Command, settings: &Settings) -> std::io::Result<()> {
                 setns(netns, CloneFlags::CLONE_NEWNET)?;
             }
             setsid()?;
+            tag.into_iter().for_each(Tag::set);
             Ok(())
         });
     }

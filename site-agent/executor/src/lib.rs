@@ -23,6 +23,7 @@
 //! which environment) → `process` (run, watch, kill, capture) or `systemd` (D-Bus) → [`Outcome`].
 
 pub mod limits;
+pub mod tag;
 
 mod command;
 mod error;

@@ -29,3 +29,6 @@ pub const MAX_PARAMETERS: usize = 1000;
 pub const BUS_CONNECT: Duration = Duration::from_secs(5);
 /// Pause between two looks at a unit that is on its way to another state.
 pub const UNIT_POLL: Duration = Duration::from_millis(100);
+
+/// Processes that one search looks at.
+pub const MAX_PROCESSES: usize = 65_536;

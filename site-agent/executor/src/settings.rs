@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::limits::{DEFAULT_PARALLEL, MAX_PARALLEL, TERM_GRACE};
 use crate::spec::{AgentName, Class};
+use crate::tag::Tag;
 use crate::{Error, Result};
 
 /// How systemd is reached.
@@ -21,6 +22,8 @@ pub enum Bus {
 pub struct Settings {
     /// This node's name, which agents are told.
     pub node: String,
+    /// Tells this executor's processes from those of another one on the same machine.
+    pub owner: String,
     /// Where OCF agents are; usually `/usr/lib/ocf`.
     pub ocf_root: PathBuf,
     /// Where init scripts are.
@@ -43,8 +46,10 @@ pub struct Settings {
 impl Settings {
     /// The usual places of a Linux system.
     pub fn new(node: impl Into<String>) -> Self {
+        let node = node.into();
         Self {
-            node: node.into(),
+            owner: node.clone(),
+            node,
             ocf_root: "/usr/lib/ocf".into(),
             lsb_dir: "/etc/init.d".into(),
             rsctmp: "/run/resource-agents".into(),
@@ -54,6 +59,11 @@ impl Settings {
             enter_netns: None,
             bus: Bus::System,
         }
+    }
+
+    /// The tag of the actions that have this ticket in `TIERCE_TICKET`.
+    pub fn tag(&self, ticket: &str) -> Tag {
+        Tag::new(&self.owner, ticket)
     }
 
     /// The file that an agent is; none: systemd is asked to run the unit.

@@ -47,6 +47,7 @@ impl Agents {
         executor: impl FnOnce(tierce_executor::Settings) -> tierce_executor::Result<Executor>,
     ) -> Result<Self, SiteError> {
         let mut settings = tierce_executor::Settings::new(&file.node);
+        settings.owner = file.folder.display().to_string();
         settings.max_parallel = crate::limits::PARALLEL;
         if let Some(root) = &file.ocf_root {
             settings.ocf_root.clone_from(root);

@@ -15,11 +15,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use tierce_executor::tag::{self, Tag};
+use tierce_guard::limits::MAX_GROUPS;
 use tierce_guard::{ArmEntry, BootTime, Code, GuardClient, Lease, Reply, Role, Term, Ticket};
 use tierce_node::Held;
 use tokio::sync::oneshot;
 
-use crate::limits::{GUARD_ANSWER, GUARD_RETRY, GUARD_STOPS, WORDS};
+use crate::limits::{GUARD_ANSWER, GUARD_RETRY, GUARD_STOPS, SEARCHES, WORDS};
 use crate::settings::{File, GuardSettings};
 use crate::under;
 
@@ -39,11 +41,18 @@ enum Word {
     Prolong(Vec<Held>),
     /// Nothing runs under it any more.
     Over(String),
+    /// An action has ended, and may have left a daemon.
+    Acted,
 }
 
 impl Guard {
     /// Begins to speak to the guard, and starts it if there is none.
-    pub(crate) fn new(settings: GuardSettings, file: &File, path: &Path) -> std::io::Result<Self> {
+    pub(crate) fn new(
+        settings: GuardSettings,
+        file: &File,
+        path: &Path,
+        executor: tierce_executor::Settings,
+    ) -> std::io::Result<Self> {
         let (words, told) = mpsc::sync_channel(WORDS);
         let program = std::env::current_exe()?;
         let link = Link {
@@ -59,6 +68,8 @@ impl Guard {
             child: None,
             again: None,
             held: BTreeMap::new(),
+            executor,
+            searches: 0,
         };
         std::thread::Builder::new().name("guard".to_owned()).spawn(move || link.run(&told))?;
         Ok(Self { words, used: under::tickets(&file.folder), told: Vec::new() })
@@ -88,6 +99,7 @@ impl Guard {
             let _ = self.words.try_send(Word::Over(over.clone()));
         }
         self.used = now;
+        let _ = self.words.try_send(Word::Acted);
     }
 }
 
@@ -102,6 +114,9 @@ struct Link {
     /// Not before then is it tried again.
     again: Option<Instant>,
     held: BTreeMap<String, Held>,
+    executor: tierce_executor::Settings,
+    /// So many more renewals search for the tickets' processes.
+    searches: u32,
 }
 
 /// The guard has numbers for tickets: the same after each start, for it outlives this process.
@@ -169,7 +184,12 @@ impl Link {
                     {
                         tracing::warn!(%why, "the guard was not told of a lease");
                     }
+                    if self.searches > 0 {
+                        self.searches -= 1;
+                        self.tell_groups();
+                    }
                 }
+                Ok(Word::Acted) => self.searches = SEARCHES,
                 Ok(Word::Over(ticket)) => {
                     if let Some(held) = self.held.remove(&ticket) {
                         let over = [(number(&ticket), Term(held.term))];
@@ -200,9 +220,25 @@ impl Link {
         }
     }
 
+    /// Tells the guard what its last resort `kill` has to end.
+    fn tell_groups(&mut self) {
+        if self.settings.last_resort != "kill" || self.held.is_empty() {
+            return;
+        }
+        let tags: BTreeMap<_, _> =
+            self.held.keys().map(|t| (self.executor.tag(t), number(t))).collect();
+        for (tag, processes) in tag::find(|pid| Tag::of(pid).filter(|tag| tags.contains_key(tag))) {
+            let groups = tag::groups(&processes, MAX_GROUPS);
+            if let Err(why) = self.ask(|client| client.set_groups(tags[&tag], &groups)) {
+                tracing::warn!(%why, "the guard was not told of a ticket's processes");
+            }
+        }
+    }
+
     /// The guard knows how this ticket is stopped, and when.
     fn told(&mut self, ticket: &str) -> Result<(), Undone> {
         let Some(held) = self.held.get(ticket) else { return Ok(()) };
+        self.searches = SEARCHES;
         let (entry, number) = (entry(held), number(ticket));
         let patience = (held.rest / 3).as_millis().to_string();
         let words = [&self.stop[..], &[ticket.to_owned(), patience]].concat();

@@ -67,3 +67,5 @@ pub const MAX_DESCRIPTION_BYTES: u64 = 1 << 20;
 /// Actions that run at once on a node, beside stops. The controller orders at most half as many by
 /// default, so that a takeover or a demotion does not queue behind slow ones.
 pub const PARALLEL: usize = 64;
+/// After an action, so many renewals search for daemons. A daemon may fork again after its start.
+pub const SEARCHES: u32 = 8;

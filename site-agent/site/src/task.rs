@@ -149,7 +149,10 @@ impl Site {
         let agents = Agents::new(file, Duration::MAX)?;
         let guard = match &file.guard {
             settings if settings.last_resort == "off" => None,
-            settings => Some(Guard::new(settings.clone(), file, path).map_err(SiteError::Guard)?),
+            settings => Some(
+                Guard::new(settings.clone(), file, path, agents.executor.settings().clone())
+                    .map_err(SiteError::Guard)?,
+            ),
         };
         let (written, writes) = mpsc::channel(MAX_WRITES);
         let (disk, journal) =

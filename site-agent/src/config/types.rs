@@ -393,7 +393,7 @@ pub struct GuardConfig {
     /// Its socket; default `data`/guard.sock.
     pub socket: Option<PathBuf>,
     /// What ends this node's services if the agent does not: watchdog, sysrq, kill (default; it does not
-    /// reach systemd units, mounts and addresses), record:PATH, or off (no guard: said in every status line).
+    /// reach systemd units, containers and mounts), record:PATH, or off (no guard: said in every status line).
     pub last_resort: Option<String>,
     /// Start it from the agent (default); else it runs as a service of its own.
     pub spawn: Option<bool>,

@@ -106,5 +106,3 @@ pub const GUARD_WINDOW: usize = 64;
 pub const LOCK_WAIT: Duration = Duration::from_millis(500);
 /// So long after a start its daemons are looked for again: they have left their starter's group.
 pub const SETTLED: Duration = Duration::from_millis(200);
-/// Processes looked at when the groups of a ticket are gathered.
-pub const MAX_PROCESSES: usize = 65_536;

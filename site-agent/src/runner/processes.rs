@@ -1,28 +1,20 @@
-//! Which processes belong to a ticket at this site: those whose environment says so (R18).
+//! Which processes belong to a ticket at this site (R18).
 //!
-//! Every action's environment carries `TIERCE_TICKET`, and what a resource agent starts inherits
-//! it, daemons too. So the processes of a ticket are found without knowing how they were started,
-//! after a restart of the agent as well. What somebody else starts on behalf of a resource (a
-//! systemd unit, a kernel service) or with a fresh environment (`su -`) is not found: `kill` does
-//! not reach it, as the guard's table of last resorts says.
+//! What a resource agent starts inherits the ticket's tag (`tierce_executor::tag`) and its marks in
+//! the environment. Either is enough, also after a restart of the agent. What another process
+//! starts for a resource, such as a systemd unit, has neither: `kill` does not reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use super::limits::MAX_PROCESSES;
+pub(crate) use tierce_executor::tag::Process;
+use tierce_executor::tag::{self, Tag, pids};
+
+use super::executor_settings;
 use crate::config::Config;
 
 /// Set in the environment of handlers, which are no dependents.
 pub(crate) const HANDLER_MARK: &str = "TIERCE_HANDLER";
-
-/// A process of a ticket.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Process {
-    pub(crate) pid: i32,
-    pub(crate) group: i32,
-    /// Its parent is gone: a daemon, and not an action under way.
-    pub(crate) orphan: bool,
-}
 
 /// Whose processes: several clusters may have an agent on one machine, a lab perhaps, with sites and
 /// tickets of the same names.
@@ -48,37 +40,22 @@ impl Owner {
     }
 }
 
-/// All processes of these tickets. Reads `/proc`: some milliseconds; not for the
-/// runner's loop.
+/// All processes of these tickets. It blocks for some milliseconds.
 pub(crate) fn of_tickets(
-    owner: &Owner,
+    config: &Config,
     names: &BTreeSet<String>,
 ) -> BTreeMap<String, Vec<Process>> {
-    let mut found: BTreeMap<String, Vec<Process>> = BTreeMap::new();
-    let own = nix::unistd::getpgrp().as_raw();
-    for pid in pids() {
-        let Some(ticket) = ticket_of(owner, pid).filter(|t| names.contains(t)) else { continue };
-        let Some((parent, group)) = parent_and_group(pid) else { continue };
-        if group > 1 && group != own {
-            let process = Process { pid, group, orphan: parent == 1 };
-            found.entry(ticket).or_default().push(process);
-        }
-    }
-    found
+    let (owner, settings) = (Owner::of(config), executor_settings(config));
+    let tags: BTreeMap<Tag, &String> = names.iter().map(|n| (settings.tag(n), n)).collect();
+    tag::find(|pid| {
+        let tagged = Tag::of(pid).and_then(|tag| tags.get(&tag).copied().cloned());
+        tagged.or_else(|| ticket_of(&owner, pid).filter(|ticket| names.contains(ticket)))
+    })
 }
 
-/// Their groups, daemons first, each once, as many as the guard takes.
+/// Their groups, as many as the guard takes.
 pub(crate) fn groups(processes: &[Process]) -> Vec<i32> {
-    let mut groups: Vec<i32> = Vec::new();
-    for wanted in [true, false] {
-        for process in processes.iter().filter(|p| p.orphan == wanted) {
-            if !groups.contains(&process.group) {
-                groups.push(process.group);
-            }
-        }
-    }
-    groups.truncate(tierce_guard::limits::MAX_GROUPS);
-    groups
+    tag::groups(processes, tierce_guard::limits::MAX_GROUPS)
 }
 
 /// Process groups of actions under way that would bring one of these resources up, whoever has begun them.
@@ -96,9 +73,8 @@ pub(crate) fn starts_of(resources: &BTreeSet<&str>) -> BTreeSet<i32> {
             resources.contains(&*name) || resources.contains(name.split(':').next().unwrap_or(""))
         })
     };
-    let own = nix::unistd::getpgrp().as_raw();
-    let groups = pids().filter(starts).filter(of_them).filter_map(parent_and_group);
-    groups.map(|(_, group)| group).filter(|group| *group > 1 && *group != own).collect()
+    let found = tag::find(|pid| (starts(&pid) && of_them(&pid)).then_some(()));
+    found.values().flatten().map(|process| process.group).collect()
 }
 
 /// Whether a process with such a name runs on this machine.
@@ -106,12 +82,6 @@ pub(crate) fn any(named: impl Fn(&str) -> bool) -> bool {
     pids().any(|pid| {
         fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| named(name.trim_end()))
     })
-}
-
-fn pids() -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pid = |entry: fs::DirEntry| entry.file_name().to_str()?.parse().ok();
-    entries.filter_map(pid).take(MAX_PROCESSES)
 }
 
 fn ticket_of(owner: &Owner, pid: i32) -> Option<String> {
@@ -125,13 +95,6 @@ fn ticket_of(owner: &Owner, pid: i32) -> Option<String> {
         && value("TIERCE_TENANT").is_none_or(|tenant| tenant == owner.tenant.as_bytes());
     let ticket = value("TIERCE_TICKET").filter(|_| ours && value(HANDLER_MARK).is_none())?;
     Some(String::from_utf8_lossy(ticket).into_owned())
-}
-
-fn parent_and_group(pid: i32) -> Option<(i32, i32)> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let (_, after) = stat.rsplit_once(')')?; // the name may hold anything
-    let mut fields = after.split_whitespace().skip(1);
-    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -158,9 +121,11 @@ mod tests {
         ];
         let names = BTreeSet::from(["processes/test".to_owned()]);
         let pid = children[0].id().cast_signed();
+        let sound = Config::parse(crate::config::SOUND, std::path::Path::new("x.toml")).unwrap();
+        let config = Config { tenant: "acme".into(), site: "here".into(), ..sound };
         let mut found = BTreeMap::new();
         for _ in 0..200 {
-            found = of_tickets(&owner("acme", "here"), &names); // the child may not have reached its exec yet
+            found = of_tickets(&config, &names); // the child may not have reached its exec yet
             if found.values().any(|list| list.iter().any(|p| p.pid == pid)) {
                 break;
             }
@@ -170,15 +135,9 @@ mod tests {
             child.kill().unwrap();
             child.wait().unwrap();
         }
-        let expected = Process { pid, group: pid, orphan: false };
+        let expected =
+            Process { pid, group: pid, orphan: false, uid: nix::unistd::geteuid().as_raw() };
         assert_eq!(found.get("processes/test"), Some(&vec![expected]));
         assert_eq!(found.len(), 1);
-    }
-
-    #[test]
-    fn daemons_come_first_and_each_group_once() {
-        let process = |pid, group, orphan| Process { pid, group, orphan };
-        let list = [process(1, 10, false), process(2, 20, true), process(3, 20, false)];
-        assert_eq!(groups(&list), [20, 10]);
     }
 }

@@ -201,6 +201,7 @@ fn part(resource: &ResourceConfig, stop_budget: Duration) -> PartPlan {
 /// it; without the rights for that, in the data directory.
 pub fn executor_settings(config: &Config) -> ExecutorSettings {
     let mut settings = ExecutorSettings::new(&config.site);
+    settings.owner = config.data.display().to_string();
     if let Some(root) = &config.ocf_root {
         settings.ocf_root.clone_from(root);
     }

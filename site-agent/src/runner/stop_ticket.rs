@@ -2,7 +2,7 @@
 //!
 //! The agent is dead, frozen or starved, and may have been in the middle of anything: a start of
 //! its may still be going on and bring a service up behind a stop. So the gate shuts first, then
-//! everything is stopped in reverse order, then what is left with the ticket in its environment is
+//! everything is stopped in reverse order, then the processes that the ticket has left are
 //! killed, and then every resource is asked: only if all say that they do not run is the exit
 //! code 0, which the guard takes for "stopped". A living agent that is stopping the same ticket is
 //! given a moment by a lock.
@@ -121,7 +121,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<Duration, StopTi
             return Err(still(&spec.id, outcome.to_string()));
         }
     }
-    sweep(&Owner::of(config), name);
+    sweep(config, name);
     for (work, plan) in setting.specs.iter().zip(&setting.plan.parts).rev() {
         let Work::Resource(spec) = work else { continue };
         let timeout = Some(plan.monitor_timeout.min(setting.plan.stop_budget));
@@ -160,9 +160,9 @@ pub(super) fn left_over(executor: &Executor, ticket: &str, known: &[Work]) -> Ve
 }
 
 /// Kills what was left behind, an action of the dead agent that is still under way included.
-fn sweep(owner: &Owner, name: &str) {
+fn sweep(config: &Config, name: &str) {
     let own = nix::unistd::getpid().as_raw();
-    let found = processes::of_tickets(owner, &BTreeSet::from([name.to_owned()]));
+    let found = processes::of_tickets(config, &BTreeSet::from([name.to_owned()]));
     for process in found.values().flatten().filter(|p| p.pid != own) {
         tracing::warn!(ticket = name, pid = process.pid, "left behind: killed");
         let _ = kill(Pid::from_raw(process.pid), Signal::SIGKILL); // gone already is as good

@@ -175,8 +175,8 @@ impl Service {
         }
         self.scanning = true;
         let names = std::mem::take(&mut self.scan_wanted);
-        let owner = Owner::of(&self.options.config);
-        self.tasks.spawn_blocking(move || Done::Processes(processes::of_tickets(&owner, &names)));
+        let config = self.options.config.clone();
+        self.tasks.spawn_blocking(move || Done::Processes(processes::of_tickets(&config, &names)));
     }
 
     pub(super) fn processes(&mut self, found: &BTreeMap<String, Vec<Process>>) {

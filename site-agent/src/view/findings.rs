@@ -194,7 +194,8 @@ impl Scene {
             Cause::StopFailed => {
                 let next = match t.holder() {
                     Some((_, holder, _)) if holder == site => format!(
-                        "stop it by hand, or let the guard end it: tierce tickets take-back {name}"
+                        "stop it by hand; or, if the guard's last resort can end it: \
+                         tierce tickets take-back {name}"
                     ),
                     _ => format!("stop it by hand; {look}"),
                 };

@@ -1,6 +1,7 @@
 //! The guard follows the configuration, and a drill runs once per site.
 
 use std::process::Command;
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use tierce_rig::Programs;
@@ -10,7 +11,7 @@ use tierce_site::control::{Question, ask};
 
 use super::daily::{cib, cluster};
 use super::machines::may_run;
-use super::sites::{plan, served_with, wait};
+use super::sites::{plan, serve, served_with, wait};
 
 fn signal(sites: &Sites, n: usize, program: &str, signal: Signal) {
     for (pid, name) in sites.node(n).machine().processes() {
@@ -104,4 +105,32 @@ fn timers_on_all_nodes_run_a_drill_once_also_after_a_hand_over() {
     assert!(!timer(next), "the site has run it");
     put("second.toml");
     assert!(timer(next));
+}
+
+#[test]
+fn the_last_resort_kill_ends_a_daemon_of_a_frozen_node() {
+    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+        return;
+    }
+    let sites = Sites::start(&plan(0, Manager::Tierce)).unwrap();
+    let script = "#!/bin/sh\ncase $1 in\n\
+                  start) env -i setsid tail -f /dev/null </dev/null >/dev/null 2>&1 & touch /run/on;;\n\
+                  stop) exec sleep 1000;;\nstatus) test -e /run/on || exit 3;;\nesac";
+    for n in machines(0).chain(machines(1)) {
+        let line = format!(
+            "mount -t tmpfs none /etc/init.d && echo '{script}' >/etc/init.d/d && chmod +x /etc/init.d/d"
+        );
+        sites.shell(n, &line).unwrap();
+    }
+    let tie = r#"<rsc_ticket id="d-web" rsc="d" ticket="web" loss-policy="stop"/>"#;
+    let (sites, _) = serve(sites, r#"<primitive id="d" class="lsb" type="d"/>"#, tie);
+    let runs =
+        |n: &usize| sites.node(*n).machine().processes().iter().any(|(_, name)| name == "tail");
+    let place = wait(&sites, "the daemon runs", || machines(0).find(runs));
+    std::thread::sleep(Duration::from_secs(2));
+    for n in machines(0) {
+        signal(&sites, n, "tierce-site", Signal::SIGSTOP);
+    }
+    wait(&sites, "the other site runs it", || machines(1).find(runs));
+    assert!(!runs(&place), "it runs at both sites");
 }

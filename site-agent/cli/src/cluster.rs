@@ -238,7 +238,7 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
             let which = resource.iter().flat_map(|r| ["--resource", r.as_str()]);
             let words: Vec<&str> = std::iter::once("--cleanup").chain(which).collect();
             agent("crm_resource", &words)?;
-            done(ctx, "failures are forgotten, and everything is looked at anew")
+            done(ctx, "failures are forgotten, and what had failed is probed again")
         }
     }
 }

@@ -69,3 +69,5 @@ pub const MAX_DESCRIPTION_BYTES: u64 = 1 << 20;
 pub const PARALLEL: usize = 64;
 /// After an action, so many renewals search for daemons. A daemon may fork again after its start.
 pub const SEARCHES: u32 = 8;
+/// The pause between two searches for resources that somebody has started by hand.
+pub const STRAY_SEARCH: Duration = Duration::from_secs(10);

@@ -6,6 +6,7 @@ mod fencing;
 mod health;
 mod leaving;
 mod orders;
+mod strays;
 mod underway;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +45,7 @@ use crate::view::{FencingView, MembershipView, Trial};
 use adopt::Running;
 use health::Health;
 use leaving::Leaving;
+use strays::Strays;
 use underway::Underway;
 
 pub(crate) use underway::Place;
@@ -184,6 +186,7 @@ impl Site {
             recurring: BTreeMap::new(),
             underway: Underway::default(),
             running: Running::read(&file.folder),
+            strays: Strays::default(),
             tags: BTreeMap::new(),
             changes: BTreeMap::new(),
             last_change: 0,
@@ -278,6 +281,11 @@ enum Done {
         every: Duration,
         failure: Option<&'static str>,
     },
+    /// Probes that nobody has ordered have ended, with these OCF codes.
+    Searched {
+        probed: Vec<(i32, Operation)>,
+        took: Duration,
+    },
     AgentEnded {
         number: u64,
     },
@@ -324,6 +332,7 @@ struct Task {
     recurring: BTreeMap<Key, AbortHandle>,
     underway: Underway,
     running: Running,
+    strays: Strays,
     /// The membership's numbers of messages, and the node's.
     tags: BTreeMap<u64, u64>,
     /// Who waits for a change.
@@ -393,7 +402,10 @@ impl Task {
                 Some(write) = writes.recv() => self.written(&write),
                 verdict = self.arbitrator.next() => drop(self.membership.tell(verdict).await),
                 _ = news.tick(), if self.node.acts() => self.prolong().await,
-                _ = health.tick() => self.tell_health().await,
+                _ = health.tick() => {
+                    self.tell_health().await;
+                    self.search_strays();
+                }
                 () = sleep(until) => self.node.step(clock(), Input::Tick),
             }
             if self.node.has_left() {
@@ -459,6 +471,7 @@ impl Task {
             Done::Checked { device, every, failure } => {
                 return self.checked(device, every, failure);
             }
+            Done::Searched { probed, took } => return self.searched(probed, took),
             Done::AgentEnded { .. } => return, // taken by the loop
             Done::Looked { word, proved, tell } => {
                 if let Err(why) = proved {
@@ -671,6 +684,7 @@ impl Task {
         self.end_needless_fencings();
         self.devices_due = true;
         self.running.needs = None;
+        self.strays.search_soon();
         let written = self.store.write(self.node.cib(), Rule::Any);
         let before = std::mem::replace(&mut self.unkept, written.is_err());
         match written {

@@ -85,6 +85,11 @@ impl Running {
         }
     }
 
+    /// The resources that may run here.
+    pub(super) fn resources(&self) -> BTreeSet<String> {
+        self.all.keys().map(|(rsc, _)| rsc.clone()).collect()
+    }
+
     pub(super) fn stopped(&mut self, rsc: &str) {
         self.all.retain(|key, _| key.0 != rsc);
     }

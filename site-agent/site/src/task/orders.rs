@@ -41,6 +41,7 @@ impl Task {
     fn operate(&mut self, call: u64, operation: Arc<Operation>) {
         let record = &operation.record;
         tracing::debug!(call, rsc = record.rsc, task = record.task, record.interval, "ordered");
+        self.strays.give_way();
         if record.task == "stop" {
             self.end_watching(&record.rsc);
         }

@@ -134,3 +134,25 @@ fn the_last_resort_kill_ends_a_daemon_of_a_frozen_node() {
     wait(&sites, "the other site runs it", || machines(1).find(runs));
     assert!(!runs(&place), "it runs at both sites");
 }
+
+#[test]
+fn a_copy_that_was_started_by_hand_is_stopped_at_the_holder_and_at_the_standby() {
+    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+        return;
+    }
+    let resource = r#"<primitive id="d" class="ocf" provider="heartbeat" type="Dummy"/>"#;
+    let tie = r#"<rsc_ticket id="d-web" rsc="d" ticket="web" loss-policy="stop"/>"#;
+    let (sites, _) = served_with(&plan(0, Manager::Tierce), resource, tie);
+    let mark =
+        |n: usize| sites.node(n).machine().file("/run/resource-agents/Dummy-d.state").unwrap();
+    let places =
+        || machines(0).chain(machines(1)).filter(|n| mark(*n).exists()).collect::<Vec<_>>();
+    let first = wait(&sites, "it runs", || places().first().copied());
+    wait(&sites, "the standby has probed it", || {
+        cib(&sites, 1).write().contains("d_last_0").then_some(())
+    });
+    for n in [(first + 1) % NODES, machines(1).start] {
+        std::fs::write(mark(n), "").unwrap();
+    }
+    wait(&sites, "one copy is left", || matches!(places()[..], [n] if n < NODES).then_some(()));
+}

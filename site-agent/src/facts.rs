@@ -130,10 +130,13 @@ impl Facts {
     /// Whether this member reaches a majority: it takes part, knows a leader, and is connected to
     /// enough voters.
     pub(crate) fn quorate(&self) -> bool {
+        self.standing == Standing::TakingPart && self.leader.is_some() && self.reaches_majority()
+    }
+
+    /// Whether this member and the voters that it is connected to are a majority.
+    pub(crate) fn reaches_majority(&self) -> bool {
         let reached = |name: &MemberName| *name == self.me || self.peers.contains_key(name);
-        self.standing == Standing::TakingPart
-            && self.leader.is_some()
-            && self.configuration.as_ref().is_some_and(|c| c.is_majority(reached))
+        self.configuration.as_ref().is_some_and(|c| c.is_majority(reached))
     }
 
     /// Why this member says `unknown`.

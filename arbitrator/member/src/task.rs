@@ -1,6 +1,7 @@
 //! One member's task: owns the core, feeds it, carries out what it asks.
 
 pub(crate) mod authority;
+pub(crate) mod links;
 mod run;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -103,6 +104,7 @@ pub(crate) enum TaskInput {
     Command(Command, oneshot::Sender<Outcome>),
     Look(Look),
     Authority(authority::AuthorityInput),
+    Links(oneshot::Sender<links::Links>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -183,6 +185,7 @@ impl std::fmt::Debug for TaskInput {
             TaskInput::Addresses(_) => "Addresses",
             TaskInput::Command(..) => "Command",
             TaskInput::Authority(_) => "Authority",
+            TaskInput::Links(_) => "Links",
             TaskInput::Look(_) => "Look",
             TaskInput::Shutdown(_) => "Shutdown",
         })
@@ -270,6 +273,7 @@ pub(crate) struct Task {
     events: mpsc::Sender<MemberEvent>,
     stats: Arc<Stats>,
     versions: BTreeMap<MemberName, Version>,
+    links: links::Links,
     /// Where the own file says that members are: tried first, for the ledger may not know yet.
     in_file: Vec<PeerAddress>,
     dialled: BTreeMap<MemberName, Vec<String>>,
@@ -305,6 +309,7 @@ impl Task {
             events,
             stats: stats.clone(),
             versions: BTreeMap::new(),
+            links: BTreeMap::new(),
             in_file: Vec::new(),
             dialled: BTreeMap::new(),
             requests: HashMap::new(),
@@ -360,6 +365,7 @@ impl Task {
             }
             TaskInput::Look(look) => look(&self.member, clocks::now()),
             TaskInput::Authority(input) => _ = self.authority_input(input),
+            TaskInput::Links(reply) => drop(reply.send(self.links.clone())),
             TaskInput::Shutdown(_) => {}
         }
     }
@@ -375,10 +381,13 @@ impl Task {
                 tracing::info!(peer = %name, ?rtt, ?version, "connected");
                 self.tell(MemberEvent::PeerUp { name: name.clone(), rtt });
                 self.step(Input::PeerUp(name));
+                self.report_links();
             }
             LinkEvent::Down { peer, reason, .. } => {
                 let Some(name) = name_of(&peer) else { return };
                 self.versions.remove(&name);
+                self.links.remove(&name);
+                self.report_links();
                 let why = reason.as_str().to_owned();
                 tracing::info!(peer = %name, why, "connection lost");
                 self.tell(MemberEvent::PeerDown { name: name.clone(), why });
@@ -402,10 +411,9 @@ impl Task {
 
     fn message(&mut self, peer: &Identity, bytes: &Bytes) {
         let Some(from) = name_of(peer) else { return };
-        if let Some((&authority::TAG, frame)) = bytes.split_first() {
-            return self
-                .authority_frame(from, frame)
-                .unwrap_or_else(|| Stats::bump(&self.stats.malformed));
+        if let Some((&tag @ (authority::TAG | links::TAG), frame)) = bytes.split_first() {
+            let take = if tag == links::TAG { Self::links_frame } else { Self::authority_frame };
+            return take(self, &from, frame).unwrap_or_else(|| Stats::bump(&self.stats.malformed));
         }
         let decoded = match tierce_wire::decode(bytes) {
             Ok(d) => d,
@@ -530,6 +538,7 @@ impl Task {
                 }
                 Effect::Reconfigured => {
                     self.dial_members();
+                    self.report_links();
                     self.tell(MemberEvent::Reconfigured);
                 }
                 Effect::Leader(leader) => {

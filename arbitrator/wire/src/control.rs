@@ -221,6 +221,9 @@ pub struct MemberView {
     pub standing: String,
     /// Whether a connection is up.
     pub connected: bool,
+    /// Voters that the answering member reaches and this one does not, by its own report.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cut_from: Vec<String>,
     /// Round trip in milliseconds.
     pub rtt_ms: Option<f64>,
     /// Site only: its session, if open.

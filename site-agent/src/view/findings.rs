@@ -64,6 +64,7 @@ impl Scene {
             all.extend(self.without_majority(tickets));
         }
         all.sort();
+        all.dedup();
         all
     }
 
@@ -329,6 +330,12 @@ impl Scene {
             } else if m.promise_left_ms == Some(0) {
                 let text = format!("{name} is connected, but does not renew the leases");
                 add(Cause::NoVote, text, format!("at {name}: tierce status"));
+            }
+            for other in &m.cut_from {
+                let (a, b) = (name.min(other), name.max(other));
+                let text =
+                    format!("{a} and {b} cannot reach each other; a failover may be impossible");
+                add(Cause::MemberLost, text, format!("check the link between {a} and {b}"));
             }
             if m.same_config == Some(false) {
                 let mut pair = [name.as_str(), self.facts.me.as_str()];

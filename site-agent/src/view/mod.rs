@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tierce_member::Links;
 use tierce_ticket::ids::{MemberName, TicketId};
 use tierce_wire::control::AlarmView;
 
@@ -38,6 +39,7 @@ pub(crate) struct Local {
     pub(crate) measured: BTreeMap<TicketId, Measured>,
     pub(crate) alarms: Vec<AlarmView>,
     pub(crate) rtts: BTreeMap<MemberName, Duration>,
+    pub(crate) links: Links,
     pub(crate) fsync: Duration,
     pub(crate) fsync_measured: bool,
     pub(crate) certificate_left: Option<Duration>,
@@ -62,6 +64,7 @@ impl Scene {
     pub(crate) async fn around(shared: &Shared, facts: Facts) -> Self {
         let config = shared.config();
         let runner = shared.runner.view().await;
+        let links = shared.member.links().await;
         let rtts = shared
             .host
             .peers(&config.tenant)
@@ -84,6 +87,7 @@ impl Scene {
             measured: state.measured.clone(),
             alarms: state.alarms.iter().cloned().collect(),
             rtts,
+            links,
             fsync: if us == 0 { ASSUMED_FSYNC } else { Duration::from_micros(us) },
             fsync_measured: us != 0,
             certificate_left,

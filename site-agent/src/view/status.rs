@@ -132,6 +132,16 @@ impl Scene {
         all.into_iter().map(|(name, view)| self.member_view(&name, view)).collect()
     }
 
+    /// The voters that this site reaches and a peer does not. Arbitrators do not dial each other.
+    fn cut_from(&self, peer: &MemberName, is_site: bool) -> Vec<String> {
+        let Some(reached) = self.local.links.get(peer) else { return Vec::new() };
+        let voters = self.facts.configuration.iter().flat_map(|c| c.voters.values());
+        let needed = voters.filter(|m| m.name != *peer && (is_site || m.role == Role::Site));
+        let cut =
+            needed.filter(|m| self.facts.peers.contains_key(&m.name) && !reached.contains(&m.name));
+        cut.map(|m| m.name.to_string()).collect()
+    }
+
     fn member_view(&self, name: &MemberName, view: MemberView) -> MemberView {
         let f = &self.facts;
         let site = view.role == "site";
@@ -146,6 +156,7 @@ impl Scene {
             standing,
             name: name.to_string(),
             connected: own || peer.is_some(),
+            cut_from: self.cut_from(name, site),
             rtt_ms: self.local.rtts.get(name).map(|d| d.as_secs_f64() * 1_000.0),
             session: docket.and_then(|d| d.session_of(name)).map(|s| s.0),
             declared: docket.map(|d| declared_word(d.site(name).map(|s| s.state)).to_owned()),
@@ -165,6 +176,10 @@ pub(crate) fn verdict(findings: &[Finding]) -> &'static str {
 pub(super) fn next_alone(facts: &crate::facts::Facts) -> String {
     if facts.awaits_admission() {
         return format!("at another site: tierce sites admit {}", facts.me);
+    }
+    let missing = facts.missing().join(" and ");
+    if facts.standing == Standing::TakingPart && facts.reaches_majority() && !missing.is_empty() {
+        return format!("repair the link to {missing}; until then: tierce status at another site");
     }
     match (&facts.standing, &facts.configuration) {
         (Standing::Unformed, _) => "start the other members; tierce sites list shows which are missing",

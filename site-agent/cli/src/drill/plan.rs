@@ -18,6 +18,10 @@ use crate::local;
 pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {
     let timeline = Timeline::new(Show::Aside);
     let status = local::client(ctx).status(false)?;
+    if !status.quorate {
+        let (effect, inspect) = ("this site does not know who holds the tickets", "tierce status");
+        return Err(Failure::new(codes::NO_QUORUM, &status.summary, effect, inspect, &status.next));
+    }
     let sites = sites(&status);
     for (word, name, known) in [
         ("site", &drill.site, &sites),
@@ -91,15 +95,18 @@ fn is_auto(status: &StatusView, ticket: &str) -> bool {
     status.tickets.iter().any(|t| mode(&t))
 }
 
-/// A majority of all voters, without the lost one and those that are away already.
+/// Whether another site would reach a majority of all voters.
 fn majority_without(status: &StatusView, lost: &str) -> Result<(), String> {
     let voters: Vec<&MemberView> =
         status.members.iter().filter(|m| m.standing == "voter").collect();
-    let left = voters.iter().filter(|m| m.name != lost && m.connected).count();
+    let others = || voters.iter().filter(|m| m.name != lost && m.connected);
+    let reached_by =
+        |site: &&MemberView| others().filter(|m| !site.cut_from.contains(&m.name)).count();
+    let left = others().filter(|m| m.role == "site").map(reached_by).max().unwrap_or(0);
     if left > voters.len() / 2 {
         return Ok(());
     }
-    Err(format!("{left} of {} voters would be left, which is no majority", voters.len()))
+    Err(format!("a site would reach {left} of {} voters, which is no majority", voters.len()))
 }
 
 fn loss(status: &StatusView, t: &TicketView, lost: &str) -> Loss {
@@ -165,7 +172,7 @@ mod tests {
     #[test]
     fn what_keeps_a_ticket_from_going_by_itself_is_said_and_nothing_is_predicted() {
         type Change = fn(&mut StatusView, &mut TicketView);
-        let cases: [(&str, Change); 6] = [
+        let cases: [(&str, Change); 7] = [
             ("mode is manual", |_, t| t.policy.mode = Some("manual".to_owned())),
             ("proof `fenced`", |_, t| t.policy.regrant = Some("fenced".to_owned())),
             ("held in place", |_, t| t.held_in_place = true),
@@ -174,6 +181,7 @@ mod tests {
             }),
             ("no other site", |_, t| t.sites.clear()),
             ("no majority", |s, _| s.members[2].connected = false),
+            ("no majority", |s, _| s.members[1].cut_from = vec![s.members[2].name.clone()]),
         ];
         for (word, change) in cases {
             let l = of(change);

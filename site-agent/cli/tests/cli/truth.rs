@@ -138,6 +138,14 @@ const CASES: &[Case] = &[
         cure: &[Sh("rome", RESTORE)],
     },
     Case {
+        what: "the standby cannot reach the arbitrator",
+        steps: &[Do(Cut, "rome:zurich"), Sh("paris", "tierce drill run plan | grep ^failed")],
+        at: &["paris"],
+        worst: (Severity::Degraded, Cause::MemberLost),
+        alert: "TierceDegraded",
+        cure: &[Do(Heal, "rome:zurich")],
+    },
+    Case {
         what: "no second site is left",
         steps: &[Do(Cut, "rome")],
         at: &["paris"],

@@ -34,7 +34,7 @@ pub(super) struct Hostile {
     link: Link,
     /// All messages so far, with their senders.
     heard: Arc<Mutex<Vec<(Identity, Message)>>>,
-    other_frames: Arc<AtomicUsize>,
+    authority_frames: Arc<AtomicUsize>,
     _runtime: Runtime,
 }
 
@@ -78,8 +78,8 @@ impl Hostile {
             link.add_peer(PeerSpec { identity: identity(THIRD), addresses }).unwrap();
         }
         let heard = Arc::new(Mutex::new(Vec::new()));
-        let other_frames = Arc::new(AtomicUsize::new(0));
-        let (log, counted) = (heard.clone(), other_frames.clone());
+        let authority_frames = Arc::new(AtomicUsize::new(0));
+        let (log, counted) = (heard.clone(), authority_frames.clone());
         runtime.spawn(async move {
             while let Some(event) = events.recv().await {
                 if let LinkEvent::Frame { peer, bytes } | LinkEvent::Datagram { peer, bytes } =
@@ -87,7 +87,7 @@ impl Hostile {
                 {
                     match tierce_wire::decode(&bytes) {
                         Ok(read) => log.lock().unwrap().push((peer, read.envelope.message)),
-                        Err(_) => _ = counted.fetch_add(1, Relaxed),
+                        Err(_) => _ = counted.fetch_add((bytes[0] == 0).into(), Relaxed),
                     }
                 }
             }
@@ -103,7 +103,7 @@ impl Hostile {
             reply: None,
         };
         let hostile =
-            Self { number, hello, cluster, key, link, heard, other_frames, _runtime: runtime };
+            Self { number, hello, cluster, key, link, heard, authority_frames, _runtime: runtime };
         hostile.send(number, &Message::Hello(hostile.hello.clone()));
         hostile.wait_for(|message| matches!(message, Message::Ledger(LedgerMessage::Append(_))));
         hostile
@@ -153,7 +153,7 @@ impl Hostile {
         let signature = signed.then(|| self.key.sign(&postcard::to_stdvec(&covered).unwrap()));
         let frame = (0_u8, nonce, offer, signature.unwrap_or_default());
         assert_eq!(self.send_frame(&postcard::to_stdvec(&frame).unwrap()), 2);
-        let answered = || (self.other_frames.swap(0, Relaxed) > 0).then_some(());
+        let answered = || (self.authority_frames.swap(0, Relaxed) > 0).then_some(());
         until(Duration::from_secs(1), answered).is_some()
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Only a site knows whether its service runs and can be reached. It writes its faults into
 //! attributes of the ledger (`agent::publish`), so that status is the same at every site. A healthy
-//! site writes nothing. These attributes decide nothing.
+//! site writes no fault. These attributes decide nothing.
 
 use std::collections::BTreeMap;
 

@@ -22,6 +22,7 @@
 //! | [`report`] | what this machine can tell of what happened |
 //! | `limits` | every bound |
 
+mod abilities;
 mod agent;
 pub mod cib;
 mod cli;

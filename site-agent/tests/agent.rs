@@ -595,3 +595,28 @@ async fn the_removal_of_the_site_with_the_authority_locks_it_out() {
     let why = paris.ask(tierce_link::Role::Site, &"rome".parse().unwrap(), at).await.unwrap_err();
     assert!(why.contains("authority"), "{why}");
 }
+
+#[test]
+fn a_site_without_resources_is_refused_and_a_missing_fence_device_is_named() {
+    if !may_run() {
+        return;
+    }
+    let [paris, rome] = SITES;
+    let cluster = formed(|site, text| match text.split_once("[[ticket.resource]]") {
+        Some((before, _)) if site == "rome" => before.to_owned(),
+        _ => text,
+    });
+    let says = |words: &str| {
+        for site in SITES {
+            until(&cluster, site, words, |s| s["findings"].to_string().contains(words));
+        }
+    };
+    must(&cluster, paris, &grant(paris, 20_000), "done");
+    says("rome could not take web over: it has no resource");
+    let refused = must(&cluster, paris, &move_to(rome), "error");
+    assert!(refused["code"] == 113 && cluster.runs_at(paris), "{refused}");
+    let policy = serde_json::json!({"regrant": "fenced"});
+    let fenced = serde_json::json!({"ask": "set-ticket", "name": "web", "policy": policy});
+    must(&cluster, paris, &fenced, "done");
+    says("no site can switch paris off");
+}

@@ -15,6 +15,7 @@ use tierce_trace::Redactor;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use crate::abilities;
 use crate::facts::Facts;
 use crate::health::{self, CONCERN, FAULT, Fault, attribute};
 use crate::limits::{LOOK_AROUND, MAX_CONCERNS, OWN_COMMANDS, PUBLISH_PAUSE};
@@ -28,7 +29,8 @@ use crate::view::Scene;
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Wanted {
     faults: BTreeMap<String, String>,
-    concerns: Vec<String>,
+    /// The attributes of the site itself; none: it is removed.
+    site: Vec<(String, Option<String>)>,
 }
 
 /// Runs until the member has ended.
@@ -90,9 +92,12 @@ fn wanted(scene: &Scene, mut secrets: Redactor) -> Wanted {
         let fault = Fault { why: secrets.text(&fault.why), ..*fault };
         wanted.faults.insert(name.clone(), fault.write());
     }
-    for concern in scene.own_concerns() {
-        wanted.concerns.push(Concern { what: secrets.text(&concern.what), ..concern }.write());
+    let mut concerns = scene.own_concerns().into_iter();
+    for n in 0..MAX_CONCERNS {
+        let value = concerns.next().map(|c| Concern { what: secrets.text(&c.what), ..c }.write());
+        wanted.site.push((format!("{CONCERN}{n}"), value));
     }
+    wanted.site.extend(abilities::attributes(&scene.config, &scene.local.runner.unused));
     wanted
 }
 
@@ -103,11 +108,10 @@ fn changes(
     started: impl Fn(TicketId) -> Option<Told>,
 ) -> Vec<Command> {
     let mut changes = Vec::new();
-    for n in 0..MAX_CONCERNS {
-        let (name, value) = (format!("{CONCERN}{n}"), wanted.concerns.get(n));
+    for (name, value) in &wanted.site {
         let mut all = docket.site(me).into_iter().flat_map(|site| &site.attributes);
-        if all.find(|(other, _)| other.as_str() == name).map(|(_, value)| value) != value {
-            changes.extend(set(AttributeScope::Site(me.clone()), &name, value.cloned()));
+        if all.find(|(other, _)| other.as_str() == name).map(|(_, value)| value) != value.as_ref() {
+            changes.extend(set(AttributeScope::Site(me.clone()), name, value.clone()));
         }
     }
     for t in docket.tickets() {

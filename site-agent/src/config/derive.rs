@@ -72,6 +72,11 @@ impl MemberConfig {
 }
 
 impl TicketConfig {
+    /// Whether an address, a route or a name follows the ticket.
+    pub fn has_endpoint(&self) -> bool {
+        self.address.is_some() || self.dns.is_some() || !self.routes().is_empty()
+    }
+
     /// Whether its services keep running when the lease ends.
     pub(crate) fn freezes(&self) -> bool {
         loss(self.loss_policy.as_deref()) == Ok(LossPolicy::Freeze)

@@ -204,8 +204,7 @@ impl Checker {
                 self.warn(&place, what, "lower it, or choose a slower profile");
             }
         }
-        let idle = t.address.is_none() && t.dns.is_none() && t.routes().is_empty();
-        if t.resources.is_empty() && idle && !self.cluster {
+        if t.resources.is_empty() && !t.has_endpoint() && !self.cluster {
             self.say(
                 Level::Info,
                 place,

@@ -20,9 +20,11 @@ use tokio::time::Instant;
 
 use super::answer::{self, Failure, code, error, inspect, not_done, usage};
 use super::wait::{Goal, wait};
+use crate::abilities;
 use crate::agent::set_attribute;
 use crate::config::{Span, TicketConfig};
 use crate::facts::{Eligibility, Facts};
+use crate::limits::{LOOK_AROUND, PUBLISH_PAUSE};
 use crate::limits::{MAX_HISTORY, PROGRESS_EVERY};
 use crate::shared::{LoopRequest, Shared};
 use crate::told::{ATTRIBUTE, Told};
@@ -214,6 +216,7 @@ impl Client<'_> {
     }
 
     async fn grant(&self, n: TicketName, to: MemberName, wait_ms: u64) -> Answer {
+        self.must_serve(&n, &to).await?;
         let command = Command::Grant { name: n.clone(), to: to.clone() };
         let index = match self.command(command, Some(n.as_str())).await {
             Ok((index, _)) => index,
@@ -227,6 +230,32 @@ impl Client<'_> {
         self.wait(&n, Goal::Runs { to, index }, wait_ms).await
     }
 
+    /// Refuses a site that would hold the ticket and run nothing.
+    async fn must_serve(&self, n: &TicketName, to: &MemberName) -> Result<(), Failure> {
+        loop {
+            let (asked, site) = (n.clone(), to.clone());
+            let read = self.shared.member.read(move |m, _| {
+                abilities::nothing_to_run(m.docket()?, m.docket()?.ticket_named(&asked)?, &site)
+            });
+            let Some(why) = read.await.flatten() else { return Ok(()) };
+            // The site may have got its resources just now, and not have published that yet.
+            if self.begun.elapsed() >= 2 * LOOK_AROUND {
+                let (what, inspect) =
+                    (format!("{to} cannot run {n}: {why}"), answer::inspect(Some(n.as_str())));
+                let next = format!("at {to}: add the resources to agent.toml, or to the CIB");
+                return Err(answer::error(
+                    code::NOT_NOW,
+                    what,
+                    "nothing has changed",
+                    inspect,
+                    next,
+                )
+                .into());
+            }
+            tokio::time::sleep(PUBLISH_PAUSE).await;
+        }
+    }
+
     /// Who holds a ticket, and under which term.
     async fn held_by(&self, n: &TicketName) -> Option<(MemberName, Term)> {
         let asked = n.clone();
@@ -238,6 +267,7 @@ impl Client<'_> {
     }
 
     async fn move_to(&self, n: TicketName, to: MemberName, note: String, wait_ms: u64) -> Answer {
+        self.must_serve(&n, &to).await?;
         let command = Command::Move { name: n.clone(), to: to.clone(), note };
         let (index, _) = self.command(command, Some(n.as_str())).await?;
         self.wait(&n, Goal::Runs { to, index }, wait_ms).await

@@ -209,6 +209,8 @@ pub struct RunnerView {
     pub concerns: Vec<Concern>,
     /// The names of that cluster's nodes and resources.
     pub names: Vec<String>,
+    /// The tickets that no resource of that cluster depends on.
+    pub unused: Vec<String>,
 }
 
 /// A fault of a site that does not stop a service now. Status shows it at every site.

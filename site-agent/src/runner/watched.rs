@@ -97,6 +97,16 @@ impl Watched {
         &self.look.names
     }
 
+    /// The tickets that no resource of the cluster depends on.
+    pub(super) fn unused(&self) -> Vec<String> {
+        self.look
+            .tickets
+            .iter()
+            .filter(|(_, seen)| !seen.used)
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
     /// Why a ticket is of no use in this cluster.
     pub(super) fn blocked(&self, ticket: &str) -> Option<String> {
         let seen = self.look.tickets.get(ticket).filter(|_| self.acts() == Some(true))?;

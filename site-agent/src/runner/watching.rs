@@ -249,6 +249,7 @@ impl Service {
             no_guard: self.guard.missing().filter(|_| !self.watched.is_own()).map(str::to_owned),
             names: self.watched.names().to_vec(),
             concerns: self.watched.concerns(),
+            unused: self.watched.unused(),
         }
     }
 

@@ -13,11 +13,13 @@ use tierce_wire::finding::{Cause, Finding, Severity};
 
 use super::Scene;
 use super::status::next_alone;
-use crate::health::{FAULT, Fault, STANDBY, cure};
+use crate::abilities;
+use crate::health::{CURE, FAULT, Fault, STANDBY, cure};
 use crate::limits::{CERTIFICATE_ENDS, MAX_CONCERNS};
 use crate::runner::Concern;
 use crate::told::Told;
 
+const ADD_RESOURCES: &str = "add them to agent.toml, then: tierce config reload";
 const WATCH: &str = "wait: tierce status --watch";
 
 fn general(severity: Severity, cause: Cause, text: String, next: impl Into<String>) -> Finding {
@@ -172,7 +174,15 @@ impl Scene {
             }
             _ => fault,
         };
-        Some(self.explain(t, site, &fault?))
+        let empty = || {
+            let why = format!("{}{CURE}{}", self.nothing_to_run(t, site)?, ADD_RESOURCES);
+            Some(Fault { term, cause: Cause::NotRunning, why })
+        };
+        Some(self.explain(t, site, &fault.or_else(empty)?))
+    }
+
+    fn nothing_to_run(&self, t: &Ticket, site: &MemberName) -> Option<String> {
+        abilities::nothing_to_run(self.facts.docket.as_ref()?, t, site)
     }
 
     /// A site's fault with a ticket. What a site without a session has published is out of date.
@@ -250,6 +260,11 @@ impl Scene {
         if let Some(fault) = fault.filter(|fault| fault.term == STANDBY) {
             return Some(self.explain(t, site, &fault));
         }
+        if let Some(why) = self.nothing_to_run(t, site) {
+            let text = format!("{site} could not take {} over: {why}", t.name);
+            let next = format!("at {site}: add the resources to agent.toml, or to the CIB");
+            return Some(of(t, Degraded, Cause::StandbyUnfit, text, next));
+        }
         let (name, why) = (&t.name, Told::by(t, site)?.result.err()?);
         let text = format!("{name} failed at {site} the last time: {why}");
         let next = format!("repair it, then: tierce tickets resume {name}");
@@ -273,6 +288,13 @@ impl Scene {
             let text = format!("{name} has no automatic failover until there is a {lacks}");
             return finding(text, "add a member: tierce sites admit --help".to_owned());
         }
+        if abilities::lacks_fence(self.facts.docket.as_ref()?, t, holder) {
+            let text = format!("{name} has no automatic failover: no site can switch {holder} off");
+            let next = format!(
+                "add a [[fence]] for {holder}, or: tierce tickets set {name} --regrant lapse"
+            );
+            return finding(text, next);
+        }
         let others = self.facts.eligible.get(&t.id)?.iter();
         let others = others.filter(|(site, _)| *site != holder && may_hold(t, site));
         let reasons = others.map(|(site, e)| Some((site, e.as_ref().err()?)));
@@ -288,7 +310,7 @@ impl Scene {
     pub(super) fn fit_site(&self, t: &Ticket) -> Option<MemberName> {
         self.eligible_sites(t).into_iter().find(|site| {
             let failed = Told::by(t, site).is_some_and(|told| told.result.is_err());
-            !failed && self.fault(t, site).is_none()
+            !failed && self.fault(t, site).is_none() && self.nothing_to_run(t, site).is_none()
         })
     }
 

@@ -1,0 +1,54 @@
+//! What a site can do, as the other sites read it.
+//!
+//! A site's resources and fence devices are its own business, so the sites' files may differ in
+//! them. Each site publishes two lists of names, and status compares them. They decide no takeover.
+
+use tierce_ticket::docket::{Docket, Ticket};
+use tierce_ticket::entry::{Mode, Regrant};
+use tierce_ticket::ids::MemberName;
+use tierce_ticket::limits::ATTRIBUTE_VALUE_BYTES;
+
+use crate::config::Config;
+
+/// The attribute of a site with the tickets under which it runs something.
+const SERVES: &str = "tierce.serves";
+/// The attribute of a site with the sites that it can switch off.
+const FENCES: &str = "tierce.fences";
+const ALL: &str = "*";
+const NONE: &str = "-";
+
+/// This site's attributes and their values. `unused`: no resource of its cluster needs these tickets.
+pub(crate) fn attributes(config: &Config, unused: &[String]) -> [(String, Option<String>); 2] {
+    let serves = config.tickets.iter().filter(|t| {
+        let in_cluster = config.cluster.is_some() && !unused.contains(&t.name);
+        in_cluster || !t.resources.is_empty() || t.has_endpoint()
+    });
+    let serves: Vec<_> = serves.map(|t| t.name.as_str()).collect();
+    let fences: Vec<_> = config.fences.iter().map(|f| f.site.as_str()).collect();
+    [(SERVES, serves), (FENCES, fences)].map(|(name, list)| {
+        let list = if list.is_empty() { NONE.to_owned() } else { list.join(" ") };
+        let list = if list.len() > ATTRIBUTE_VALUE_BYTES { ALL.to_owned() } else { list };
+        (name.to_owned(), Some(list))
+    })
+}
+
+/// Whether a site's list has this name. `None`: it has published none, or the list was too long.
+fn lists(docket: &Docket, site: &MemberName, list: &str, name: &str) -> Option<bool> {
+    let (_, value) = docket.site(site)?.attributes.iter().find(|(n, _)| n.as_str() == list)?;
+    (value != ALL).then(|| value.split(' ').any(|listed| listed == name))
+}
+
+/// Why a grant to this site would end the service: it has nothing to run, and another site has.
+pub(crate) fn nothing_to_run(docket: &Docket, t: &Ticket, site: &MemberName) -> Option<String> {
+    let serves = |site: &MemberName| lists(docket, site, SERVES, t.name.as_str());
+    serves(site).filter(|serves| !serves)?;
+    let other = docket.site_names().into_iter().find(|other| serves(other) == Some(true))?;
+    Some(format!("it has no resource for this ticket, although {other} has"))
+}
+
+/// Whether a takeover would wait for a fence device that no other site has.
+pub(crate) fn lacks_fence(docket: &Docket, t: &Ticket, holder: &MemberName) -> bool {
+    let lacks = |site: &MemberName| lists(docket, site, FENCES, holder.as_str()) == Some(false);
+    (t.policy.mode, t.policy.regrant) == (Mode::Auto, Regrant::Fenced)
+        && docket.site_names().iter().filter(|site| *site != holder).all(lacks)
+}

@@ -481,9 +481,9 @@ fn a_resource_that_does_not_stop_keeps_its_ticket_until_the_guard_has_ended_it_a
 
     // Asked to stop, it does not: nothing is released, whatever the command's patience.
     let mut asked = revoke();
-    asked["wait_ms"] = 4_000.into();
+    asked["wait_ms"] = 20_000.into();
     let refused = cluster.ask(paris, &asked);
-    assert_eq!(text(&refused, "reply"), "error", "{refused}");
+    assert!(refused["code"] == 1 && refused.to_string().contains("does not stop"), "{refused}");
     let held = ticket(&cluster, paris);
     assert_eq!(text(&held, "site"), rome, "{held:#}");
     assert!(daemon(), "it was ended before its lease was over");

@@ -372,12 +372,12 @@ fn text(state: &State, shown: &str, failures: &[String], colour: bool) -> String
         format!("{}: the ring has {}\n", Paint::Good.put("quorate", colour), members.join(", "))
     } else {
         format!(
-            "{}: {} are too few, so nothing is started; tierce membership says who is missing and why\n",
+            "{}: the ring has only {}, so nothing starts\nnext: tierce membership\n",
             Paint::Bad.put("without quorum", colour),
             members.join(", ")
         )
     };
-    if let Some(acting) = &state.acting {
+    if let Some(acting) = state.acting.as_ref().filter(|_| state.quorate) {
         let _ = writeln!(text, "The agent on {} acts for this site.", plain(acting));
     }
     for spared in &state.spared {
@@ -464,9 +464,7 @@ mod tests {
         assert!(well.starts_with("quorate: the ring has n1, n2\nThe agent on n2 acts"), "{well}");
         assert!(well.contains("\nnot fenced: n3 may be booting\n"), "{well}");
         assert!(well.contains("web Started n1") && well.ends_with("  something\n"), "{well}");
-        assert!(
-            text(&state("member", false), "", &[], false).contains("tierce membership says who")
-        );
+        assert!(text(&state("member", false), "", &[], false).contains("next: tierce membership"));
         assert!(
             text(&state("joining", true), "", &[], false).starts_with("joining: n1 has no copy")
         );

@@ -45,7 +45,9 @@ fn usual_socket() -> PathBuf {
     let arbitrator = Path::new(tierce_arbitrator::PACKAGE_DATA).join("control.sock");
     match Config::load(&usual_config()) {
         Ok(config) => config.control_path(),
-        Err(_) if !usual_config().exists() && arbitrator.exists() => arbitrator,
+        Err(_) if !usual_config().exists() && arbitrator.with_file_name("tenants").exists() => {
+            arbitrator
+        }
         Err(_) => usual.to_owned(),
     }
 }

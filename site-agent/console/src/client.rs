@@ -219,7 +219,7 @@ fn connect(path: &Path, silence: Duration) -> Result<UnixStream, Failure> {
             codes::NOT_CONNECTED,
             format!("not connected to a daemon at {}: {why} ({e})", path.display()),
             "nothing was asked and nothing was changed",
-            "systemctl status tierce-agent; ls -l the socket",
+            "systemctl status 'tierce*'; ls -l the socket",
             safer,
         )
     })

@@ -232,7 +232,7 @@ impl Look<'_> {
                 let start = format!("on {node}: systemctl start tierce-site tierce-agent");
                 let (what, next) = if FencingView::in_force(self.doc, node).is_some() {
                     (
-                        format!("node {node} is down and may be off since it was fenced"),
+                        format!("node {node} was fenced and has not come back; it may be off"),
                         format!("tierce cluster power-on {node}, or {start}"),
                     )
                 } else {

@@ -281,6 +281,11 @@ enum Done {
         every: Duration,
         failure: Option<&'static str>,
     },
+    /// All fence devices were tried.
+    Tried {
+        trials: Vec<Trial>,
+        tell: oneshot::Sender<Vec<Trial>>,
+    },
     /// Probes that nobody has ordered have ended, with these OCF codes.
     Searched {
         probed: Vec<(i32, Operation)>,
@@ -470,6 +475,10 @@ impl Task {
             }
             Done::Checked { device, every, failure } => {
                 return self.checked(device, every, failure);
+            }
+            Done::Tried { trials, tell } => {
+                self.tried(&trials);
+                return drop(tell.send(trials));
             }
             Done::Searched { probed, took } => return self.searched(probed, took),
             Done::AgentEnded { .. } => return, // taken by the loop

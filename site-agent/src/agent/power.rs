@@ -73,7 +73,7 @@ impl Agent {
             known.monitor_at = now + MONITOR_DEVICES;
             let Ok((devices, _)) = known.config.layout() else { continue };
             let (shared, fencer) = (self.shared.clone(), known.fencer.clone());
-            let site = known.config.site.clone();
+            let (site, asked) = (known.config.site.clone(), known.config.clone());
             tokio::spawn(async move {
                 let mut broken = Vec::new();
                 for name in
@@ -84,7 +84,10 @@ impl Agent {
                         broken.push(Concern { what, next: "tierce doctor".to_owned() });
                     }
                 }
-                shared.state().devices.insert(site, broken);
+                // A reload may have removed or corrected them meanwhile.
+                if shared.config().fences.contains(&asked) {
+                    shared.state().devices.insert(site, broken);
+                }
             });
         }
     }

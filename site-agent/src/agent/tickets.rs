@@ -103,8 +103,8 @@ impl Agent {
         if peers(&old) != peers(&new) {
             let told = self.shared.member.addresses(peers(&new));
             told.map_err(|_| "the member is busy; ask again".to_owned())?;
-            let next = "tierce sites admit NAME tells the others where a member is now";
-            said.push(format!("members are looked for at their new addresses; {next}"));
+            let next = "to tell the sites whose files have the old ones: tierce sites admit NAME";
+            said.push(format!("this site uses the new addresses; {next}"));
         }
         let changed = old.changed_tickets(&new);
         if !changed.is_empty() {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tierce_ticket::docket::{Holding, Ticket};
 use tierce_ticket::ids::{LogIndex, MemberName, Term, TicketName};
 use tierce_wire::control::Reply;
+use tierce_wire::finding::Cause;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -88,6 +89,14 @@ pub(super) async fn wait(
             }
             step = Step::Wait(why);
         }
+        if let (Step::Wait(_), Some(why)) = (&step, facts.ticket.as_ref().and_then(stuck)) {
+            let (effect, inspect) = (
+                "that site keeps the ticket and keeps trying",
+                answer::inspect(Some(name.as_str())),
+            );
+            let next = "stop it by hand; tierce status names another way";
+            return Err(answer::error(code::ERROR, why, effect, inspect, next).into());
+        }
         let waits_for = match step {
             Step::Reached { text, term } => {
                 let index = Some(match &goal {
@@ -141,6 +150,16 @@ fn told_of(shared: &Shared, t: &Ticket, goal: &Goal) -> Option<Told> {
         return shared.state().told.get(&t.id).cloned();
     }
     Told::by(t, to)
+}
+
+/// Why the holder does not give the ticket up, if its stop has failed and nothing will end it.
+fn stuck(t: &Ticket) -> Option<String> {
+    let Holding::Held { site, term, handover: Some(_), taking_back: false, .. } = &t.holding else {
+        return None;
+    };
+    let fault =
+        Fault::published(t, site).filter(|f| f.cause == Cause::StopFailed && f.term == *term)?;
+    Some(format!("{} does not stop at {site}: {}", t.name, fault.why))
 }
 
 /// Why clients do not find a service that runs at the goal's site, if so.
@@ -242,7 +261,7 @@ fn step_free(t: &Ticket, asked: Option<Term>) -> Step {
             term: None,
         },
         Holding::Held { term, site, .. } if asked.is_some_and(|a| *term > a) => Step::Reached {
-            text: format!("it was given up; meanwhile {site} was granted {name} under term {term}"),
+            text: format!("the old grant has ended; {site} holds {name} now, under term {term}"),
             term: None,
         },
         Holding::Held { site, handover: None, term, .. } => over(

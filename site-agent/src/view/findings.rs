@@ -33,7 +33,7 @@ fn of(t: &Ticket, severity: Severity, cause: Cause, text: String, next: String) 
 fn of_data(t: &Ticket) -> Option<Finding> {
     let (name, site) = (&t.name, t.diverged()?);
     let text = format!(
-        "the data of {name} may have diverged: both sites used --force, and {site} gave way"
+        "the data of {name} may have diverged: both sites have had it, and {site} gave way"
     );
     let next = format!("compare the data of both sites, then: tierce tickets resume {name}");
     Some(of(t, Degraded, Cause::Diverged, text, next))
@@ -82,7 +82,18 @@ impl Scene {
                     let next = "bring the other members back: tierce sites list".to_owned();
                     Some(of(t, Degraded, Cause::NoTicket, text + " (loss policy freeze)", next))
                 }
-                "running" | "failed" if frozen => Some(self.explain(t, &f.me, &fault?)),
+                // Alone, it does not start again by itself: the other site may have forced it.
+                "failed" if frozen => {
+                    let mut finding = self.explain(t, &f.me, &fault?);
+                    finding.next = match f.sites().iter().find(|site| **site != f.me) {
+                        Some(other) if f.configuration.as_ref()?.is_pair() => {
+                            format!("repair it; then, {}", self.force(t, other))
+                        }
+                        _ => format!("repair it; then: {}", next_alone(f)),
+                    };
+                    Some(finding)
+                }
+                "running" if frozen => Some(self.explain(t, &f.me, &fault?)),
                 _ => None,
             }
         };

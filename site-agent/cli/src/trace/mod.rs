@@ -3,6 +3,8 @@
 
 mod replay;
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -100,7 +102,10 @@ fn show(ctx: &Ctx, named: &[PathBuf], json: bool, last: Option<usize>) -> Result
 
 /// The recordings of a file: one, or all of a report.
 fn read(file: &Path) -> (Vec<Recording>, Vec<tierce_trace::Error>) {
-    let opened = if file.extension().is_some_and(|e| e == "gz") {
+    const GZIP: [u8; 2] = [0x1f, 0x8b];
+    let mut start = [0; 2];
+    let _ = File::open(file).and_then(|mut file| file.read_exact(&mut start)); // reported below
+    let opened = if start == GZIP {
         Parcel::open(file).map(|report| report.recordings())
     } else {
         Recording::read(file).map(|one| (vec![one], Vec::new()))

@@ -5,10 +5,12 @@ use std::time::Duration;
 use tierce_fencing::{
     Action as Power, Confirmation, FailureKind, Fencer, Request, Settings, Verdict,
 };
+use tierce_node::Input;
 use tierce_scheduler::Operation;
+use tierce_scheduler::history::Change;
 use tokio::sync::oneshot;
 
-use super::{Done, Task};
+use super::{Done, Task, clock};
 use crate::limits::{BY_HAND, DEVICE_CHECK, FENCING, GLANCE, LOOK, SHORTEST_INTERVAL};
 use crate::view::{FencingView, Trial};
 use crate::{concerns, devices};
@@ -196,13 +198,34 @@ impl Task {
         });
     }
 
-    pub(super) fn try_devices(&self, tell: oneshot::Sender<Vec<Trial>>) {
+    pub(super) fn try_devices(&mut self, tell: oneshot::Sender<Vec<Trial>>) {
         let members = self.state().members;
         let nodes =
             self.file.nodes.iter().map(|node| (node.name.clone(), members.contains(&node.name)));
         let tried =
             devices::try_all(self.fencer_settings(), self.node.cib().clone(), nodes.collect());
-        tokio::spawn(async move { tell.send(tried.await) });
+        self.work.spawn(async move { Done::Tried { trials: tried.await, tell } });
+    }
+
+    /// A device that works again is probed on the node that has reported it, which ends the report.
+    pub(super) fn tried(&mut self, trials: &[Trial]) {
+        let mut changes = Vec::new();
+        for rsc in trials.iter().filter(|t| t.works).filter_map(|t| t.of.strip_prefix("device ")) {
+            let fault = format!("{}{rsc}", concerns::DEVICE_FAULT);
+            let reports =
+                |node: &&String| concerns::attributes(self.node.cib(), node).contains_key(&*fault);
+            for node in self.file.nodes.iter().map(|node| &node.name).filter(reports) {
+                changes.push(Change::Forget {
+                    node: node.clone(),
+                    rsc: rsc.into(),
+                    instance: rsc.into(),
+                });
+            }
+        }
+        if !changes.is_empty() {
+            let number = self.awaited(None);
+            self.node.step(clock(), Input::Status { number, changes });
+        }
     }
 
     /// proof-or-nothing.

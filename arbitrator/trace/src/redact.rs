@@ -75,7 +75,15 @@ impl Redactor {
     /// word that stands everywhere.
     pub fn secret(&mut self, name: &str, value: &str) -> Option<String> {
         let everywhere = !is_trivial(value) && !self.names.contains(value);
-        is_secret_key(name).then(|| self.remove(value, everywhere))
+        if !is_secret_key(name) {
+            return None;
+        }
+        let removed = self.remove(value, everywhere);
+        // It is looked for even if it is short.
+        if everywhere && self.removed.contains_key(value.trim()) {
+            self.sought.insert(value.trim().to_owned());
+        }
+        Some(removed)
     }
 
     /// A value under a name that is known to be harmless.
@@ -207,6 +215,11 @@ impl Redactor {
         {
             self.text(value);
         }
+        if new && everywhere && value.len() <= LOOKED_INTO {
+            for part in parts(value) {
+                self.value(&part);
+            }
+        }
         format!("[removed {number}]")
     }
 
@@ -274,6 +287,24 @@ impl Redactions {
                 && !(whole && (part(at.checked_sub(1)) || part(Some(at + form.len()))))
         })
     }
+}
+
+/// The parts of a value that a program may print alone: the strings in JSON, or else its lines.
+fn parts(value: &str) -> Vec<String> {
+    use serde_json::Value;
+    let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(value) else {
+        return value.lines().filter(|line| *line != value).map(str::to_owned).collect();
+    };
+    let (mut open, mut strings) = (vec![json], Vec::new());
+    while let Some(value) = open.pop() {
+        match value {
+            Value::String(text) => strings.push(text),
+            Value::Array(items) => open.extend(items),
+            Value::Object(items) => open.extend(items.into_values()),
+            _ => {}
+        }
+    }
+    strings
 }
 
 /// A value as it is, and as programs write it into texts of their own.

@@ -110,3 +110,13 @@ fn what_was_removed_once_is_found_in_every_form() {
     }
     assert_eq!(sought.unnumbered().without("geheim"), "[removed]");
 }
+
+#[test]
+fn short_secrets_and_the_parts_of_long_ones_are_found_again() {
+    let mut redactor = Redactor::default();
+    redactor.secret("pw", "qwz");
+    redactor.value(r#"{"k": ["nested"]}"#);
+    redactor.value("first\nsecond");
+    let left = redactor.sought().unnumbered().without("qwz nested second stays");
+    assert_eq!(left, "[removed] [removed] [removed] stays");
+}

@@ -48,7 +48,7 @@ async fn a_tenant_forms_its_cluster_and_goes_on_after_a_restart() {
         assert!((89.0..=90.0).contains(&days), "{days}");
         let table = tenant_ok(&daemon.data, &["list"]);
         assert!(table.contains("acme") && table.contains("serving"), "{table}");
-        assert!(["max 500", "max 2000", "max 8192"].iter().all(|b| table.contains(b)), "{table}");
+        assert!(["max 500", "max 2000", "/262144"].iter().all(|b| table.contains(b)), "{table}");
 
         let data = daemon.data.clone();
         let (status, took) = daemon.terminate();

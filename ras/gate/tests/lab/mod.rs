@@ -112,6 +112,7 @@ pub struct Probe {
 /// A client that asks an echo service at the holder every millisecond.
 pub struct Prober {
     end: Arc<AtomicBool>,
+    echo_end: Arc<AtomicBool>,
     echo: JoinHandle<()>,
     client: JoinHandle<Vec<Probe>>,
 }
@@ -124,7 +125,8 @@ impl Prober {
     pub fn between(holder: &str, client: &str, address: &str) -> Self {
         let end = Arc::new(AtomicBool::new(false));
         let target = SocketAddr::new(addr(address), 4000);
-        let (holder, done) = (holder.to_owned(), end.clone());
+        let echo_end = Arc::new(AtomicBool::new(false));
+        let (holder, done) = (holder.to_owned(), echo_end.clone());
         let echo = std::thread::spawn(move || {
             enter(&holder);
             let socket = UdpSocket::bind(target).unwrap();
@@ -141,13 +143,16 @@ impl Prober {
             enter(&client);
             probe(target, &done)
         });
-        Self { end, echo, client }
+        Self { end, echo_end, echo, client }
     }
 
     pub fn stop(self) -> Vec<Probe> {
         self.end.store(true, Ordering::Relaxed);
+        // The echo ends last: on a busy machine it may still owe answers.
+        let probes = self.client.join().unwrap();
+        self.echo_end.store(true, Ordering::Relaxed);
         self.echo.join().unwrap();
-        self.client.join().unwrap()
+        probes
     }
 }
 

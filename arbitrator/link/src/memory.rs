@@ -219,7 +219,7 @@ mod tests {
         let mut pages = vec![Page(1)];
         pages.resize(50, Page(2));
         assert_eq!((pages.as_ptr().addr() % 4096, pages[0].0), (0, 1));
-        assert!(vec![0_u8; 100].iter().all(|byte| *byte == 0));
+        assert!(std::hint::black_box(vec![0_u8; 100]).iter().all(|byte| *byte == 0));
     }
 
     #[test]

@@ -323,12 +323,12 @@ fn groups_sets_tags_templates_and_capacity_join_resources() {
         let pair = format!("<nvpair id='p{id}' name='cpu' value='1'/>");
         dummy(id, &format!("<utilization id='u{id}'>{pair}</utilization>"))
     };
-    let ([a, b, c, alone], [e, f]) =
-        (["a", "b", "c", "alone"].map(|id| dummy(id, "")), ["e", "f"].map(needs));
+    let [a, b, c, alone] = ["a", "b", "c", "alone"].map(|id| dummy(id, ""));
+    let rivals = ["e", "f"].map(needs).concat();
     let text = format!(
         "<cib validate-with='pacemaker-3.9'><configuration><crm_config><cluster_property_set id='o'>
         <nvpair id='p' name='placement-strategy' value='balanced'/></cluster_property_set>
-        </crm_config><nodes/><resources><template id='t' class='lsb' type='x'/>{alone}{e}{f}
+        </crm_config><nodes/><resources><template id='t' class='lsb' type='x'/>{alone}{rivals}
         <group id='g'>{a}{b}</group><clone id='k'>{c}</clone><primitive id='d' template='t'/>
         </resources><tags><tag id='x'><obj_ref id='k'/></tag></tags><constraints>
         <rsc_order id='c1' first='b' then='x'/><rsc_ticket id='c2' ticket='u'><resource_set id='s'>

@@ -95,7 +95,7 @@ impl Task {
         match input {
             AuthorityInput::Keep(why) => self.authority.refusal = Some(why),
             AuthorityInput::Ask(to, step, reply) if to == self.member.settings().name => {
-                self.take_step(to, step, |answer| drop(reply.send(answer)));
+                self.take_step(&to, step, |answer| drop(reply.send(answer)));
             }
             AuthorityInput::Ask(to, step, reply) => {
                 let mut nonce = Nonce::default();
@@ -108,23 +108,23 @@ impl Task {
     }
 
     /// Takes a frame without its [`TAG`]. `None`: it was dropped.
-    pub(super) fn authority_frame(&mut self, from: MemberName, frame: &[u8]) -> Option<()> {
+    pub(super) fn authority_frame(&mut self, from: &MemberName, frame: &[u8]) -> Option<()> {
         let frame = Some(frame).filter(|frame| frame.len() <= MAX_JOIN_MESSAGE_BYTES)?;
         let (nonce, body, signature): (Nonce, Body, Signature) =
             postcard::from_bytes(frame).ok()?;
         let docket = self.member.docket()?;
-        let sender = docket.key_of(docket.configuration().id_of(&from)?)?;
+        let sender = docket.key_of(docket.configuration().id_of(from)?)?;
         let covered =
             covered(self.member.identity()?.0, &self.member.settings().name, nonce, &body)?;
         self.key.verify(&sender.key, &covered, &signature).then_some(())?;
         match body {
             Body::Ask(step) if sender.role == Role::Site => {
-                let send = self.sender(&from, nonce)?;
+                let send = self.sender(from, nonce)?;
                 self.take_step(from, step, |answer| _ = send(Body::Answer(answer)));
                 Some(())
             }
-            Body::Answer(answer) if self.authority.asked.get(&from)?.0 == nonce => {
-                self.authority.asked.remove(&from)?.1.send(answer).ok()
+            Body::Answer(answer) if self.authority.asked.get(from)?.0 == nonce => {
+                self.authority.asked.remove(from)?.1.send(answer).ok()
             }
             _ => None,
         }
@@ -132,16 +132,16 @@ impl Task {
 
     fn take_step(
         &mut self,
-        site: MemberName,
+        site: &MemberName,
         step: AuthorityStep,
         reply: impl FnOnce(Answer) + Send + 'static,
     ) {
         let (link, tenant) = (self.link.clone(), self.identity.tenant.clone());
         let state = &mut self.authority;
         match step {
-            AuthorityStep::Offer => reply(state.make_key(&site)),
+            AuthorityStep::Offer => reply(state.make_key(site)),
             AuthorityStep::Install { ca, cert } => {
-                let Some((_, key)) = state.key.take_if(|(from, _)| *from == site) else {
+                let Some((_, key)) = state.key.take_if(|(from, _)| from == site) else {
                     return reply(Err("does not know the offer any more".to_owned()));
                 };
                 state.installed = true;

@@ -39,6 +39,7 @@ impl Client<'_> {
     }
 }
 
+#[allow(clippy::unnecessary_box_returns)] // results carry it boxed
 fn unchanged(why: &str) -> Box<ErrorView> {
     let what = format!("the move to a new authority did not begin: {why}");
     let next = "repair that and type `tierce sites new-authority`, \
@@ -106,6 +107,7 @@ fn reasons(failed: &Failed) -> String {
     reasons.collect::<Vec<_>>().join("; ")
 }
 
+#[allow(clippy::unnecessary_box_returns)] // results carry it boxed
 fn incomplete(dir: &Path, failed: &Failed) -> Box<ErrorView> {
     let what = format!("not all members have the new authority: {}", reasons(failed));
     let effect =

@@ -109,29 +109,29 @@ enum Answer {
 }
 
 async fn carry_out(ask: Ask, shared: &Arc<Shared>) -> Result<Answer, Trouble> {
-    let roster = &shared.roster;
+    let tenants = &shared.tenants;
     Ok(match ask {
         Ask::TenantList => {
-            let seen = shared.surveyor.anew(roster).await;
-            let tenants = seen.iter().map(crate::survey::Seen::view).collect();
+            let seen = shared.stats.anew(tenants).await;
+            let tenants = seen.iter().map(crate::stats::Seen::view).collect();
             Answer::Reply(Reply::Tenants { tenants })
         }
         Ask::TenantAdd { tenant } => {
             tierce_link::Tenant::new(&tenant)?;
-            roster.add(&tenant).await?;
+            tenants.add(&tenant).await?;
             Answer::Text(format!("tenant {tenant} is served"))
         }
         Ask::TenantRemove { tenant, purge } => {
             tierce_link::Tenant::new(&tenant)?;
-            Answer::Text(roster.remove(&tenant, purge).await?)
+            Answer::Text(tenants.remove(&tenant, purge).await?)
         }
         Ask::Reload => {
             shared.reload().await?;
-            Answer::Text(roster.summary())
+            Answer::Text(tenants.summary())
         }
         Ask::Status { .. } => Answer::Reply(Reply::Status(Box::new(status(shared).await))),
         Ask::Dump { reason } => {
-            let dir = roster.data.dumps();
+            let dir = tenants.data.dumps();
             let dumping =
                 tokio::task::spawn_blocking(move || tierce_trace::dump(&reason, &dir)).await;
             match dumping {
@@ -151,7 +151,7 @@ async fn carry_out(ask: Ask, shared: &Arc<Shared>) -> Result<Answer, Trouble> {
 }
 
 async fn status(shared: &Arc<Shared>) -> StatusView {
-    let seen = shared.surveyor.anew(&shared.roster).await;
+    let seen = shared.stats.anew(&shared.tenants).await;
     let stopped = seen.iter().filter(|t| t.word == "stopped").count();
     let alarms = seen.iter().flat_map(|t| {
         let tenant = t.name.clone();

@@ -33,15 +33,15 @@ use crate::limits::{
     BEAT, BLOCKING_THREADS, EVENT_QUEUE, LINK_END, LOCK_TRIES, LONGEST_PERIOD, LOSSES,
     MAX_CONNECTIONS, RUNTIME_END,
 };
-use crate::roster::Roster;
-use crate::survey::Surveyor;
+use crate::stats::StatsCache;
+use crate::tenants::Tenants;
 use crate::trouble::{Code, Trouble};
-use crate::{control, http, notify, report, upkeep};
+use crate::{control, http, maintenance, notify, report};
 
 /// What all parts of the running daemon share.
 pub(crate) struct Shared {
-    pub(crate) roster: Arc<Roster>,
-    pub(crate) surveyor: Surveyor,
+    pub(crate) tenants: Arc<Tenants>,
+    pub(crate) stats: StatsCache,
     pub(crate) hardening: Vec<Step>,
     pub(crate) status: OwnStatus,
     pub(crate) beat: Beat,
@@ -57,9 +57,9 @@ impl Shared {
     /// Reads directory and certificates again.
     pub(crate) async fn reload(&self) -> Result<(), Trouble> {
         notify::reloading();
-        let read = self.roster.read_directory().await;
-        upkeep::look(&self.roster, true).await;
-        notify::ready(&self.roster.summary());
+        let read = self.tenants.read_directory().await;
+        maintenance::look(&self.tenants, true).await;
+        notify::ready(&self.tenants.summary());
         read
     }
 }
@@ -269,7 +269,7 @@ fn link_settings() -> Settings {
     settings
 }
 
-/// Strangers choose how many connections are refused, so the log has a sum per minute (`upkeep`)
+/// Strangers choose how many connections are refused, so the log has a sum per minute (`maintenance`)
 /// instead of a line each; the recorder has them all, the metrics count them by reason.
 const LOG_FILTER: &str = "info,tierce_member::host=error";
 
@@ -305,8 +305,8 @@ fn run(args: &RunArgs, ground: Ground) -> Result<ExitCode, Trouble> {
         let metrics = metrics.map_err(local("serving metrics beside"))?;
         let signals = Signals::new().map_err(local("taking signals beside"))?;
         let shared = Arc::new(Shared {
-            roster: Roster::new(host, data),
-            surveyor: Surveyor::default(),
+            tenants: Tenants::new(host, data),
+            stats: StatsCache::default(),
             hardening: steps,
             status,
             beat: Beat::new(),
@@ -317,7 +317,7 @@ fn run(args: &RunArgs, ground: Ground) -> Result<ExitCode, Trouble> {
         if !tierce_link::memory::Metered::is_installed() {
             tracing::info!("memory budgets are off: only the program tierce-arbitrator has them");
         }
-        let listen = shared.roster.host.local_addr();
+        let listen = shared.tenants.host.local_addr();
         let http_at = metrics.as_ref().and_then(|m| m.local_addr().ok());
         let shown = |a: Option<SocketAddr>| a.map_or("none".to_owned(), |a| a.to_string());
         let control_at = control_path.display();
@@ -403,7 +403,7 @@ async fn live(shared: &Arc<Shared>, control: UnixListener, mut signals: Signals)
 
 /// Opens every tenant, then takes commands and looks after what runs.
 async fn open_all(shared: Arc<Shared>, control: UnixListener) {
-    let opening = shared.roster.read_directory();
+    let opening = shared.tenants.read_directory();
     tokio::pin!(opening);
     let mut patience = interval(Duration::from_secs(5));
     let read = loop {
@@ -418,9 +418,12 @@ async fn open_all(shared: Arc<Shared>, control: UnixListener) {
         tracing::error!("the directory of tenants: {e}");
     }
     shared.ready.store(true, Ordering::Relaxed);
-    notify::ready(&shared.roster.summary());
-    tracing::info!("ready: {}", shared.roster.summary());
-    tokio::join!(control::serve(control, shared.clone()), upkeep::keep(shared.roster.clone()));
+    notify::ready(&shared.tenants.summary());
+    tracing::info!("ready: {}", shared.tenants.summary());
+    tokio::join!(
+        control::serve(control, shared.clone()),
+        maintenance::keep(shared.tenants.clone())
+    );
 }
 
 /// Tells the service manager that we work: the main loop turns, and a member's task answers.
@@ -433,7 +436,7 @@ async fn watchdog(shared: Arc<Shared>) {
     loop {
         ticks.tick().await;
         turn += 1;
-        let answers = match shared.roster.some_member(turn) {
+        let answers = match shared.tenants.some_member(turn) {
             // A member that ended between choosing and asking is no sign of a hang.
             Some(member) => timeout(half / 2, member.read(|_, _| ())).await.is_ok(),
             None => true,
@@ -451,6 +454,6 @@ async fn watchdog(shared: Arc<Shared>) {
 }
 
 async fn end(shared: &Arc<Shared>) {
-    shared.roster.stop_all().await;
-    shared.roster.host.shutdown("the arbitrator ends").await;
+    shared.tenants.stop_all().await;
+    shared.tenants.host.shutdown("the arbitrator ends").await;
 }

@@ -25,10 +25,10 @@ pub(crate) async fn answer(shared: Arc<Shared>, request: Request) -> Answer {
 }
 
 async fn metrics(shared: &Shared) -> Answer {
-    let tenants = shared.surveyor.survey(&shared.roster).await;
+    let tenants = shared.stats.collect(&shared.tenants).await;
     let text = render(&Scene {
         tenants: &tenants,
-        link: shared.roster.host.link().counters(),
+        link: shared.tenants.host.link().counters(),
         resident_bytes: shared.status.resident_bytes(),
         hardening: &shared.hardening,
     });
@@ -36,7 +36,7 @@ async fn metrics(shared: &Shared) -> Answer {
 }
 
 async fn healthz(shared: &Shared) -> Answer {
-    let tenants = shared.surveyor.survey(&shared.roster).await;
+    let tenants = shared.stats.collect(&shared.tenants).await;
     let turning = shared.beat.is_turning();
     let count = |word| tenants.iter().filter(|t| t.word == word).count();
     let body = json!({

@@ -28,7 +28,7 @@
 //!   are served on a loopback address.
 //!
 //! Reading order: [`cli`](Cli) (what is asked), `layout` and `admin` (the directory), `daemon` (the
-//! order of starting and ending), `entry` and `roster` (tenants in service), `upkeep` (certificates, quotas,
+//! order of starting and ending), `tenant` and `tenants` (tenants in service), `maintenance` (certificates, quotas,
 //! second chances), `control`, `metrics`, `http`, `report` (what is said), `hardening`, `limits`.
 
 mod admin;
@@ -36,20 +36,20 @@ mod cli;
 mod client;
 mod control;
 mod daemon;
-mod entry;
 mod hardening;
 mod http;
 mod layout;
 mod limits;
 mod listing;
+mod maintenance;
 mod metrics;
 mod notify;
 mod report;
-mod roster;
-mod survey;
+mod stats;
+mod tenant;
+mod tenants;
 mod times;
 mod trouble;
-mod upkeep;
 
 pub use cli::{Cli, OutputAs, QuotaArgs, RunArgs, TenantVerb, Verb, execute, run};
 pub use daemon::serve;

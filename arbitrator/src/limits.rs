@@ -26,8 +26,8 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Tenants with metric series of their own, the first by name; the rest is added up under the
 /// label `_others`. 2,000 tenants make some 20,000 series.
 pub(crate) const MAX_LABELLED_TENANTS: usize = 2_000;
-/// A survey of all tenants is used again for this long.
-pub(crate) const SURVEY_LIFE: Duration = Duration::from_millis(500);
+/// A snapshot of all tenants is used again for this long.
+pub(crate) const STATS_LIFE: Duration = Duration::from_millis(500);
 /// One member's task has this long to answer a question of the daemon.
 pub(crate) const MEMBER_ANSWER: Duration = Duration::from_secs(2);
 /// Alarms kept per tenant.
@@ -38,7 +38,7 @@ pub(crate) const KEEP_RECORDING_EVERY: Duration = Duration::from_mins(10);
 pub(crate) const MAX_REASON_BYTES: usize = 600;
 
 /// How often files, quotas and certificates are looked at.
-pub(crate) const UPKEEP_EVERY: Duration = Duration::from_secs(2);
+pub(crate) const MAINTENANCE_EVERY: Duration = Duration::from_secs(2);
 /// Folders that are looked at in a row, and the pause after them.
 pub(crate) const LOOK_AT_ONCE: usize = 16;
 pub(crate) const LOOK_PAUSE: Duration = Duration::from_millis(5);

@@ -1,4 +1,4 @@
-//! Prometheus' view of the daemon, made anew for every scrape from one survey.
+//! Prometheus' view of the daemon, made anew for every scrape from one snapshot.
 //!
 //! Series per tenant are bounded: the first 2,000 tenants by name have their own, the others are
 //! added up under `tenant="_others"` (for the end of a certificate: the earliest). No label carries a
@@ -12,7 +12,7 @@ use tierce_metrics::arbitrator as list;
 use tierce_metrics::{Metric, Page};
 
 use crate::limits::MAX_LABELLED_TENANTS;
-use crate::survey::Seen;
+use crate::stats::Seen;
 
 /// The tenant label of those beyond the bound.
 const OTHERS: &str = "_others";

@@ -19,18 +19,18 @@ pub(crate) fn answer(shared: &Arc<Shared>) {
         let packed = told.and_then(|parcel| parcel.pack("report").ok());
         packed.unwrap_or_default()
     });
-    shared.roster.host.link().tell_reports(teller);
+    shared.tenants.host.link().tell_reports(teller);
 }
 
 fn gather(shared: &Shared, runtime: &Handle, tenant: &str) -> Parcel {
     let mut parcel = Parcel::default();
-    let seen = runtime.block_on(shared.surveyor.survey(&shared.roster));
+    let seen = runtime.block_on(shared.stats.collect(&shared.tenants));
     let alone = seen.len() == 1;
     let seen = seen.iter().find(|seen| seen.name == tenant);
     let view = json!({
         "apiVersion": API_VERSION,
         "version": env!("CARGO_PKG_VERSION"),
-        "tenant": seen.map(crate::survey::Seen::view),
+        "tenant": seen.map(crate::stats::Seen::view),
         "alarms": seen.map(|seen| &seen.alarms),
     });
     parcel.add("arbitrator.json", view.to_string());

@@ -12,7 +12,7 @@ use tierce_link::{Link, LinkEvent, Name, PeerSpec, Role, Settings, Tenant, Tenan
 use tierce_ticket::durable::Age;
 use tierce_ticket::entry::{Entry, Op, Payload};
 use tierce_ticket::holder::Holder;
-use tierce_ticket::ids::{Ballot, RenewalSeq, SessionId, TicketId};
+use tierce_ticket::ids::{RaftTerm, RenewalSeq, SessionId, TicketId};
 use tierce_ticket::ledger::{Append, LedgerMessage, Round};
 use tierce_ticket::message::{Envelope, Hello, Message, Renew};
 use tierce_wire::Version;
@@ -149,13 +149,13 @@ async fn a_tenant_beyond_its_memory_budget_stops_alone_and_starts_again() {
     // A site claims the lead. Its entry takes two bytes for each operation, and a hundred decoded.
     let hostile = Probe::replacing(&mut sites, &greedy, daemon.listen).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let last = sites.0[0].handle.read(|m, _| m.ledger().map(|l| (l.last_index(), l.ballot())));
-    let (prev_index, prev_ballot) = last.await.flatten().unwrap();
-    let ballot = Ballot(prev_ballot.0 + 10);
+    let last = sites.0[0].handle.read(|m, _| m.ledger().map(|l| (l.last_index(), l.raft_term())));
+    let (prev_index, prev_raft_term) = last.await.flatten().unwrap();
+    let raft_term = RaftTerm(prev_raft_term.0 + 10);
     let payload = Payload::Batch(vec![Op::Resume { ticket: TicketId(1) }; 32_000]);
-    let entries = vec![Entry { index: prev_index.next(), ballot, wall_ms: 0, payload }];
+    let entries = vec![Entry { index: prev_index.next(), raft_term, wall_ms: 0, payload }];
     let (commit, round) = (prev_index, Round(1));
-    let append = Append { ballot, prev_index, prev_ballot, entries, commit, round };
+    let append = Append { raft_term, prev_index, prev_raft_term, entries, commit, round };
     hostile.send(Message::Ledger(LedgerMessage::Append(append)));
 
     eventually("it stops", async || daemon.log().contains("its budget is 4000000")).await;

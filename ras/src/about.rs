@@ -191,14 +191,13 @@ fn escape(text: &str) -> String {
 
 // ---- parameters and actions that several agents share ------------------------------------------
 
-/// How long the door stays open by itself.
+/// How long the endpoint stays open by itself.
 pub(crate) const LEASE: Parameter = Parameter::new(
     "lease",
     "Open for so long after each monitor",
-    "The door closes by itself so long after the last recurring monitor that found it open: each of \
-     these extends it. So a cluster manager that is dead or frozen closes it, without anybody doing \
-     anything. It must be at least twice the monitor's interval, and three times is a good value. \
-     Without it the door stays open until the resource is stopped.",
+    "Each recurring monitor keeps the endpoint open for this long. So the endpoint closes if the \
+     cluster manager is dead or frozen. It must be at least twice the monitor's interval, and three times is a good value. \
+     Without it the endpoint stays open until the resource is stopped.",
 )
 .reloadable();
 

@@ -1,4 +1,4 @@
-//! A door that closes by itself: who extends it, and when nobody does.
+//! An endpoint that closes by itself: who extends it, and when nobody does.
 //!
 //! Under a plain cluster manager nobody renews what the kernel keeps for a time. So the recurring
 //! monitor does: it comes only while the manager lives, runs and wants the resource. It is the one

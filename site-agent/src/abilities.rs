@@ -3,10 +3,10 @@
 //! A site's resources and fence devices are its own business, so the sites' files may differ in
 //! them. Each site publishes two lists of names, and status compares them. They decide no takeover.
 
-use tierce_ticket::docket::{Docket, Ticket};
 use tierce_ticket::entry::{Mode, Regrant};
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::limits::ATTRIBUTE_VALUE_BYTES;
+use tierce_ticket::registry::{Registry, Ticket};
 
 use crate::config::Config;
 
@@ -33,22 +33,22 @@ pub(crate) fn attributes(config: &Config, unused: &[String]) -> [(String, Option
 }
 
 /// Whether a site's list has this name. `None`: it has published none, or the list was too long.
-fn lists(docket: &Docket, site: &MemberName, list: &str, name: &str) -> Option<bool> {
-    let (_, value) = docket.site(site)?.attributes.iter().find(|(n, _)| n.as_str() == list)?;
+fn lists(registry: &Registry, site: &MemberName, list: &str, name: &str) -> Option<bool> {
+    let (_, value) = registry.site(site)?.attributes.iter().find(|(n, _)| n.as_str() == list)?;
     (value != ALL).then(|| value.split(' ').any(|listed| listed == name))
 }
 
 /// Why a grant to this site would end the service: it has nothing to run, and another site has.
-pub(crate) fn nothing_to_run(docket: &Docket, t: &Ticket, site: &MemberName) -> Option<String> {
-    let serves = |site: &MemberName| lists(docket, site, SERVES, t.name.as_str());
+pub(crate) fn nothing_to_run(registry: &Registry, t: &Ticket, site: &MemberName) -> Option<String> {
+    let serves = |site: &MemberName| lists(registry, site, SERVES, t.name.as_str());
     serves(site).filter(|serves| !serves)?;
-    let other = docket.site_names().into_iter().find(|other| serves(other) == Some(true))?;
+    let other = registry.site_names().into_iter().find(|other| serves(other) == Some(true))?;
     Some(format!("it has no resource for this ticket, although {other} has"))
 }
 
 /// Whether a takeover would wait for a fence device that no other site has.
-pub(crate) fn lacks_fence(docket: &Docket, t: &Ticket, holder: &MemberName) -> bool {
-    let lacks = |site: &MemberName| lists(docket, site, FENCES, holder.as_str()) == Some(false);
+pub(crate) fn lacks_fence(registry: &Registry, t: &Ticket, holder: &MemberName) -> bool {
+    let lacks = |site: &MemberName| lists(registry, site, FENCES, holder.as_str()) == Some(false);
     (t.policy.mode, t.policy.regrant) == (Mode::Auto, Regrant::Fenced)
-        && docket.site_names().iter().filter(|site| *site != holder).all(lacks)
+        && registry.site_names().iter().filter(|site| *site != holder).all(lacks)
 }

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tierce_ticket::configuration::{Configuration, Role};
-use tierce_ticket::docket::{Docket, Ticket};
 use tierce_ticket::entry::FenceTarget;
 use tierce_ticket::holder::{Holder, VoterView};
 use tierce_ticket::ids::{
@@ -15,6 +14,7 @@ use tierce_ticket::ids::{
 };
 use tierce_ticket::member::{Member, Standing};
 use tierce_ticket::quorum;
+use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::time::{HolderTime, Now};
 
 use crate::health::CONCERN;
@@ -52,7 +52,7 @@ pub(crate) struct Facts {
     pub(crate) identity: Option<(ClusterId, MemberId)>,
     pub(crate) leader: Option<MemberName>,
     pub(crate) leads: bool,
-    pub(crate) docket: Option<Docket>,
+    pub(crate) registry: Option<Registry>,
     /// The newest configuration in the log.
     pub(crate) configuration: Option<Configuration>,
     /// Own session and its deadline D.
@@ -77,15 +77,15 @@ impl Facts {
     /// Copies what is needed. Runs on the member's task.
     pub(crate) fn gather(member: &Member, now: Now, which: &Eligibility) -> Self {
         Self {
-            docket: member.docket().cloned(),
+            registry: member.registry().cloned(),
             eligible: eligibility(member, now, which),
             ..Self::beside_tickets(member, now)
         }
     }
 
-    /// The same without the docket: what costs the same however many tickets there are.
+    /// The same without the registry: what costs the same however many tickets there are.
     pub(crate) fn beside_tickets(member: &Member, now: Now) -> Self {
-        let docket = member.docket();
+        let registry = member.registry();
         let holder = member.holder();
         let configuration = member.ledger().map(|l| l.configuration().0.clone());
         let names = configuration.iter().flat_map(|c| c.members().map(|(_, m)| m.name.clone()));
@@ -96,9 +96,9 @@ impl Facts {
             let (store, digest, wall_ms) = (hello.store, hello.digest, hello.wall_ms);
             Some((name, PeerFacts { store, digest, wall_ms, formed: hello.config_index.0 > 0 }))
         });
-        let promises = docket
+        let promises = registry
             .into_iter()
-            .flat_map(Docket::open_sessions)
+            .flat_map(Registry::open_sessions)
             .filter_map(|(id, _)| member.promises().map(|p| (id, p.remaining(now.voter, id))));
         Self {
             now,
@@ -117,12 +117,12 @@ impl Facts {
                 .map(ToOwned::to_owned),
             voters: holder.map(|h| h.voters().collect()).unwrap_or_default(),
             peers: peers.collect(),
-            suspects: member.steward().map(|s| s.suspects().collect()).unwrap_or_default(),
+            suspects: member.failover().map(|s| s.suspects().collect()).unwrap_or_default(),
             promises: promises.collect(),
             eligible: BTreeMap::new(),
-            alive: docket.map(alive).unwrap_or_default(),
+            alive: registry.map(alive).unwrap_or_default(),
             fence_votes: member.promises().map_or(0, |p| p.votes().count() as u64),
-            docket: None,
+            registry: None,
             configuration,
         }
     }
@@ -201,7 +201,7 @@ impl Facts {
 
     /// The ticket of this name.
     pub(crate) fn ticket(&self, name: &str) -> Option<&Ticket> {
-        self.docket.as_ref().and_then(|d| d.tickets().find(|t| t.name.as_str() == name))
+        self.registry.as_ref().and_then(|d| d.tickets().find(|t| t.name.as_str() == name))
     }
 
     /// Number of the voter of this name.
@@ -225,13 +225,13 @@ pub(crate) fn eligibility(
     now: Now,
     which: &Eligibility,
 ) -> BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, String>>> {
-    let Some(docket) = member.docket() else { return BTreeMap::new() };
+    let Some(registry) = member.registry() else { return BTreeMap::new() };
     let tickets: Vec<TicketId> = match which {
         Eligibility::None => Vec::new(),
-        Eligibility::Of(name) => docket.ticket_named(name).map(|t| t.id).into_iter().collect(),
-        Eligibility::All => docket.tickets().take(MAX_ELIGIBILITY).map(|t| t.id).collect(),
+        Eligibility::Of(name) => registry.ticket_named(name).map(|t| t.id).into_iter().collect(),
+        Eligibility::All => registry.tickets().take(MAX_ELIGIBILITY).map(|t| t.id).collect(),
     };
-    let sites = docket.site_names();
+    let sites = registry.site_names();
     let of = |id: TicketId| {
         sites
             .iter()
@@ -242,13 +242,13 @@ pub(crate) fn eligibility(
 }
 
 /// The sites that have a session, with their concerns.
-pub(crate) fn alive(docket: &Docket) -> BTreeMap<MemberName, Vec<Concern>> {
+pub(crate) fn alive(registry: &Registry) -> BTreeMap<MemberName, Vec<Concern>> {
     let concerns = |site: &MemberName| {
-        let all = docket.site(site).into_iter().flat_map(|site| &site.attributes);
+        let all = registry.site(site).into_iter().flat_map(|site| &site.attributes);
         let ours = all.filter(|(name, _)| name.as_str().starts_with(CONCERN));
         ours.filter_map(|(_, value)| Concern::read(value)).collect()
     };
-    docket.open_sessions().map(|(_, s)| (s.site.clone(), concerns(&s.site))).collect()
+    registry.open_sessions().map(|(_, s)| (s.site.clone(), concerns(&s.site))).collect()
 }
 
 /// What a waiting client needs to know of one ticket.
@@ -264,7 +264,7 @@ impl TicketFacts {
     pub(crate) fn gather(member: &Member, name: &TicketName) -> Self {
         let led = member.leader().is_some() && *member.standing() == Standing::TakingPart;
         Self {
-            ticket: member.docket().and_then(|d| d.ticket_named(name)).cloned(),
+            ticket: member.registry().and_then(|d| d.ticket_named(name)).cloned(),
             quorate: led,
             why_not: if led { String::new() } else { "no majority is reached".to_owned() },
         }

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 
 use tierce_executor::AgentName;
 use tierce_gate::vip::Vip;
-use tierce_ticket::docket::Ticket;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::limits::ATTRIBUTE_VALUE_BYTES;
+use tierce_ticket::registry::Ticket;
 use tierce_wire::control::RouteView;
 use tierce_wire::finding::Cause;
 
 use crate::config::Config;
 use crate::runner::{Concern, TicketRun, executor_settings};
-use crate::told::Told;
+use crate::start_report::StartReport;
 
 /// The attribute of a ticket at a site that holds its [`Fault`].
 pub(crate) const FAULT: &str = "tierce.fault";
@@ -102,7 +102,7 @@ impl Fault {
 
 /// Whether a site has published neither a fault with the ticket nor a failed start.
 pub(crate) fn is_fit(ticket: &Ticket, site: &MemberName) -> bool {
-    let failed = Told::by(ticket, site).is_some_and(|told| told.result.is_err());
+    let failed = StartReport::by(ticket, site).is_some_and(|told| told.result.is_err());
     !failed && Fault::published(ticket, site).is_none()
 }
 

@@ -15,12 +15,12 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use tierce_store::{AppliedMark, HistoryKey, Index, IndexBatch};
-use tierce_ticket::docket::{Docket, Event};
 use tierce_ticket::ids::LogIndex;
+use tierce_ticket::registry::{Event, Registry};
 use tierce_wire::control::DecisionView;
 
 use crate::limits::{HISTORY_QUEUE, HISTORY_SYNC};
-use crate::view::words::utc;
+use crate::view::format::utc;
 
 /// Rows of one page when history is searched for one ticket.
 const PAGE: usize = 512;
@@ -92,11 +92,11 @@ impl History {
         }
     }
 
-    /// The docket was replaced by a snapshot: what it remembers of each ticket is taken over.
-    pub(crate) fn docket_replaced(&self, docket: &Docket) {
+    /// The registry was replaced by a snapshot: what it remembers of each ticket is taken over.
+    pub(crate) fn registry_replaced(&self, registry: &Registry) {
         let since = self.mark.load(Ordering::Relaxed);
         let mut rows: BTreeMap<u64, Vec<DecisionView>> = BTreeMap::new();
-        for t in docket.tickets() {
+        for t in registry.tickets() {
             for d in t.history.iter().filter(|d| d.index.0 > since) {
                 rows.entry(d.index.0).or_default().push(DecisionView {
                     index: d.index.0,
@@ -109,7 +109,7 @@ impl History {
         for (index, rows) in rows {
             self.decided(LogIndex(index), rows);
         }
-        self.decided(docket.applied(), Vec::new());
+        self.decided(registry.applied(), Vec::new());
     }
 
     /// Rows that found no room.

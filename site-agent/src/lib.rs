@@ -38,7 +38,7 @@ pub mod report;
 pub mod routes;
 pub mod runner;
 mod shared;
-mod told;
+mod start_report;
 mod view;
 
 pub use cli::{AgentArgs, AgentCommand, Cli, run};

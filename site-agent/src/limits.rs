@@ -78,7 +78,7 @@ pub const MAX_ELIGIBILITY: usize = 256;
 pub const OWN_COMMANDS: usize = 32;
 /// Attempts to tell the cluster that a granted ticket runs.
 pub const TELL_ATTEMPTS: u32 = 5;
-/// What changed in the docket is gathered for this long before the runner hears of it.
+/// What changed in the registry is gathered for this long before the runner hears of it.
 pub const GATHER: Duration = Duration::from_millis(20);
 /// The main loop looks around this often: missing tickets, tickets to be handed over.
 pub const LOOK_AROUND: Duration = Duration::from_secs(1);

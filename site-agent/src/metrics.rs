@@ -13,8 +13,8 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use tierce_metrics::http::{self, Answer, Request};
 use tierce_metrics::{CONTENT_TYPE, Page, agent as list};
-use tierce_ticket::docket::{Docket, Ticket};
 use tierce_ticket::member::Member;
+use tierce_ticket::registry::{Registry, Ticket};
 use tierce_wire::control::{DRILLED, TicketView};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -131,7 +131,7 @@ async fn metrics(served: &Served) -> Answer {
     Answer::ok(CONTENT_TYPE, text)
 }
 
-/// What is told of the docket.
+/// What is told of the registry.
 struct Tickets {
     /// Those with series of their own.
     own: Vec<Ticket>,
@@ -145,14 +145,14 @@ struct Tickets {
 impl Tickets {
     /// Runs on the member's task.
     fn gather(member: &Member) -> Self {
-        let all = || member.docket().into_iter().flat_map(Docket::tickets);
+        let all = || member.registry().into_iter().flat_map(Registry::tickets);
         let troubled = all().skip(MAX_LABELLED_TICKETS).filter(|t| needs_a_look(t));
         Self {
             troubled: troubled.take(MAX_LABELLED_TICKETS).cloned().collect(),
             own: all().take(MAX_LABELLED_TICKETS).cloned().collect(),
             all: all().count(),
             unheld: all().filter(|t| t.wants_holder()).count(),
-            applied: member.docket().map_or(0, |d| d.applied().0),
+            applied: member.registry().map_or(0, |d| d.applied().0),
         }
     }
 }

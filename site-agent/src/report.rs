@@ -20,7 +20,7 @@ use tierce_wire::control::{API_VERSION, Ask, Request};
 
 use crate::config::{Cluster, Config};
 use crate::limits::{REPORT_ASKS, REPORT_TEXT_BYTES};
-use crate::view::words::utc;
+use crate::view::format::utc;
 
 /// What the system is asked, and the file for its answer.
 const SYSTEM: &[(&str, &[&str])] = &[

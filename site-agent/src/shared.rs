@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tierce_member::{Host, MemberHandle};
-use tierce_ticket::docket::Docket;
 use tierce_ticket::ids::{MemberName, SessionId, Term, TicketId};
 use tierce_ticket::limits::NOTE_BYTES;
 use tierce_ticket::message::{Readiness, TicketReadiness};
+use tierce_ticket::registry::Registry;
 use tierce_wire::control::AlarmView;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -20,8 +20,8 @@ use crate::health::{Fault, Missing};
 use crate::history::History;
 use crate::limits::MAX_ALARMS;
 use crate::runner::{Concern, RunnerHandle};
-use crate::told::Told;
-use crate::view::words::utc;
+use crate::start_report::StartReport;
+use crate::view::format::utc;
 
 /// What a client asks of the main loop.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ pub(crate) struct State {
     pub(crate) measured: BTreeMap<TicketId, Measured>,
     pub(crate) unreached: BTreeMap<TicketId, Unreached>,
     /// What became of the newest grant to this site.
-    pub(crate) told: BTreeMap<TicketId, Told>,
+    pub(crate) told: BTreeMap<TicketId, StartReport>,
     /// The names of the nodes and resources of the site's cluster, which are no secrets.
     pub(crate) cluster_names: Vec<String>,
     pub(crate) disk_full: bool,
@@ -191,7 +191,7 @@ impl Shared {
         Fault::of(&run, self.state().missing.get(ticket))
     }
 
-    /// Takes over the names in the docket; true when they changed.
+    /// Takes over the names in the registry; true when they changed.
     pub(crate) fn learn_names(&self, names: BTreeMap<TicketId, String>) -> bool {
         let mut state = self.state();
         let changed = std::mem::take(&mut state.names_untold) || state.names != names;
@@ -251,8 +251,8 @@ pub(crate) fn note(before: &str, why: &str, after: &str) -> String {
 }
 
 /// Names of all tickets.
-pub(crate) fn names_of(docket: &Docket) -> BTreeMap<TicketId, String> {
-    docket.tickets().map(|t| (t.id, t.name.to_string())).collect()
+pub(crate) fn names_of(registry: &Registry) -> BTreeMap<TicketId, String> {
+    registry.tickets().map(|t| (t.id, t.name.to_string())).collect()
 }
 
 #[cfg(test)]

@@ -6,4 +6,4 @@ mod bad_input;
 mod bad_machine;
 mod cib_kill;
 mod runner;
-mod runner_doors;
+mod runner_endpoints;

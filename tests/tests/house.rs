@@ -217,19 +217,19 @@ fn every_crate_keeps_to_the_table_and_no_core_uses_a_driver() {
 
 /// The switches that break rules are for `tests/mutants`, and there only on request.
 #[test]
-fn no_program_is_built_with_planted_bugs() {
+fn no_program_is_built_with_mutants() {
     for p in metadata()["packages"].as_array().expect("packages") {
         let name = p["name"].as_str().expect("a name");
-        let on = |f: &Value| f.as_str().is_some_and(|f| f.contains("planted"));
+        let on = |f: &Value| f.as_str().is_some_and(|f| f.contains("mutants"));
         for d in p["dependencies"].as_array().expect("dependencies") {
             let asked = d["features"].as_array().is_some_and(|f| f.iter().any(on));
-            assert!(!asked, "{name} turns the feature planted on");
+            assert!(!asked, "{name} turns the feature mutants on");
         }
         let default = p["features"]["default"].as_array();
         assert!(!default.is_some_and(|f| f.iter().any(on)), "{name} has it on by default");
-        let passes_on = p["features"].get("planted").is_some();
+        let passes_on = p["features"].get("mutants").is_some();
         let may = ["tierce-ticket", "tierce-mutants"].contains(&name);
-        assert!(!passes_on || may, "{name} passes the feature planted on");
+        assert!(!passes_on || may, "{name} passes the feature mutants on");
     }
 }
 

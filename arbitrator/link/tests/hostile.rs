@@ -101,7 +101,7 @@ fn greeting() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_member_that_greets_with_garbage_is_shown_the_door() {
+async fn a_member_that_greets_with_garbage_is_disconnected() {
     let world = World::new("acme");
     let mut arb = world.arbitrator("arb");
     for (i, bytes) in

@@ -24,10 +24,10 @@ use tierce_ticket::time::HolderTime;
 use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
+use crate::boot_marker::BootMarker;
 use crate::clocks;
 use crate::journal::{Journal, SiteJournal, Written};
 use crate::key::Key;
-use crate::mark::Mark;
 use crate::task::{self, MemberEvent, MemberHandle, Task, TaskInput};
 
 /// Submissions that may wait for the journal thread, all members together. The queue's memory is
@@ -226,7 +226,7 @@ impl Host {
     ) -> Result<(MemberHandle, mpsc::Receiver<MemberEvent>), HostError> {
         let identity = self.identity(&options)?;
         let (store, recovered) = open_store(&options)?;
-        let mark = self.marks.as_ref().and_then(|dir| Mark::open(dir, recovered.store_id));
+        let mark = self.marks.as_ref().and_then(|dir| BootMarker::open(dir, recovered.store_id));
         let seen = mark.as_ref().and_then(|m| m.seen);
         let (has, written) = (recovered.last_seq.0, seen.unwrap_or(0));
         if written > has {

@@ -6,7 +6,7 @@ use tierce_store::{Completion, OwnedRecord, StoreKey, SubmitError, What, Writer}
 use tierce_ticket::durable::Age;
 use tokio::sync::mpsc;
 
-use crate::mark::Mark;
+use crate::boot_marker::BootMarker;
 
 /// A journal that the nodes of a site keep together, so that the member can go on on any of them.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ const PULSE: u64 = 0;
 
 /// The end of a journal that the member's task holds.
 pub(crate) enum Journal {
-    Disk { writer: Arc<Writer>, key: StoreKey, mark: Option<Mark> },
+    Disk { writer: Arc<Writer>, key: StoreKey, mark: Option<BootMarker> },
     Site { writes: mpsc::Sender<ToSite>, confirmed: bool },
 }
 

@@ -12,11 +12,11 @@
 //! Nothing here decides about tickets, and nothing waits: a full queue drops what may be lost
 //! (messages), and ends the member where nothing may be lost (orders, writes).
 
+mod boot_marker;
 mod clocks;
 mod host;
 mod journal;
 mod key;
-mod mark;
 mod task;
 
 pub use clocks::now;

@@ -14,7 +14,6 @@ use tierce_link::{Identity, Link, LinkEvent, Name, PeerSpec, Role as LinkRole, S
 use tierce_store::{OwnedRecord, SubmitError};
 use tierce_ticket::command::{Command, Outcome, Refusal, RefusalCode};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::docket::Event;
 use tierce_ticket::durable::Record;
 use tierce_ticket::holder::{Able, Order};
 use tierce_ticket::ids::{LogIndex, MemberName, PersistId, RequestId, SessionId};
@@ -22,6 +21,7 @@ use tierce_ticket::ledger::Ledger;
 use tierce_ticket::limits::MAX_ADDRESSES;
 use tierce_ticket::member::{Alarm, Effect, Input, Member, Standing};
 use tierce_ticket::message::{Envelope, Lane, Message};
+use tierce_ticket::registry::Event;
 use tierce_ticket::time::Now;
 use tierce_wire::Version;
 use tokio::sync::{mpsc, oneshot};
@@ -67,8 +67,8 @@ pub enum MemberEvent {
     Reconfigured,
     /// Another member refuses this one's certificate as taken back: ask the authority.
     SaidToBeRevoked,
-    /// The docket was replaced by a snapshot.
-    DocketReplaced,
+    /// The registry was replaced by a snapshot.
+    RegistryReplaced,
     /// Switch all machines of a site off, and bring the proof (`Input::DeviceProof`) for these sessions.
     SwitchOff {
         /// Which site.
@@ -532,9 +532,9 @@ impl Task {
                     }
                     self.tell(MemberEvent::Decided { index, wall_ms, events });
                 }
-                Effect::DocketReplaced => {
+                Effect::RegistryReplaced => {
                     self.bar_removed();
-                    self.tell(MemberEvent::DocketReplaced);
+                    self.tell(MemberEvent::RegistryReplaced);
                 }
                 Effect::Reconfigured => {
                     self.dial_members();
@@ -557,8 +557,8 @@ impl Task {
     }
 
     fn bar_removed(&self) {
-        let Some(docket) = self.member.docket() else { return };
-        let names = docket.former_members().filter_map(|name| Name::new(name.as_str()).ok());
+        let Some(registry) = self.member.registry() else { return };
+        let names = registry.former_members().filter_map(|name| Name::new(name.as_str()).ok());
         self.link.set_removed(&self.identity.tenant, names.collect());
     }
 

@@ -13,12 +13,12 @@ use tierce_member::{
 };
 use tierce_ticket::command::{Command, Outcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::docket::Docket;
 use tierce_ticket::entry::{LossPolicy, Mode, Policy, Regrant};
 use tierce_ticket::holder::{Able, Holder, Order};
 use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_ticket::member::{Alarm, FoundingPlan, Input, Member, PlannedMember, Standing};
 use tierce_ticket::message::Readiness;
+use tierce_ticket::registry::Registry;
 use tierce_ticket::timing::Profile;
 use tierce_wire::{ALPN_V2, ALPN_V3};
 use tokio::sync::mpsc;
@@ -154,7 +154,7 @@ async fn until(what: &str, seat: &Seat, done: impl Fn(&Member) -> bool + Send + 
 }
 
 fn holder(m: &Member) -> Option<String> {
-    let t = m.docket()?.ticket_named(&web())?;
+    let t = m.registry()?.ticket_named(&web())?;
     t.holder().map(|(_, site, _)| site.to_string())
 }
 
@@ -214,7 +214,7 @@ async fn a_ticket_is_granted_moved_and_taken_over_and_survives_restarts() {
 
     let london = lab.start(1);
     until("london's return", &london, in_service).await;
-    until("london's docket", &london, |m| holder(m).as_deref() == Some("paris")).await;
+    until("london's registry", &london, |m| holder(m).as_deref() == Some("paris")).await;
     let read = london.member.command(Command::Read).await;
     assert!(matches!(read, Outcome::Done { .. }), "{read:?}");
 }
@@ -240,7 +240,7 @@ async fn a_store_put_back_from_a_backup_is_refused_by_its_machine_and_by_the_oth
     copy(&store, &backup);
     make_ticket(&seats[0]).await;
     until("the ticket", &seats[2], |m| {
-        m.docket().is_some_and(|d| d.ticket_named(&web()).is_some())
+        m.registry().is_some_and(|d| d.ticket_named(&web()).is_some())
     })
     .await;
     sleep(Duration::from_millis(300)).await; // the others write down how far it has come
@@ -337,7 +337,7 @@ async fn members_of_two_neighbouring_releases_elect_grant_move_and_take_over() {
 }
 
 fn signs(m: &Member) -> bool {
-    m.docket().is_some_and(Docket::enforces_signatures)
+    m.registry().is_some_and(Registry::enforces_signatures)
 }
 
 #[tokio::test]

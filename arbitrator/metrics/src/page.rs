@@ -85,11 +85,11 @@ mod tests {
     use super::*;
     use crate::Kind;
 
-    static DOORS: Metric = Metric {
-        name: "house_doors",
+    static GATES: Metric = Metric {
+        name: "house_gates",
         kind: Kind::Gauge,
         labels: &["house", "state"],
-        help: "Doors by state",
+        help: "Gates by state",
     };
     static AGE: Metric = Metric {
         name: "house_age_seconds",
@@ -101,30 +101,30 @@ mod tests {
     #[test]
     fn samples_of_a_metric_stand_together_whatever_the_order_in_which_they_came() {
         let mut page = Page::of(&["a"]);
-        page.add(&DOORS, &["open"], 2.0);
+        page.add(&GATES, &["open"], 2.0);
         page.add(&AGE, &[], 1.5);
-        page.add(&DOORS, &["shut"], f64::INFINITY);
+        page.add(&GATES, &["shut"], f64::INFINITY);
         let text = "# HELP house_age_seconds Its age\n# TYPE house_age_seconds gauge\n\
                     house_age_seconds{house=\"a\"} 1.5\n\
-                    # HELP house_doors Doors by state\n# TYPE house_doors gauge\n\
-                    house_doors{house=\"a\",state=\"open\"} 2\n\
-                    house_doors{house=\"a\",state=\"shut\"} +Inf\n";
+                    # HELP house_gates Gates by state\n# TYPE house_gates gauge\n\
+                    house_gates{house=\"a\",state=\"open\"} 2\n\
+                    house_gates{house=\"a\",state=\"shut\"} +Inf\n";
         assert_eq!(page.text(), text);
-        assert_eq!((AGE.unit(), DOORS.unit()), (Some("seconds"), None));
+        assert_eq!((AGE.unit(), GATES.unit()), (Some("seconds"), None));
     }
 
     #[test]
     fn a_value_cannot_end_its_label() {
         let mut page = Page::default();
-        page.one_of(&DOORS, &["\"\\\n"], &["open", "shut"], "shut");
-        let line = r#"house_doors{house="\"\\\n",state="shut"} 1"#;
+        page.one_of(&GATES, &["\"\\\n"], &["open", "shut"], "shut");
+        let line = r#"house_gates{house="\"\\\n",state="shut"} 1"#;
         assert!(page.text().lines().any(|l| l == line), "{}", page.text());
         assert!(page.text().contains(r#"state="open"} 0"#));
     }
 
     #[test]
-    #[should_panic(expected = "labels of house_doors")]
+    #[should_panic(expected = "labels of house_gates")]
     fn a_label_without_a_value_is_a_defect() {
-        Page::default().add(&DOORS, &["a"], 1.0);
+        Page::default().add(&GATES, &["a"], 1.0);
     }
 }

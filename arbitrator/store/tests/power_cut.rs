@@ -81,7 +81,7 @@ fn a_journal_that_forgets_to_sync_is_caught_by_a_power_cut() {
     assert!(kept < said.acknowledged, "the cut lost nothing: it proves nothing about the store");
 }
 
-/// The planted bug.
+/// The mutant.
 fn append_without_sync(file: &Path) -> ! {
     let mut journal = std::fs::File::create(file).unwrap();
     for number in 1_u64.. {

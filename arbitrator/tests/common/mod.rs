@@ -381,7 +381,8 @@ impl Sites {
 
     pub async fn have_sessions(&self) {
         eventually("both sites have sessions", async || {
-            let open = self.0[0].handle.read(|m, _| m.docket().map(|d| d.open_sessions().count()));
+            let open =
+                self.0[0].handle.read(|m, _| m.registry().map(|d| d.open_sessions().count()));
             open.await.flatten() == Some(2)
         })
         .await;

@@ -52,7 +52,7 @@ pub enum Command {
     Remove { name: MemberName },
     /// Changes the lease times.
     SetTiming(Timing),
-    /// Reads: answered when this member's docket is as new as the ledger was when asked (ReadIndex).
+    /// Reads: answered when this member's registry is as new as the ledger was when asked (ReadIndex).
     Read,
     /// An agent opens its session.
     OpenSession { site: MemberName, incarnation: Incarnation, supersedes: Option<SessionId> },
@@ -97,7 +97,7 @@ impl AttributeScope {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// Decided at this index. For a grant: with this term. For a move, revoke or take-back: begun;
-    /// its end shows in the docket.
+    /// its end shows in the registry.
     Done {
         /// Ledger index of the decision (for reads: as new as this).
         index: LogIndex,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Term, TicketId};
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
 use crate::time::HolderTime;
 use crate::timing::Timing;
 
@@ -58,7 +58,7 @@ impl Delegated {
         }
         self.asked = None;
         let mut left = timing.shrink(answer.left);
-        if is_planted(Bug::DelegatedUnscaled) {
+        if is_active(Bug::DelegatedUnscaled) {
             left = answer.left;
         }
         let until = sent + left;

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::configuration::Configuration;
 use crate::ids::{
-    AttributeName, Ballot, Incarnation, LogIndex, MemberId, MemberName, SessionId, Term, TicketId,
-    TicketName,
+    AttributeName, Incarnation, LogIndex, MemberId, MemberName, RaftTerm, SessionId, Term,
+    TicketId, TicketName,
 };
 use crate::limits;
 use crate::signature::{MemberKey, Signed};
@@ -22,8 +22,8 @@ use crate::signature::{MemberKey, Signed};
 pub struct Entry {
     /// Position, from 1 (the founding configuration).
     pub index: LogIndex,
-    /// Ballot under which a leader appended it.
-    pub ballot: Ballot,
+    /// Raft term under which a leader appended it.
+    pub raft_term: RaftTerm,
     /// The leader's wall clock when it appended, for people.
     pub wall_ms: u64,
     /// What it decides.

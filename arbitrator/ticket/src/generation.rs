@@ -1,24 +1,24 @@
 //! Generations: a site founds one when it decides without a majority.
 //!
-//! A generation has greater terms, ballots and indexes than all earlier ones. So the ledger's
+//! A generation has greater terms, Raft terms and indexes than all earlier ones. So the ledger's
 //! ordinary rules bring a site that returns up to date (docs/decisions/0023).
 
 use crate::configuration::{Configuration, MemberInfo, Role};
-use crate::ids::{Ballot, Generation, MemberId};
+use crate::ids::{Generation, MemberId, RaftTerm};
 
-/// Indexes and ballots that each generation skips: the others may have used some that the founder
+/// Indexes and Raft terms that each generation skips: the others may have used some that the founder
 /// never saw. The route metrics of `tierce-bgp` and `tierce-ospf` depend on this number.
 pub(crate) const GAP: u64 = 1 << 24;
 
 impl Generation {
-    /// The ballot with which the generation begins.
-    pub(crate) fn first_ballot(self) -> Ballot {
-        Ballot(u64::from(self.0) * GAP)
+    /// The Raft term with which the generation begins.
+    pub(crate) fn first_raft_term(self) -> RaftTerm {
+        RaftTerm(u64::from(self.0) * GAP)
     }
 }
 
-impl Ballot {
-    /// The generation that has used this ballot.
+impl RaftTerm {
+    /// The generation that has used this Raft term.
     pub(crate) fn generation(self) -> Generation {
         Generation(u16::try_from(self.0 / GAP).unwrap_or(u16::MAX))
     }
@@ -43,13 +43,13 @@ impl Configuration {
         (two && forced).then_some((*id, info))
     }
 
-    /// The next generation that site `me` may found, after it has seen `ballot`. The sites take
+    /// The next generation that site `me` may found, after it has seen `raft_term`. The sites take
     /// turns by name, so two that do not hear each other never found the same one.
-    pub(crate) fn next_generation(&self, me: MemberId, ballot: Ballot) -> Option<Generation> {
+    pub(crate) fn next_generation(&self, me: MemberId, raft_term: RaftTerm) -> Option<Generation> {
         let own = &self.member(me)?.name;
         let sites = || self.members().filter(|(_, m)| m.role == Role::Site);
         let (rank, count) = (sites().filter(|(_, m)| m.name < *own).count(), sites().count());
-        let newest = self.generation.max(ballot.generation());
+        let newest = self.generation.max(raft_term.generation());
         let before =
             (newest.0..u16::MAX).find(|g| usize::from(*g).checked_rem(count) == Some(rank));
         before.map(|g| Generation(g + 1))

@@ -192,7 +192,7 @@ number_type!(
 );
 number_type!(
     /// An election number of the ledger (what Raft calls term; *term* is the fencing token here).
-    Ballot(u64) up to limits::LAST_INDEX
+    RaftTerm(u64) up to limits::LAST_INDEX
 );
 number_type!(
     /// One incarnation of a site's agent as holder: the index of the entry that opened it.

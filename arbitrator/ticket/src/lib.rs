@@ -9,9 +9,9 @@
 //! | part | what it does |
 //! |---|---|
 //! | [`ledger`] | the replicated log of decisions (R7, R11); uses no clock for safety |
-//! | [`docket`] | what the decisions add up to: sessions, tickets, attributes (R8 to R10) |
+//! | [`registry`] | what the decisions add up to: sessions, tickets, attributes (R8 to R10) |
 //! | [`promise`] | a voter's leases to sessions, and its fence votes (R1 to R4) |
-//! | [`steward`] | the leader's duties: expire, grant, take back |
+//! | [`failover`] | the leader's duties: expire, grant, take back |
 //! | [`holder`] | a site's session: deadline, run and stop (R12 to R18) |
 //! | [`signature`] | what members sign, so that a leader cannot forge it (R21) |
 //! | [`audit`] | does this node's clock run like the others' |
@@ -25,9 +25,9 @@ mod bounded;
 pub mod command;
 pub mod configuration;
 pub mod delegation;
-pub mod docket;
 pub mod durable;
 pub mod entry;
+pub mod failover;
 mod generation;
 pub mod holder;
 pub mod ids;
@@ -35,12 +35,12 @@ pub mod ledger;
 pub mod limits;
 pub mod member;
 pub mod message;
-pub mod planted;
+pub mod mutants;
 pub mod promise;
 pub mod quorum;
+pub mod registry;
+pub mod remote_fencing;
 pub mod replay;
 pub mod signature;
-pub mod silence;
-pub mod steward;
 pub mod time;
 pub mod timing;

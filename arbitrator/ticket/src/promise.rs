@@ -11,12 +11,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::docket::{Docket, SessionState};
 use crate::entry::{FenceTarget, FenceVote, Proof};
 use crate::ids::{ConfigIndex, MemberId, SessionId, Term, TicketId};
 use crate::limits;
 use crate::message::{Answer, Refused, Renew, Verdict};
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
+use crate::registry::{Registry, SessionState};
 use crate::time::{VoterTime, earlier};
 
 /// A fence request that waits for this voter's timers.
@@ -63,11 +63,11 @@ impl Promises {
         &mut self,
         now: VoterTime,
         renew: Renew,
-        docket: &Docket,
+        registry: &Registry,
         config_index: ConfigIndex,
         promise: Duration,
     ) -> Answer {
-        let verdict = self.verdict(now, renew.session, docket, config_index, promise);
+        let verdict = self.verdict(now, renew.session, registry, config_index, promise);
         Answer { session: renew.session, seq: renew.seq, clock: now, verdict }
     }
 
@@ -75,37 +75,37 @@ impl Promises {
         &mut self,
         now: VoterTime,
         session: SessionId,
-        docket: &Docket,
+        registry: &Registry,
         config_index: ConfigIndex,
         promise: Duration,
     ) -> Verdict {
         let fenced = self.fences.contains_key(&FenceTarget::Session(session));
-        if fenced && !is_planted(Bug::PromiseAfterVote) {
+        if fenced && !is_active(Bug::PromiseAfterVote) {
             return Verdict::Refused(Refused::Fenced); // R3
         }
-        match docket.session(session).map(|s| s.state) {
+        match registry.session(session).map(|s| s.state) {
             Some(SessionState::Open) => {}
             Some(_) => return Verdict::Refused(Refused::Ended),
             // Session numbers are ledger indexes: one at or below the applied index that is not
-            // in the docket has ended, one above it is news.
-            None if session.0 <= docket.applied().0 => return Verdict::Refused(Refused::Ended),
+            // in the registry has ended, one above it is news.
+            None if session.0 <= registry.applied().0 => return Verdict::Refused(Refused::Ended),
             None => return Verdict::Refused(Refused::UnknownSession),
         }
-        if promise > self.max_promise && !is_planted(Bug::PromisedBeforeDurable) {
+        if promise > self.max_promise && !is_active(Bug::PromisedBeforeDurable) {
             return Verdict::Refused(Refused::NotReady); // R1: the largest T is durable first
         }
         let until = self.until.entry(session).or_default();
-        if !is_planted(Bug::PromiseNotKept) {
+        if !is_active(Bug::PromiseNotKept) {
             *until = (*until).max(now + promise);
         }
         self.pending.retain(|p| p.target != FenceTarget::Session(session));
-        let mut revoking = docket.not_extended(session);
-        if is_planted(Bug::TakeBackNotNamed) {
+        let mut revoking = registry.not_extended(session);
+        if is_active(Bug::TakeBackNotNamed) {
             revoking.clear();
         }
         assert!(
             !self.fences.contains_key(&FenceTarget::Session(session))
-                || is_planted(Bug::PromiseAfterVote),
+                || is_active(Bug::PromiseAfterVote),
             "never_promise_fenced (R3)"
         );
         Verdict::Promised { promise, config_index, revoking: revoking.into_iter().collect() }
@@ -114,7 +114,7 @@ impl Promises {
     /// A session was opened: it counts as promised from here on, so that nobody is fenced between
     /// its opening and its first renewal.
     pub fn session_opened(&mut self, now: VoterTime, session: SessionId, promise: Duration) {
-        if !is_planted(Bug::OpeningNotPromised) {
+        if !is_active(Bug::OpeningNotPromised) {
             self.until.insert(session, now + promise.max(self.max_promise));
         }
     }
@@ -137,17 +137,17 @@ impl Promises {
     /// R2, R4: when this voter's timers allow a vote on `target`.
     pub fn free_at(&self, target: FenceTarget) -> VoterTime {
         let mut quarantine = self.started + self.max_promise;
-        if is_planted(Bug::NoQuarantine) {
+        if is_active(Bug::NoQuarantine) {
             quarantine = self.started;
         }
-        if is_planted(Bug::VotesEarly) {
+        if is_active(Bug::VotesEarly) {
             return quarantine;
         }
         let timer = match target {
             FenceTarget::Session(s) => self.until.get(&s).copied(),
             FenceTarget::Ticket(id, term) => {
                 let named = self.named_since.get(&(id, term)).copied().unwrap_or(self.started);
-                let wait = !is_planted(Bug::TakeBackAtOnce);
+                let wait = !is_active(Bug::TakeBackAtOnce);
                 wait.then(|| named + self.max_promise)
             }
         };
@@ -170,23 +170,23 @@ impl Promises {
         self.fences.get(&target).copied()
     }
 
-    /// Whether a vote on `target` may be given now. Tickets are taken back only while the docket
+    /// Whether a vote on `target` may be given now. Tickets are taken back only while the registry
     /// says so: a voter that is behind may still be extending them.
     pub fn may_fence(
         &self,
         now: VoterTime,
         target: FenceTarget,
         device_proof: bool,
-        docket: &Docket,
+        registry: &Registry,
     ) -> bool {
         match target {
             FenceTarget::Session(s) => {
-                let open = docket.session(s).is_some_and(|s| s.state == SessionState::Open);
+                let open = registry.session(s).is_some_and(|s| s.state == SessionState::Open);
                 open && (device_proof || self.free_at(target) <= now)
             }
             FenceTarget::Ticket(id, term) => {
-                let back = docket.ticket(id).and_then(|t| t.holder()).is_some_and(|(s, _, t)| {
-                    t == term && docket.taking_back(s).contains(&(id, term))
+                let back = registry.ticket(id).and_then(|t| t.holder()).is_some_and(|(s, _, t)| {
+                    t == term && registry.taking_back(s).contains(&(id, term))
                 });
                 back && self.free_at(target) <= now
             }
@@ -202,9 +202,9 @@ impl Promises {
         now: VoterTime,
         target: FenceTarget,
         device_proof: bool,
-        docket: &Docket,
+        registry: &Registry,
     ) -> FenceVote {
-        assert!(self.may_fence(now, target, device_proof, docket), "fence_only_after_timer (R2)");
+        assert!(self.may_fence(now, target, device_proof, registry), "fence_only_after_timer (R2)");
         let lapsed = self.free_at(target) <= now;
         let basis = if lapsed { Proof::Lapsed } else { Proof::Fenced };
         let vote = FenceVote { voter: self.me, target, basis };
@@ -226,14 +226,14 @@ impl Promises {
     }
 
     /// Requests whose time has come, with the votes to make durable and send.
-    pub fn due(&mut self, now: VoterTime, docket: &Docket) -> Vec<(MemberId, FenceVote)> {
+    pub fn due(&mut self, now: VoterTime, registry: &Registry) -> Vec<(MemberId, FenceVote)> {
         let pending = std::mem::take(&mut self.pending);
         let mut due = Vec::new();
         for p in pending {
             if let Some(vote) = self.vote_on(p.target) {
                 due.push((p.asked_by, vote));
-            } else if self.may_fence(now, p.target, p.device_proof, docket) {
-                due.push((p.asked_by, self.fence(now, p.target, p.device_proof, docket)));
+            } else if self.may_fence(now, p.target, p.device_proof, registry) {
+                due.push((p.asked_by, self.fence(now, p.target, p.device_proof, registry)));
             } else if self.free_at(p.target) > now {
                 self.pending.push(p);
             }
@@ -246,28 +246,28 @@ impl Promises {
         self.pending.iter().fold(None, |d, p| earlier(d, Some(self.free_at(p.target))))
     }
 
-    /// The docket was replaced by a snapshot: what is new in it counts as seen from now on.
-    pub fn docket_replaced(&mut self, now: VoterTime, docket: &Docket, promise: Duration) {
-        for (session, _) in docket.open_sessions() {
+    /// The registry was replaced by a snapshot: what is new in it counts as seen from now on.
+    pub fn registry_replaced(&mut self, now: VoterTime, registry: &Registry, promise: Duration) {
+        for (session, _) in registry.open_sessions() {
             let until = now + promise.max(self.max_promise);
             self.until.entry(session).or_insert(until);
-            for (ticket, term) in docket.taking_back(session) {
+            for (ticket, term) in registry.taking_back(session) {
                 self.take_back_begun(now, ticket, term);
             }
         }
     }
 
-    /// Drops what a snapshot of this docket leaves behind. Only a snapshot may: after a restart the
-    /// docket begins there, so a vote on a session that is still open in it must be remembered
+    /// Drops what a snapshot of this registry leaves behind. Only a snapshot may: after a restart the
+    /// registry begins there, so a vote on a session that is still open in it must be remembered
     /// (R3), however long ago the session ended.
-    pub fn prune(&mut self, docket: &Docket) {
+    pub fn prune(&mut self, registry: &Registry) {
         let open = |s: SessionId| {
-            s.0 > docket.applied().0
-                || docket.session(s).is_some_and(|s| s.state == SessionState::Open)
+            s.0 > registry.applied().0
+                || registry.session(s).is_some_and(|s| s.state == SessionState::Open)
         };
         let held = |id: TicketId, term: Term| {
-            term.index() > docket.applied()
-                || docket.ticket(id).and_then(|t| t.holder()).is_some_and(|h| h.2 == term)
+            term.index() > registry.applied()
+                || registry.ticket(id).and_then(|t| t.holder()).is_some_and(|h| h.2 == term)
         };
         self.until.retain(|s, _| open(*s));
         self.named_since.retain(|(id, term), _| held(*id, *term));

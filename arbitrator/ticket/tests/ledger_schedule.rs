@@ -230,7 +230,7 @@ fn must_be_lively(c: &mut Cluster) {
         c.run(Duration::from_millis(20));
         let Some(leader) = c.leader() else { continue };
         let goal = match goal {
-            // What a leader had proposed may have gone with its ballot.
+            // What a leader had proposed may have gone with its Raft term.
             Some(goal) if c.ledger(leader).last_index() >= goal => goal,
             _ => match c.propose(leader) {
                 Some(index) => *goal.insert(index),
@@ -247,9 +247,9 @@ fn must_be_lively(c: &mut Cluster) {
         let l = c.ledger(*id);
         let voters: Vec<_> = l.configuration().0.voters.keys().map(|v| v.0).collect();
         format!(
-            "\n  {id}: {:?} ballot {} leader {:?} commit {} last {} voters {voters:?}",
+            "\n  {id}: {:?} Raft term {} leader {:?} commit {} last {} voters {voters:?}",
             l.role(),
-            l.ballot(),
+            l.raft_term(),
             l.leader(),
             l.commit(),
             l.last_index()

@@ -112,12 +112,12 @@ impl Story {
             let voters: Vec<_> = configuration.voters.keys().map(ToString::to_string).collect();
             let _ = writeln!(
                 out,
-                "{id}: {:?} ballot {} leader {} log {}@{} commit {} voters {} (entry {index})",
+                "{id}: {:?} Raft term {} leader {} log {}@{} commit {} voters {} (entry {index})",
                 l.role(),
-                l.ballot(),
+                l.raft_term(),
                 l.leader().map_or("-".to_owned(), |l| l.to_string()),
                 l.last_index(),
-                l.ballot_at(l.last_index()).unwrap_or_default(),
+                l.raft_term_at(l.last_index()).unwrap_or_default(),
                 l.commit(),
                 voters.join(",")
             );

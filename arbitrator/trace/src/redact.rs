@@ -6,14 +6,14 @@
 //! number wherever the same value stood. What was removed once is then looked for everywhere, in the
 //! forms in which programs quote it.
 
-mod words;
+mod keywords;
 
 use std::collections::{HashMap, HashSet};
 
 use data_encoding::BASE64;
 
-pub use self::words::is_secret_key;
-use self::words::{Secret, cut, is_kind, is_name, is_trivial, secret_after};
+pub use self::keywords::is_secret_key;
+use self::keywords::{Secret, cut, is_kind, is_name, is_trivial, secret_after};
 
 /// Shorter values are in too many words to be looked for.
 const SOUGHT_CHARS: usize = 4;

@@ -8,7 +8,7 @@ use tierce_tests::memory::peak;
 use tierce_ticket::durable::Age;
 use tierce_ticket::entry::{Entry, Op, Payload, SiteState};
 use tierce_ticket::ids::{
-    Ballot, ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, SessionId, StoreId, TicketId,
+    ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, RaftTerm, SessionId, StoreId, TicketId,
 };
 use tierce_ticket::ledger::{Append, LedgerMessage, Round};
 use tierce_ticket::message::{Envelope, Hello, Message, Readiness, TicketReadiness};
@@ -25,14 +25,14 @@ const MEMORY_FIXED: usize = 64 << 10;
 
 fn entry(index: u64, ops: Vec<Op>) -> Entry {
     let payload = Payload::Batch(ops);
-    Entry { index: LogIndex(index), ballot: Ballot(1), wall_ms: 1, payload }
+    Entry { index: LogIndex(index), raft_term: RaftTerm(1), wall_ms: 1, payload }
 }
 
 fn append(entries: Vec<Entry>) -> Message {
     Message::Ledger(LedgerMessage::Append(Append {
-        ballot: Ballot(1),
+        raft_term: RaftTerm(1),
         prev_index: LogIndex(0),
-        prev_ballot: Ballot(0),
+        prev_raft_term: RaftTerm(0),
         entries,
         commit: LogIndex(1),
         round: Round(1),

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_door_that_is_locked_is_told_from_one_that_is_not_there() {
+    fn a_forbidden_socket_and_a_missing_one_give_different_errors() {
         let path = Path::new("/run/frr/bgpd.vty");
         let denied = not_open("FRR", path, &ErrorKind::PermissionDenied.into());
         assert!(matches!(denied, RouterError::Denied { .. }), "{denied}");

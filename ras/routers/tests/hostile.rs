@@ -3,7 +3,7 @@
 use prost::Message as _;
 use tierce_routers::bird::reply::{self, Reply};
 use tierce_routers::exabgp::text;
-use tierce_routers::frr::{view, vty, words::Redistribution};
+use tierce_routers::frr::{commands::Redistribution, view, vty};
 use tierce_routers::gobgp::api;
 use tierce_routers::{IpNet, Route};
 use tierce_tests::fuzz;

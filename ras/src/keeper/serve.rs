@@ -40,7 +40,7 @@ pub(crate) async fn keep<S: Sessions>(
     open: impl Future<Output = Result<S>>,
 ) -> Result<()> {
     own_session();
-    let ready = async { Ok::<_, Failure>((open_door(call).await?, open.await?)) }.await;
+    let ready = async { Ok::<_, Failure>((open_control_socket(call).await?, open.await?)) }.await;
     let word = ready.as_ref().map_or_else(ToString::to_string, |_| "ready".to_owned());
     // Whoever started this process may have gone: then the word is for nobody.
     let _ = writeln!(std::io::stdout(), "{}", word.replace('\n', " "));
@@ -52,10 +52,10 @@ pub(crate) async fn keep<S: Sessions>(
     Ok(())
 }
 
-type Door = (nix::fcntl::Flock<std::fs::File>, UnixListener);
+type ControlSocket = (nix::fcntl::Flock<std::fs::File>, UnixListener);
 
 /// The lock that says that we live, and the socket.
-async fn open_door(call: &Call) -> Result<Door> {
+async fn open_control_socket(call: &Call) -> Result<ControlSocket> {
     umask(Mode::from_bits_truncate(0o077));
     let path = call.file("pid");
     // Somebody who only looks whether it is held may hold it for a moment.

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::format::nearest;
 use crate::ids::Ids;
 use crate::nvset::pairs_of;
 use crate::schema::{Problem, Severity};
 use crate::views::resources::Resource;
-use crate::words::nearest;
 use crate::xml::{Document, Element};
 
 /// A parameter, as its agent describes it.
@@ -171,7 +171,7 @@ impl Fit {
             let near = nearest(name, names.iter().map(String::as_str));
             let all = known.iter().map(|p| p.name.as_str()).collect::<Vec<_>>();
             let allowed = near.map_or_else(
-                || format!("it knows {}", crate::words::list(&all)),
+                || format!("it knows {}", crate::format::list(&all)),
                 |near| format!("did you mean {near}?"),
             );
             // The pair itself, if it is not given by reference.

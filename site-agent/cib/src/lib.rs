@@ -36,6 +36,7 @@
 pub mod agents;
 pub mod canonical;
 pub mod fencing;
+mod format;
 pub mod ids;
 pub mod lint;
 pub mod nvset;
@@ -51,6 +52,5 @@ pub mod values;
 pub mod verify;
 pub mod version;
 pub mod views;
-mod words;
 pub mod xml;
 pub mod xpath;

@@ -3,10 +3,10 @@
 //! The default counts instead, which can be the opposite of what was meant. What is an error for
 //! Pacemaker's `crm_verify` is one here.
 
+use crate::format;
 use crate::schema::{Problem, Severity};
 use crate::values;
 use crate::views::options::{KNOWN, Known};
-use crate::words;
 use crate::xml::Element;
 
 /// What a value may be.
@@ -100,7 +100,7 @@ impl Takes {
             Self::OneOf(words) => words,
             Self::Number | Self::Anything => return "a number is needed".to_owned(),
         };
-        words::suggest(value, words).unwrap_or_else(|| format!("one of {}", words::list(words)))
+        format::suggest(value, words).unwrap_or_else(|| format!("one of {}", format::list(words)))
     }
 }
 
@@ -112,12 +112,12 @@ pub(crate) fn check(pair: Element<'_>) -> Option<Problem> {
         "cluster_property_set" => {
             let names = |known: &Known| [Some(known.name), known.old_name];
             let known = KNOWN.iter().find(|known| names(known).contains(&Some(name)));
-            let near = words::nearest(name, KNOWN.iter().flat_map(names).flatten());
+            let near = format::nearest(name, KNOWN.iter().flat_map(names).flatten());
             (known.map(Takes::of), near, Severity::Error)
         }
         "meta_attributes" if HOLDERS.contains(&set.parent()?.name()) => {
             let known = META.iter().find(|(known, _)| *known == name);
-            let near = words::nearest(name, META.iter().map(|(known, _)| *known));
+            let near = format::nearest(name, META.iter().map(|(known, _)| *known));
             let strict = STRICT.contains(&name);
             let severity = if strict { Severity::Error } else { Severity::Warning };
             (known.map(|(_, takes)| *takes), near, severity)
@@ -152,7 +152,7 @@ pub(crate) fn doubles(operations: Element<'_>) -> Vec<Problem> {
             seen.push((name, interval, op));
             continue;
         };
-        let what = format!("{} has the same name and interval", words::name_of(*first));
+        let what = format!("{} has the same name and interval", format::name_of(*first));
         problems.push(Problem::new(op, what, "give each its own interval, as 10s and 11s"));
     }
     problems

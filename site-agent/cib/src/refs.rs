@@ -5,9 +5,9 @@
 //! its line and the nearest name. What may well be meant, because nodes come and go (a location that
 //! names a node which is not listed), is a warning; the rest are errors.
 
+use crate::format;
 use crate::ids::Ids;
 use crate::schema::{Problem, Severity};
-use crate::words;
 use crate::xml::{Document, Element};
 use std::collections::BTreeMap;
 
@@ -146,7 +146,7 @@ impl<'a> Check<'_, 'a> {
             // Names of nodes are compared without regard to case, as Pacemaker does.
             if !self.nodes.iter().any(|node| node.eq_ignore_ascii_case(value)) {
                 let what = format!("{attribute}={value:?} names no node that is known");
-                let near = words::nearest(value, self.nodes.iter().map(String::as_str));
+                let near = format::nearest(value, self.nodes.iter().map(String::as_str));
                 let allowed = near.map_or_else(
                     || "a node of this name may still come".to_owned(),
                     |near| format!("did you mean {near}?"),
@@ -167,7 +167,7 @@ impl<'a> Check<'_, 'a> {
         let what = match other {
             Some(other) => format!(
                 "{attribute}={value:?} names {} on line {}, which is no {}",
-                words::name_of(*other),
+                format::name_of(*other),
                 other.line(),
                 target.noun()
             ),
@@ -181,7 +181,7 @@ impl<'a> Check<'_, 'a> {
         let known = self.ids.iter().filter(|(_, found)| {
             found.iter().any(|element| !refers(*element) && target.takes(*element))
         });
-        words::nearest(value, known.map(|(id, _)| id)).map_or_else(
+        format::nearest(value, known.map(|(id, _)| id)).map_or_else(
             || format!("there is no {} of that id", target.noun()),
             |near| format!("did you mean {near}?"),
         )
@@ -195,7 +195,7 @@ impl<'a> Check<'_, 'a> {
                 .ids
                 .iter()
                 .filter(|(_, found)| found.iter().any(|other| other.name() == element.name()));
-            let allowed = words::nearest(value, same.map(|(id, _)| id)).map_or_else(
+            let allowed = format::nearest(value, same.map(|(id, _)| id)).map_or_else(
                 || format!("give the id of another <{}>", element.name()),
                 |near| format!("did you mean {near}?"),
             );
@@ -236,7 +236,7 @@ impl<'a> Check<'_, 'a> {
                 None => format!("devices: {device:?} names no primitive"),
             };
             let known = self.ids.iter().filter(|(_, found)| found.iter().any(fences));
-            let allowed = words::nearest(device, known.map(|(id, _)| id)).map_or_else(
+            let allowed = format::nearest(device, known.map(|(id, _)| id)).map_or_else(
                 || "a level takes primitives of class stonith".to_owned(),
                 |near| format!("did you mean {near}?"),
             );

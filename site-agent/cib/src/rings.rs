@@ -11,12 +11,12 @@ use petgraph::algo::kosaraju_scc;
 use petgraph::graph::{DiGraph, NodeIndex};
 use petgraph::visit::EdgeRef as _;
 
+use crate::format;
 use crate::ids::Ids;
 use crate::schema::{Problem, Severity};
 use crate::values;
 use crate::views::constraints::{Constraint, Pair, Says, Set, constraints, tagged};
 use crate::views::resources::{Kind, Resource, resources};
-use crate::words;
 use crate::xml::{Document, Element};
 
 /// Names that a warning holds at most.
@@ -44,7 +44,7 @@ fn problem(ring: &[Element<'_>]) -> Problem {
         .iter()
         .skip(1)
         .take(NAMES)
-        .map(|order| format!("{} (line {})", words::name_of(*order), order.line()))
+        .map(|order| format!("{} (line {})", format::name_of(*order), order.line()))
         .collect();
     let more = if ring.len() > NAMES + 1 { ", …" } else { "" };
     let what = if named.is_empty() {

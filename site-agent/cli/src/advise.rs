@@ -14,8 +14,8 @@ use tierce_ticket::timing::{Profile, Timing, show};
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::format::span;
 use crate::table::{Cell, Paint, Table};
-use crate::words::span;
 
 /// Round trips vary: so many times the jitter above the mean still counts as working. For a normal
 /// spread fewer than one in 30,000 is slower, and three in a row must be.

@@ -12,9 +12,9 @@ use crate::Ctx;
 use crate::client::{self, Client};
 use crate::codes;
 use crate::failure::Failure;
+use crate::format::plain;
 use crate::limits::MAX_TYPED_BYTES;
 use crate::tickets::plan_text;
-use crate::words::plain;
 
 /// Whether somebody sits there.
 fn is_attended() -> bool {

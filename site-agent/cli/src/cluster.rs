@@ -23,9 +23,9 @@ use crate::Ctx;
 use crate::approve;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::format::{plain, utc};
 use crate::local::has_own_nodes;
 use crate::table::Paint;
-use crate::words::{plain, utc};
 
 /// Pacemaker's name for what people want of a resource.
 const ROLE: &str = "target-role";

@@ -15,12 +15,12 @@ use tierce_wire::control::Ask;
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::format::plain;
 use crate::import;
 use crate::local;
 use crate::local::usual_config;
 use crate::table::{Paint, Table};
 use crate::tickets::change;
-use crate::words::plain;
 
 /// Commands on the file.
 #[derive(Clone, Debug, Subcommand)]

@@ -19,10 +19,10 @@ use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::config::load;
 use crate::failure::Failure;
+use crate::format::plain;
 use crate::limits::NAME_SERVERS;
 use crate::local::usual_config;
 use crate::table::{Cell, Paint, Table};
-use crate::words::plain;
 
 /// Commands on names.
 #[derive(Clone, Debug, Subcommand)]

@@ -76,7 +76,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 // Under these names in all modules: they are what `tierce-lab` uses, too.
-pub(crate) use tierce_console::{Ctx, client, codes, evidence, failure, out, table, words};
+pub(crate) use tierce_console::{Ctx, client, codes, evidence, failure, format, out, table};
 
 use crate::args::{Cli, Command};
 use crate::codes::Exit;

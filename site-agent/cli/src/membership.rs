@@ -10,9 +10,9 @@ use tierce_site::view::{MembershipView, NodeView, PathView};
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::format::plain;
 use crate::local::has_own_nodes;
 use crate::table::{Cell, Paint, Table};
-use crate::words::plain;
 
 /// Which node is asked.
 #[derive(Clone, Debug, Args)]

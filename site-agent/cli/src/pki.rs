@@ -23,10 +23,10 @@ use crate::Ctx;
 use crate::approve;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::format::{moment, span, utc};
 use crate::limits::{CERTIFICATE_WARN, INVITE_TTL, MAX_INVITE_TTL, MAX_TYPED_BYTES};
 use crate::local::usual_config;
 use crate::table::{Cell, Paint, Table};
-use crate::words::{moment, span, utc};
 use tierce_console::args::duration;
 
 /// Commands on certificates.

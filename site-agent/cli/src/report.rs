@@ -27,10 +27,10 @@ use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::config::load;
 use crate::failure::Failure;
+use crate::format::{ms, plain, utc};
 use crate::limits::REPORT_RECORDS;
 use crate::local::usual_config;
 use crate::table::{Cell, Paint, Table};
-use crate::words::{ms, plain, utc};
 
 /// Who is asked, and where it goes.
 #[derive(Clone, Debug, Args)]

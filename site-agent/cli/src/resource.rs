@@ -22,9 +22,9 @@ use crate::approve;
 use crate::cib::load;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::format::plain;
 use crate::local::usual_config;
 use crate::table::Paint;
-use crate::words::plain;
 use tierce_console::args::duration;
 
 /// Where a machine's node is described.

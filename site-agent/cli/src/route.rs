@@ -17,11 +17,11 @@ use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::config::load;
 use crate::failure::Failure;
+use crate::format::plain;
 use crate::limits::ROUTERS;
 use crate::local;
 use crate::local::usual_config;
 use crate::table::{Cell, Paint, Table};
-use crate::words::plain;
 
 /// Commands on routes.
 #[derive(Clone, Debug, Subcommand)]

@@ -13,10 +13,10 @@ use crate::Ctx;
 use crate::client::Client;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::format::{ms, plain, when};
 use crate::limits::WATCH_EVERY;
 use crate::local;
 use crate::table::{Cell, Paint, Table};
-use crate::words::{ms, plain, when};
 
 /// What `status` is told.
 #[derive(Clone, Debug, Args)]

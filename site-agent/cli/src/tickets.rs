@@ -15,11 +15,11 @@ use crate::client::Client;
 use crate::client::unfit;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::format::{ms, plain, when};
 use crate::limits::{HISTORY, WAIT};
 use crate::local;
 use crate::status;
 use crate::table::{Cell, Paint, Table};
-use crate::words::{ms, plain, when};
 use tierce_console::args::duration;
 
 /// How long to wait for the end of a change.

@@ -18,8 +18,8 @@ use tierce_wire::control::{API_VERSION, Ask, MAX_LINE_BYTES, Reply, Request, Sta
 use crate::Ctx;
 use crate::codes;
 use crate::failure::Failure;
+use crate::format::{plain, span};
 use crate::limits::{CHANGE, REPEAT_PROGRESS, SILENCE, SPEAK_AFTER};
-use crate::words::{plain, span};
 
 /// Where an agent of a package listens.
 pub const DEFAULT_SOCKET: &str = "/run/tierce/control.sock";

@@ -9,7 +9,7 @@ use clap::error::ContextKind;
 use tierce_wire::control::ErrorView;
 
 use crate::codes;
-use crate::words::plain;
+use crate::format::plain;
 
 /// Why a command ends without having done what was asked.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@
 //! | `client` | one question to a daemon, with every wait bounded |
 //! | `evidence` | how demo and drills are judged and shown |
 //! | `failure`, `codes` | errors and exit codes |
-//! | `out`, `table`, `words` | how things look |
+//! | `out`, `table`, `format` | how things look |
 //! | `limits` | every bound |
 
 pub mod args;
@@ -20,12 +20,12 @@ pub mod client;
 pub mod codes;
 pub mod evidence;
 pub mod failure;
+pub mod format;
 pub mod lab;
 pub mod limits;
 pub mod out;
 pub mod program;
 pub mod table;
-pub mod words;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

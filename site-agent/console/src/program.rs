@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use tierce_ticket::timing::Profile;
 
-use crate::evidence::aim::Aim;
+use crate::evidence::expectations::Expectations;
 use crate::evidence::timeline::Show;
 
 /// Something that is done to the lab.
@@ -69,7 +69,7 @@ pub struct Program {
     /// Where lines go while it runs.
     pub show: Show,
     /// What the file of a drill expects.
-    pub aim: Aim,
+    pub aim: Expectations,
 }
 
 impl Program {
@@ -121,7 +121,7 @@ mod tests {
             web: false,
             allowance: 500,
             show: Show::Nothing,
-            aim: Aim::default(),
+            aim: Expectations::default(),
         };
         assert_eq!(program.phases(), 8);
         assert_eq!(program.again(), "tierce demo --profile metro-fast --seed 7");

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::words::plain;
+use crate::format::plain;
 
 /// The colour of a cell: a hint for the eye, never the only carrier of a meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

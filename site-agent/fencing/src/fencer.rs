@@ -12,7 +12,7 @@ use tokio::task::{self, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
 use crate::agents::{Folders, carry_out};
-use crate::core::desk::{Confirmation, Desk};
+use crate::core::dispatcher::{Confirmation, Dispatcher};
 use crate::core::{Answer, Effect, Id, Step};
 use crate::description::Description;
 use crate::device::Device;
@@ -64,11 +64,11 @@ impl Fencer {
         let layout = Arc::new(Layout::new(devices, topology)?);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let random = now.as_nanos() as u64 ^ u64::from(std::process::id());
-        let desk = Desk::new(Arc::clone(&layout), &settings.node, random);
+        let dispatcher = Dispatcher::new(Arc::clone(&layout), &settings.node, random);
         let (asks, queue) = mpsc::channel(MAX_REQUESTS);
         let history = Arc::new(Mutex::new(VecDeque::new()));
         let driver = Driver {
-            desk,
+            dispatcher,
             settings: Arc::new(settings),
             history: Arc::clone(&history),
             running: JoinSet::new(),
@@ -172,7 +172,7 @@ impl Fencer {
 }
 
 struct Driver {
-    desk: Desk,
+    dispatcher: Dispatcher,
     settings: Arc<Settings>,
     history: Arc<Mutex<VecDeque<Record>>>,
     running: JoinSet<Answer>,
@@ -197,7 +197,7 @@ impl Driver {
         self.describe_all();
         loop {
             self.carry_out();
-            if self.left && self.desk.is_idle() {
+            if self.left && self.dispatcher.is_idle() {
                 return;
             }
             match self.next(&mut queue).await {
@@ -205,15 +205,15 @@ impl Driver {
                 Event::Asked(Some(ask)) => self.asked(ask),
                 Event::Answered(id, answer) => {
                     self.stops.remove(&id);
-                    self.desk.answered(now(), id, answer);
+                    self.dispatcher.answered(now(), id, answer);
                 }
-                Event::Time => self.desk.tick(now()),
+                Event::Time => self.dispatcher.tick(now()),
             }
         }
     }
 
     async fn next(&mut self, queue: &mut mpsc::Receiver<Ask>) -> Event {
-        let deadline = self.desk.deadline().map(Instant::from);
+        let deadline = self.dispatcher.deadline().map(Instant::from);
         let far = Instant::now() + Duration::from_hours(1);
         let mut timer = std::pin::pin!(sleep_until(deadline.unwrap_or(far)));
         let (running, orders, left) = (&mut self.running, &mut self.orders, self.left);
@@ -240,12 +240,12 @@ impl Driver {
     /// One question for each agent, to any of its devices.
     fn describe_all(&mut self) {
         let mut agents = BTreeMap::new();
-        for device in self.desk.devices() {
+        for device in self.dispatcher.devices() {
             agents.entry(device.agent().clone()).or_insert_with(|| device.name().to_owned());
         }
         for device in agents.into_values() {
-            // The device is one of the desk's own.
-            let _ = self.desk.question(now(), &device, Verb::Describe);
+            // The device is one of the dispatcher's own.
+            let _ = self.dispatcher.question(now(), &device, Verb::Describe);
         }
     }
 
@@ -254,22 +254,24 @@ impl Driver {
             Ask::Fence(request, tell, steps) => {
                 tracing::info!(node = %request.node, action = %request.action,
                     reason = %request.reason, "fencing is asked for");
-                let id = self.desk.ask(now(), request);
+                let id = self.dispatcher.ask(now(), request);
                 self.outcomes.insert(id, tell);
                 if let Some(steps) = steps {
                     self.steps.insert(id, steps);
                 }
             }
-            Ask::Question(device, verb, tell) => match self.desk.question(now(), &device, verb) {
-                Ok(id) => drop(self.told.insert(id, tell)),
-                Err(e) => drop(tell.send(Err(e))),
-            },
-            Ask::Confirm(said, tell) => drop(tell.send(self.desk.confirm(now(), &said))),
+            Ask::Question(device, verb, tell) => {
+                match self.dispatcher.question(now(), &device, verb) {
+                    Ok(id) => drop(self.told.insert(id, tell)),
+                    Err(e) => drop(tell.send(Err(e))),
+                }
+            }
+            Ask::Confirm(said, tell) => drop(tell.send(self.dispatcher.confirm(now(), &said))),
         }
     }
 
     fn carry_out(&mut self) {
-        while let Some(effect) = self.desk.poll() {
+        while let Some(effect) = self.dispatcher.poll() {
             match effect {
                 Effect::Run(order) => {
                     let (stop, stopped) = oneshot::channel();

@@ -7,7 +7,7 @@
 //! [`Proof`], [`Verdict::Alive`], or [`Verdict::Unknown`] with the reason and the next step. Only the
 //! first releases anything.
 //!
-//! Data flow: [`Request`] → `core::desk` (whose turn, who waits for the same, what a person says) →
+//! Data flow: [`Request`] → `core::dispatcher` (whose turn, who waits for the same, what a person says) →
 //! `core::job` (levels and their time) → `core::work` (order, look, is there such a plug) →
 //! `core::slots` (what a device can take) → `agents` (either family's words) → `io` (programs and
 //! datagrams, live, recorded or played) → answers all the way back → [`Outcome`], [`Record`].
@@ -48,7 +48,7 @@ mod worth;
 
 pub use agents::Folders;
 pub use core::Step;
-pub use core::desk::Confirmation;
+pub use core::dispatcher::Confirmation;
 pub use description::{Description, STATUS_AFTER};
 pub use device::{Agent, Device};
 pub use error::FencingError;

@@ -6,6 +6,7 @@
 //! nothing allocates (tests/no_alloc.rs counts).
 
 use crate::core::{BootTime, Effect, Guard, Input, Report, Slot, Term, Ticket, Verdict};
+use crate::last_resort::{Group, LastResort, LastResortError, Order, Outcome};
 use crate::limits::{MAX_CLIENTS, MAX_GROUPS, MAX_PACKET, MAX_PACKETS_PER_TURN};
 use crate::log::Log;
 use crate::opening::{
@@ -13,7 +14,6 @@ use crate::opening::{
     take_lock,
 };
 use crate::options::Options;
-use crate::resort::{Group, LastResort, Order, Outcome, ResortError};
 use crate::stopper::Stopper;
 use crate::sys::{self, boot_now};
 use crate::wire::{Ack, Code, EventKind, Frame, Listed, Request, Role, Status};
@@ -48,7 +48,7 @@ pub enum GuardError {
     },
     /// The last resort cannot be used.
     #[error(transparent)]
-    Resort(#[from] ResortError),
+    Resort(#[from] LastResortError),
     /// `--lock-memory` was asked for and refused by the system.
     #[error(
         "memory cannot be locked ({0}): the guard could stall on a full machine; raise \
@@ -140,7 +140,7 @@ impl Daemon {
     /// is wrong with it if nobody pets it. So it is opened last: whatever fails before fails alone.
     fn with_resort(
         options: &Options,
-        open: impl FnOnce() -> Result<Box<dyn LastResort>, ResortError>,
+        open: impl FnOnce() -> Result<Box<dyn LastResort>, LastResortError>,
     ) -> Result<Self, GuardError> {
         let lock = take_lock(&options.socket)?;
         let events = open_events(options.events.as_deref())?;

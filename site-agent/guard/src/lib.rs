@@ -8,7 +8,7 @@
 //! - [`core`]: what to do when, as a state machine without clock or I/O (rules R13, R14).
 //! - [`wire`], [`client`]: the protocol between agent and guard, and the agent's end.
 //! - [`stopper`]: runs stop commands without allocating, several at a time.
-//! - [`resort`]: the last resort: watchdog device, sysrq, kill, or a recording for tests.
+//! - [`last_resort`]: the last resort: watchdog device, sysrq, kill, or a recording for tests.
 //! - [`daemon`]: the loop; [`options`]: the command line.
 //!
 //! How it behaves that an operator may not expect:
@@ -26,13 +26,13 @@ pub mod client;
 pub mod core;
 #[forbid(unsafe_code)]
 pub mod daemon;
+pub mod last_resort;
 pub mod limits;
 mod log;
 #[forbid(unsafe_code)]
 mod opening;
 #[forbid(unsafe_code)]
 pub mod options;
-pub mod resort;
 pub mod stopper;
 mod sys;
 #[forbid(unsafe_code)]
@@ -41,7 +41,7 @@ pub mod wire;
 pub use client::{ClientError, GuardClient};
 pub use core::{BootTime, Lease, Term, Ticket};
 pub use daemon::{Daemon, GuardError, run};
+pub use last_resort::LastResortSpec;
 pub use options::{Options, main_with_args};
-pub use resort::ResortSpec;
 pub use sys::boot_now;
 pub use wire::{Ack, ArmEntry, Code, EventKind, Listed, Reply, Role, Status};

@@ -1,8 +1,8 @@
 //! The command line, parsed by hand: the guard is to stay small.
 
 use crate::daemon::run;
+use crate::last_resort::LastResortSpec;
 use crate::limits::MAX_TICKETS;
-use crate::resort::ResortSpec;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -54,7 +54,7 @@ pub struct Options {
     /// Path of the `SOCK_SEQPACKET` socket.
     pub socket: PathBuf,
     /// What happens when a stop does not succeed in time.
-    pub last_resort: ResortSpec,
+    pub last_resort: LastResortSpec,
     /// For `watchdog`: the timeout of the device, whole seconds.
     pub watchdog_timeout: Duration,
     /// Memory locking.
@@ -71,7 +71,7 @@ pub struct Options {
 
 impl Options {
     /// Defaults with the two things that have none.
-    pub fn new(socket: PathBuf, last_resort: ResortSpec) -> Self {
+    pub fn new(socket: PathBuf, last_resort: LastResortSpec) -> Self {
         Self {
             socket,
             last_resort,
@@ -99,7 +99,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, String> 
     let mut args = args.into_iter();
     let mut socket = None;
     let mut resort = None;
-    let mut options = Options::new(PathBuf::new(), ResortSpec::Kill);
+    let mut options = Options::new(PathBuf::new(), LastResortSpec::Kill);
     while let Some(arg) = args.next() {
         let name = arg.to_string_lossy().into_owned();
         let mut value = || args.next().ok_or_else(|| format!("{name} needs a value"));
@@ -111,7 +111,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, String> 
             "--socket" => socket = Some(PathBuf::from(value()?)),
             "--last-resort" => {
                 let text = value()?.to_string_lossy().into_owned();
-                resort = Some(text.parse::<ResortSpec>().map_err(|error| error.to_string())?);
+                resort = Some(text.parse::<LastResortSpec>().map_err(|error| error.to_string())?);
             }
             "--watchdog-timeout" => {
                 let seconds = number(&name, &value()?, 1, 3600)?;
@@ -177,7 +177,7 @@ mod tests {
                     --lock-memory --no-realtime --force --watchdog-timeout 3";
         let Ok(Asked::Run(options)) = words(line) else { panic!("refused") };
         assert_eq!(options.socket, PathBuf::from("/run/g"));
-        assert_eq!(options.last_resort, ResortSpec::Record("/tmp/r".into()));
+        assert_eq!(options.last_resort, LastResortSpec::Record("/tmp/r".into()));
         assert_eq!((options.max_tickets, options.force, options.realtime), (9, true, false));
         assert_eq!(options.lock_memory, LockMemory::Must);
         assert_eq!(options.watchdog_timeout, Duration::from_secs(3));

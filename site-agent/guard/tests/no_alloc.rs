@@ -6,7 +6,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::time::Duration;
 use tierce_guard::{
-    ArmEntry, Daemon, GuardClient, Lease, Options, ResortSpec, Role, Term, Ticket, boot_now,
+    ArmEntry, Daemon, GuardClient, LastResortSpec, Lease, Options, Role, Term, Ticket, boot_now,
 };
 
 struct Counting;
@@ -46,7 +46,7 @@ fn nothing_is_allocated_after_start() {
     let dir = tempfile::tempdir().unwrap();
     let record = dir.path().join("record");
     let socket = dir.path().join("socket");
-    let mut options = Options::new(socket.clone(), ResortSpec::Record(record.clone()));
+    let mut options = Options::new(socket.clone(), LastResortSpec::Record(record.clone()));
     options.lock_memory = tierce_guard::options::LockMemory::No;
     options.realtime = false;
     options.events = Some(dir.path().join("events"));

@@ -21,7 +21,7 @@ use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::simulate::monitor;
 use tierce_scheduler::{Error, schedule};
 
-use crate::roster::{Roster, fit, members, nodes};
+use crate::node_list::{NodeList, fit, members, nodes};
 
 /// Something that somebody should know before a configuration is taken.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -301,7 +301,7 @@ impl fmt::Display for Finding {
 }
 
 /// The site's CIB with another configuration; the nodes are those that there are.
-pub(crate) fn taken(live: &Document, new: &Document, roster: &Roster) -> Document {
+pub(crate) fn taken(live: &Document, new: &Document, node_list: &NodeList) -> Document {
     let mut doc = live.clone();
     let root = doc.root().node_id();
     if let Some(schema) = new.root().attr("validate-with") {
@@ -316,20 +316,20 @@ pub(crate) fn taken(live: &Document, new: &Document, roster: &Roster) -> Documen
     // A node whose line was lost keeps what was set for it.
     for (name, node) in members(live) {
         let named = members(&doc).any(|(known, _)| known == name);
-        if !named && roster.number(name).is_some() {
+        if !named && node_list.number(name).is_some() {
             let nodes = nodes(&mut doc);
             doc.copy(nodes, None, node);
         }
     }
-    fit(&mut doc, roster);
+    fit(&mut doc, node_list);
     doc
 }
 
 /// What speaks against a whole configuration that somebody gives to the site.
-pub fn compare(live: &Document, new: &Document, roster: &Roster, now: Moment) -> Vec<Finding> {
+pub fn compare(live: &Document, new: &Document, node_list: &NodeList, now: Moment) -> Vec<Finding> {
     let mut found: Vec<Finding> = older(live, new).into_iter().collect();
-    found.extend(names(live, new, roster));
-    let after = taken(live, new, roster);
+    found.extend(names(live, new, node_list));
+    let after = taken(live, new, node_list);
     found.extend(tickets(live, &after));
     found.extend(unfenced(live, &after));
     found.extend(unprotected(live, &after, now));
@@ -339,8 +339,12 @@ pub fn compare(live: &Document, new: &Document, roster: &Roster, now: Moment) ->
 
 /// What speaks against a change that a command makes. Who has changed one thing has meant that:
 /// nothing is said of what stops by it.
-pub(crate) fn compare_change(live: &Document, new: &Document, roster: &Roster) -> Vec<Finding> {
-    let found = names(live, new, roster).into_iter().chain(tickets(live, new));
+pub(crate) fn compare_change(
+    live: &Document,
+    new: &Document,
+    node_list: &NodeList,
+) -> Vec<Finding> {
+    let found = names(live, new, node_list).into_iter().chain(tickets(live, new));
     found.filter(Finding::concerns_commands).collect()
 }
 
@@ -353,7 +357,7 @@ fn older(live: &Document, new: &Document) -> Option<Finding> {
     old.then_some(Finding::Older { file, live })
 }
 
-fn names(live: &Document, new: &Document, roster: &Roster) -> Vec<Finding> {
+fn names(live: &Document, new: &Document, node_list: &NodeList) -> Vec<Finding> {
     let owned = |names: BTreeSet<&str>| names.into_iter().map(str::to_owned).collect::<Vec<_>>();
     let named: BTreeSet<&str> = members(new).map(|(name, _)| name).collect();
     let before: BTreeSet<&str> = members(live).map(|(name, _)| name).collect();
@@ -361,19 +365,19 @@ fn names(live: &Document, new: &Document, roster: &Roster) -> Vec<Finding> {
     let remote = new.root().child("configuration").map(remote_names).unwrap_or_default();
     let foreign = named.iter().copied().filter(|name| {
         let brought = remote.iter().any(|remote| remote == name);
-        roster.number(name).is_none() && !before.contains(name) && !brought
+        node_list.number(name).is_none() && !before.contains(name) && !brought
     });
     let foreign: BTreeSet<&str> = foreign.collect();
-    let ours = before.iter().copied().filter(|name| roster.number(name).is_some());
+    let ours = before.iter().copied().filter(|name| node_list.number(name).is_some());
     let missing: BTreeSet<&str> = ours.clone().filter(|name| !named.contains(name)).collect();
     let swapped = members(new).filter(|(name, node)| {
-        let known = roster.number(name).is_some();
-        known && node.id().is_some_and(|id| roster.is_anothers(id, name))
+        let known = node_list.number(name).is_some();
+        known && node.id().is_some_and(|id| node_list.is_anothers(id, name))
     });
     let swapped: BTreeSet<&str> = swapped.map(|(name, _)| name).collect();
     let mut found = Vec::new();
     if !foreign.is_empty() {
-        let ours = roster.names().map(str::to_owned).collect();
+        let ours = node_list.names().map(str::to_owned).collect();
         found.push(Finding::Foreign { names: owned(foreign), ours });
     }
     if !missing.is_empty() {

@@ -13,7 +13,7 @@ use tierce_scheduler::{Ending, Operation};
 
 use crate::journal::{Head, Journal, Write};
 use crate::message::Order;
-use crate::roster::Roster;
+use crate::node_list::NodeList;
 
 /// What time it is.
 #[derive(Debug, Clone, Copy)]
@@ -148,7 +148,7 @@ pub enum Input {
         number: u64,
     },
     /// The site has other nodes or rules than before.
-    Nodes(Roster, VoteRules),
+    Nodes(NodeList, VoteRules),
     /// Nothing runs here any more: the node leaves.
     Leave,
     /// Time has passed.

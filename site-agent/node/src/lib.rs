@@ -13,7 +13,7 @@
 //! | `io` | what it is told, and what it wants done |
 //! | `node` | views, orders and answers, the coordinator |
 //! | `compare` | what a new configuration would do, said before it is taken |
-//! | `roster` | who is a node of the site, and a CIB that says so |
+//! | `node_list` | who is a node of the site, and a CIB that says so |
 //! | `spare` | who is not switched off, whatever the plan says |
 //! | `node/tickets` | tickets that are held for a time, and given back |
 //! | `node/agent`, `journal` | which node's agent acts for the site, and the journal that it acts by |
@@ -40,8 +40,8 @@ mod lease;
 pub mod limits;
 mod message;
 mod node;
+mod node_list;
 mod replica;
-mod roster;
 mod spare;
 
 pub use compare::{By, Finding, compare};
@@ -49,6 +49,6 @@ pub use io::{Clock, Effect, Held, Input, Refused, Role};
 pub use journal::{Head, Journal, Record, Write};
 pub use message::Order;
 pub use node::{Kept, Node};
+pub use node_list::NodeList;
 pub use replica::to_keep;
-pub use roster::Roster;
 pub use spare::{Because, Spared};

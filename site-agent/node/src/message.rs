@@ -5,7 +5,7 @@ use tierce_scheduler::Operation;
 use tierce_scheduler::history::Change;
 
 use crate::lease::Left;
-use crate::roster::Roster;
+use crate::node_list::NodeList;
 use crate::spare::Spared;
 
 /// A message to all.
@@ -50,7 +50,7 @@ pub(crate) enum Message {
     /// The journal is given up: the next agent begins with an empty one.
     Forget,
     /// The CIB names other nodes than there are: these are the site's.
-    Nodes(Roster),
+    Nodes(NodeList),
     /// Whom the coordinator does not have switched off, although its plan says so.
     Spares(Vec<Spared>),
 }

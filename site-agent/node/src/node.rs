@@ -21,8 +21,8 @@ use crate::journal::{Agency, Journal, Write};
 use crate::lease::Leases;
 use crate::limits::{DIGEST_EVERY, PIECE, PUSHES, UNTIMELY};
 use crate::message::{Card, Message, Order, Stamp};
+use crate::node_list::NodeList;
 use crate::replica::{Held, Replica};
-use crate::roster::Roster;
 use agent::Unsure;
 use change::Push;
 use plan::Fences;
@@ -35,7 +35,7 @@ pub struct Kept {
     /// The journal of the site's agent; whatever it says, it may be an older copy.
     pub journal: Journal,
     /// The nodes of the site.
-    pub nodes: Roster,
+    pub nodes: NodeList,
     /// When a ring of them is quorate.
     pub votes: VoteRules,
 }
@@ -226,8 +226,8 @@ impl Node {
                 }
             }
             Input::Forget { number } => self.forget(number),
-            Input::Nodes(roster, votes) => {
-                (self.fences.roster, self.fences.votes) = (roster, votes);
+            Input::Nodes(node_list, votes) => {
+                (self.fences.node_list, self.fences.votes) = (node_list, votes);
                 self.changed(clock, "the list of nodes was read again".to_owned());
             }
             Input::Leave => {
@@ -511,8 +511,8 @@ impl Node {
         self.changes += 1;
         match message {
             Message::Copy { .. } | Message::Pull { .. } | Message::Remaining { .. } => {}
-            Message::Nodes(roster) => {
-                self.replica.fit(&roster, ring);
+            Message::Nodes(node_list) => {
+                self.replica.fit(&node_list, ring);
                 self.effects.push_back(Effect::Store);
             }
             Message::Spares(spared) => self.fences.spared = spared,

@@ -11,7 +11,7 @@ use tierce_scheduler::history::{self, Change, Presence};
 use crate::journal::Agency;
 use crate::limits::MAX_HELD;
 use crate::message::{Message, Stamp};
-use crate::roster::{Roster, fit, members, nodes};
+use crate::node_list::{NodeList, fit, members, nodes};
 
 /// See the module.
 #[derive(Debug)]
@@ -140,8 +140,8 @@ impl Replica {
     }
 
     /// Makes it say who is a node of the site.
-    pub(crate) fn fit(&mut self, roster: &Roster, ring: (u64, bool)) {
-        fit(&mut self.doc, roster);
+    pub(crate) fn fit(&mut self, node_list: &NodeList, ring: (u64, bool)) {
+        fit(&mut self.doc, node_list);
         if let Ok(version) = Version::of(self.doc.root()) {
             version.bumped(Part::Status).set(&mut self.doc);
         }

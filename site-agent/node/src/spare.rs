@@ -11,7 +11,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tierce_ring::{Quorum, TieBreaker, VoteRules};
 
-use crate::roster::Roster;
+use crate::node_list::NodeList;
 
 /// A node that is not switched off, although the plan wants it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +68,7 @@ impl fmt::Display for Spared {
 pub(crate) struct Scene<'a> {
     pub(crate) votes: &'a VoteRules,
     pub(crate) quorum: Quorum,
-    pub(crate) roster: &'a Roster,
+    pub(crate) node_list: &'a NodeList,
     /// Members that are there, with their votes.
     pub(crate) alive: BTreeMap<&'a str, u32>,
     /// Nodes that were not seen since the site began.
@@ -86,13 +86,13 @@ impl Scene<'_> {
         let rest: BTreeMap<&str, u32> = rest.map(|(name, votes)| (*name, *votes)).collect();
         let votes: u32 = rest.values().sum();
         let there = |name: &&str| rest.contains_key(name);
-        let mut names = self.roster.names();
+        let mut names = self.node_list.names();
         let breaks_tie = match &self.votes.tie_breaker {
             None => false,
             Some(TieBreaker::Lowest) => names.next().is_some_and(|name| there(&name)),
             Some(TieBreaker::Highest) => names.next_back().is_some_and(|name| there(&name)),
             Some(TieBreaker::List(list)) => names
-                .any(|n| there(&n) && list.iter().any(|id| self.roster.number(n) == Some(id.0))),
+                .any(|n| there(&n) && list.iter().any(|id| self.node_list.number(n) == Some(id.0))),
         };
         let half = votes * 2 == self.quorum.expected && breaks_tie;
         votes > 0 && (half || votes + self.votes.arbitrator >= self.quorum.needed)
@@ -135,7 +135,7 @@ mod tests {
     /// Of `all` nodes these are there; who is spared when those are to be switched off.
     fn spared(rules: &VoteRules, all: u32, alive: &[u32], wanted: &[u32]) -> Vec<String> {
         let name = |n: &u32| format!("n{n}");
-        let roster: Roster = (1..=all).map(|n| (n, name(&n))).collect();
+        let node_list: NodeList = (1..=all).map(|n| (n, name(&n))).collect();
         let expected = all + rules.arbitrator;
         let needed = if rules.two_node { 1 } else { expected / 2 + 1 };
         let quorum = Quorum { quorate: true, votes: 0, expected, needed, why: Why::Majority };
@@ -143,7 +143,7 @@ mod tests {
         let scene = Scene {
             votes: rules,
             quorum,
-            roster: &roster,
+            node_list: &node_list,
             alive: names.iter().map(|name| (name.as_str(), 1)).collect(),
             unseen: BTreeSet::from(["n9"]),
             asked: BTreeSet::new(),

@@ -11,16 +11,16 @@
 //! It reads no clock, has no randomness, and never waits for a disk while the ring turns.
 #![forbid(unsafe_code)]
 
-mod claim;
 mod clique;
 mod groups;
 mod ids;
 mod io;
 pub mod limits;
 mod outbox;
+mod quorum_lease;
+mod retransmit;
 mod ring;
 mod settings;
-mod shelf;
 mod votes;
 mod wire;
 

@@ -12,7 +12,7 @@ pub(crate) struct Voter {
     pub(crate) expected: u32,
     /// It has not seen all nodes since its start, or since it lost quorum.
     pub(crate) waiting: bool,
-    /// Its vote is bound to nobody outside (see `claim`).
+    /// Its vote is bound to nobody outside (see `quorum_lease`).
     pub(crate) free: bool,
 }
 

@@ -5,7 +5,7 @@
 //! helped before the lease ends. So nothing begins under such a ticket before the guard knows of it.
 //!
 //! The node begins a little earlier than its guard (`HEAD_START` of the node), and what it is at is waited for: see
-//! `under`.
+//! `ticket_resources`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 use crate::limits::{GUARD_ANSWER, GUARD_RETRY, GUARD_STOPS, SEARCHES, WORDS};
 use crate::settings::{File, GuardSettings};
-use crate::under;
+use crate::ticket_resources;
 
 /// The guard, as the node's task speaks to it.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Guard {
             searches: 0,
         };
         std::thread::Builder::new().name("guard".to_owned()).spawn(move || link.run(&told))?;
-        Ok(Self { words, used: under::tickets(&file.folder), told: Vec::new() })
+        Ok(Self { words, used: ticket_resources::tickets(&file.folder), told: Vec::new() })
     }
 
     /// Something is to begin under this ticket; when it may, or why not.
@@ -94,7 +94,7 @@ impl Guard {
 
     /// Tickets under which nothing runs here any more are over for the guard.
     pub(crate) fn look(&mut self, folder: &Path) {
-        let now = under::tickets(folder);
+        let now = ticket_resources::tickets(folder);
         for over in self.used.difference(&now) {
             let _ = self.words.try_send(Word::Over(over.clone()));
         }

@@ -9,7 +9,7 @@
 //! | `task` | carries the node's effects out, and brings it the answers |
 //! | `actions` | operations through the executor; recurring ones until they are cancelled |
 //! | `guard` | has the node's guard stop in time what tickets allow, if this process does not |
-//! | `under` | notes what runs under tickets, so that it can be stopped without this process |
+//! | `ticket_resources` | notes what runs under tickets, so that it can be stopped without this process |
 //! | `devices` | fence devices and topology, as the CIB has them |
 //! | [`agent`], `journal` | lets the site's agent act, and keeps its journal |
 //! | `arbitrator` | has it decided whether this half of the site goes on |
@@ -46,10 +46,10 @@ mod guard;
 mod installed;
 mod journal;
 mod task;
-mod under;
+mod ticket_resources;
 
 pub use actions::attempt;
 pub use error::SiteError;
 pub use installed::installed;
 pub use task::{Ask, Site, State};
-pub use under::stop_ticket;
+pub use ticket_resources::stop_ticket;

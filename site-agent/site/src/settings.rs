@@ -28,7 +28,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use thiserror::Error;
 use tierce_membership::SiteKey;
-use tierce_node::Roster;
+use tierce_node::NodeList;
 pub use tierce_ring::Timing;
 use tierce_ring::{NodeId, TieBreaker};
 use tierce_store::secret;
@@ -178,7 +178,7 @@ impl File {
             }
         }
         if self.guard.last_resort != "off" {
-            let resort = self.guard.last_resort.parse::<tierce_guard::ResortSpec>();
+            let resort = self.guard.last_resort.parse::<tierce_guard::LastResortSpec>();
             resort.map_err(|e| format!("last-resort: {e}"))?;
         }
         Ok(())
@@ -227,7 +227,7 @@ impl File {
     }
 
     /// Who is a node of the site.
-    pub(crate) fn roster(&self) -> Roster {
+    pub(crate) fn node_list(&self) -> NodeList {
         self.nodes.iter().map(|node| (node.id, node.name.clone())).collect()
     }
 

@@ -40,7 +40,7 @@ use crate::limits::{AGENT_NEWS, ASKS, HEALTH, IDLE, MAX_WRITES};
 use crate::metrics::Fencings;
 use crate::settings::File;
 use crate::store::{Rule, Store};
-use crate::under;
+use crate::ticket_resources;
 use crate::view::{FencingView, MembershipView, Trial};
 use adopt::Running;
 use health::Health;
@@ -162,7 +162,7 @@ impl Site {
         let settings = file.membership()?;
         agent::wait_for_end(&file.control, settings.ring.timing.bound()).await;
         let belief = settings.ring.timing.bound();
-        let (nodes, votes) = (file.roster(), settings.ring.votes.clone());
+        let (nodes, votes) = (file.node_list(), settings.ring.votes.clone());
         let kept = Kept { cib: doc, journal, nodes, votes };
         let node = Node::new(file.id()?, &file.node, kept);
         let membership = Membership::start(settings, node.card())?;
@@ -457,7 +457,7 @@ impl Task {
                     tracing::debug!(rsc, task, rc, took, reason, "an action has ended");
                 }
                 if let Some((rsc, task)) = ended.filter(|_| ending.rc == 0) {
-                    under::ended(&self.file.folder, &rsc, &task);
+                    ticket_resources::ended(&self.file.folder, &rsc, &task);
                     self.guard.iter_mut().for_each(|guard| guard.look(&self.file.folder));
                 }
                 Input::Ended { call, ending }
@@ -596,7 +596,7 @@ impl Task {
         self.belief = self.belief.max(settings.ring.timing.bound());
         let votes = settings.ring.votes.clone();
         self.membership.change(settings).await?;
-        self.node.step(clock(), Input::Nodes(file.roster(), votes));
+        self.node.step(clock(), Input::Nodes(file.node_list(), votes));
         self.file = file;
         Ok(())
     }

@@ -14,7 +14,7 @@ use super::Agent;
 use super::tickets::tenant;
 use crate::config::Config;
 use crate::shared::Shared;
-use crate::view::words::about;
+use crate::view::format::about;
 
 /// How often the certificate is looked at.
 const EVERY: Duration = Duration::from_hours(1);

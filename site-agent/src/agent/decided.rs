@@ -1,13 +1,13 @@
 //! What the ledger's entries mean for this site.
 
-use tierce_ticket::docket::Event;
 use tierce_ticket::entry::Scope;
 use tierce_ticket::ids::{LogIndex, TicketId};
+use tierce_ticket::registry::Event;
 
 use super::Agent;
 use crate::history;
 use crate::limits::LOGGED_EVENTS;
-use crate::told::ATTRIBUTE;
+use crate::start_report::ATTRIBUTE;
 
 impl Agent {
     /// One entry was applied. After a restart old entries come again; only new ones are reported.
@@ -141,9 +141,9 @@ impl Agent {
     }
 
     /// A snapshot replaced everything: names, session and history are looked up again.
-    pub(super) async fn docket_replaced(&mut self) {
-        if let Some(Some(docket)) = self.shared.member.read(|m, _| m.docket().cloned()).await {
-            self.shared.history.docket_replaced(&docket);
+    pub(super) async fn registry_replaced(&mut self) {
+        if let Some(Some(registry)) = self.shared.member.read(|m, _| m.registry().cloned()).await {
+            self.shared.history.registry_replaced(&registry);
         }
         self.sync_due = true;
         self.refresh_soon();

@@ -11,10 +11,10 @@
 use std::time::{Duration, Instant};
 
 use tierce_ticket::command::{Command, Outcome};
-use tierce_ticket::docket::{Hold, Holding};
 use tierce_ticket::entry::Mode;
 use tierce_ticket::ids::{MemberName, Term, TicketId, TicketName};
 use tierce_ticket::member::Member;
+use tierce_ticket::registry::{Hold, Holding};
 use tierce_ticket::time::Now;
 
 use super::Agent;
@@ -22,7 +22,7 @@ use crate::health::{Fault, is_fit};
 use crate::limits::{HAND_OVER_AGAIN, REACH_WAIT, RETRY_FIRST, RETRY_LONGEST};
 use crate::runner::{self, RunnerOrder};
 use crate::shared::{Blocked, Unreached, note};
-use crate::told::Told;
+use crate::start_report::StartReport;
 
 impl Agent {
     pub(super) fn start_failed(&mut self, ticket: TicketId, term: Term, why: &str) {
@@ -35,7 +35,7 @@ impl Agent {
         state.blocked.insert(ticket, Blocked { term, why: told.clone(), retry_at, offered: None });
         drop(state);
         self.report_readiness();
-        self.tell_result(ticket, &Told { term, result: Err(told) });
+        self.tell_result(ticket, &StartReport { term, result: Err(told) });
         if before == 0 {
             let text = format!("resources of {name} did not start here (term {term}): {why}");
             self.trouble(&format!("start-failed-{name}"), text);
@@ -52,7 +52,7 @@ impl Agent {
         }
         let read = self.shared.member.read(move |m, now| {
             let failed = |(id, u): (TicketId, Unreached)| {
-                let t = m.docket()?.ticket(id)?;
+                let t = m.registry()?.ticket(id)?;
                 let fault = Fault::published(t, &m.settings().name).filter(Fault::hides_service)?;
                 let (_, to) = taker(m, now, id, u.term, u.from.as_ref())?;
                 is_fit(t, &to).then_some((id, u, fault.why))
@@ -92,7 +92,10 @@ impl Agent {
             return;
         }
         let me = self.shared.name.clone();
-        let told = self.shared.member.read(move |m, _| Told::by(m.docket()?.ticket(ticket)?, &me));
+        let told = self
+            .shared
+            .member
+            .read(move |m, _| StartReport::by(m.registry()?.ticket(ticket)?, &me));
         if told.await == Some(None) {
             self.retry(|id, _| id == ticket);
         }
@@ -145,14 +148,15 @@ fn taker(
     term: Term,
     from: Option<&MemberName>,
 ) -> Option<(TicketName, MemberName)> {
-    let (docket, me) = (m.docket()?, &m.settings().name);
-    let t = docket.ticket(ticket)?;
+    let (registry, me) = (m.registry()?, &m.settings().name);
+    let t = registry.ticket(ticket)?;
     let Holding::Held { term: held, handover: None, .. } = &t.holding else { return None };
     if *held != term {
         return None;
     }
-    let failed = |site: &MemberName| Told::by(t, site).is_some_and(|told| told.result.is_err());
-    let sites = docket.site_names();
+    let failed =
+        |site: &MemberName| StartReport::by(t, site).is_some_and(|told| told.result.is_err());
+    let sites = registry.site_names();
     let mut takers: Vec<&MemberName> = from.into_iter().filter(|site| !failed(site)).collect();
     if t.policy.mode == Mode::Auto && !matches!(t.hold, Some(Hold::Operator(_))) {
         takers.extend(t.ranked_sites(&sites));

@@ -17,8 +17,8 @@ use tierce_ticket::timing::Timing;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::standby::Standby;
 use super::start::StartError;
-use super::turn::Standby;
 use super::{After, Heard, Signals};
 use crate::config::{Config, TicketConfig};
 use crate::limits::FOLLOW_RETRY;

@@ -6,13 +6,12 @@
 //!
 //! Reading order: `start` (parts, in order), this file (the loop), `orders` (holder → runner →
 //! member), `decided` (what the ledger's entries mean here), `tickets` (the file's tickets),
-//! `turn`, `uplink`, `door` and `follow` (one of many nodes), `power` (other sites' machines), `failed`
+//! `standby`, `uplink`, `report_listener` and `follow` (one of many nodes), `power` (other sites' machines), `failed`
 //! (failed starts), `publish` (faults, for the other sites), `trouble` (alarms, dumps), `losses`
 //! (many tickets lost at once), `leave` (ends).
 
 mod certificate;
 mod decided;
-mod door;
 mod failed;
 mod follow;
 mod former;
@@ -21,10 +20,11 @@ mod losses;
 mod orders;
 mod power;
 mod publish;
+mod report_listener;
+mod standby;
 mod start;
 mod tickets;
 mod trouble;
-mod turn;
 mod uplink;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -102,7 +102,7 @@ struct Agent {
     refresh_at: Option<Instant>,
     /// How long the last such look took: the next ones keep their distance.
     refresh_cost: Duration,
-    /// The file's tickets are to be compared with the docket's.
+    /// The file's tickets are to be compared with the registry's.
     sync_due: bool,
     syncing: Arc<AtomicBool>,
     sync_again: Arc<AtomicBool>,
@@ -129,7 +129,7 @@ struct Agent {
     /// What takes secrets out of reasons that other members read.
     redactor: Redactor,
     /// This agent's turn, at a site of many nodes.
-    turn: Option<turn::Acting>,
+    turn: Option<standby::Acting>,
 }
 
 /// The signals that are heard.
@@ -195,13 +195,15 @@ pub(crate) async fn run(
         start::certified(&config)?;
     }
     let turn = match config.cluster() {
-        Some(Cluster::Nodes(socket)) => match turn::wait(&config, &socket, &mut signals).await? {
-            Some(turn) => {
-                config = start::newest(config, &path);
-                Some(turn)
+        Some(Cluster::Nodes(socket)) => {
+            match standby::wait(&config, &socket, &mut signals).await? {
+                Some(turn) => {
+                    config = start::newest(config, &path);
+                    Some(turn)
+                }
+                None => return Ok(After::Exit(ExitCode::SUCCESS)),
             }
-            None => return Ok(After::Exit(ExitCode::SUCCESS)),
-        },
+        }
         Some(Cluster::Pacemaker { follows: true }) => {
             return follow::run(config, path, stop_command, signals).await;
         }
@@ -219,7 +221,7 @@ pub(crate) async fn run(
 }
 
 /// Comes back when the turn has ended, if there is one.
-async fn over(turn: &mut Option<turn::Acting>) -> End {
+async fn over(turn: &mut Option<standby::Acting>) -> End {
     let Some(turn) = turn else { return std::future::pending().await };
     let Some(at) = turn.ends_at else {
         return End::Moved((&mut turn.ended).await.unwrap_or_default());
@@ -281,7 +283,7 @@ impl Agent {
                 heard = signals.next() => match heard {
                     // Another node goes on, with the tickets.
                     Heard::End if self.turn.is_some() => {
-                        self.turn.iter_mut().for_each(turn::Acting::end_soon);
+                        self.turn.iter_mut().for_each(standby::Acting::end_soon);
                     }
                     Heard::End if self.leave_by.is_some() => return End::AtOnce { asked: false },
                     Heard::End => self.begin_leaving(),
@@ -337,7 +339,7 @@ impl Agent {
                 self.shared.tell_changed();
             }
             MemberEvent::Alarm(alarm) => self.member_alarm(&alarm),
-            MemberEvent::DocketReplaced => self.docket_replaced().await,
+            MemberEvent::RegistryReplaced => self.registry_replaced().await,
             MemberEvent::SwitchOff { site, sessions } => self.switch_off(site, sessions),
             MemberEvent::Reconfigured => {
                 self.follow_timing().await;

@@ -12,7 +12,7 @@ use crate::config::TicketConfig;
 use crate::limits::GATHER;
 use crate::runner::{RunnerEvent, RunnerOrder, now};
 use crate::shared::{Blocked, Unreached, names_of};
-use crate::told::Told;
+use crate::start_report::StartReport;
 
 impl Agent {
     /// One order. The ticket's name is looked up when this agent has not met it yet.
@@ -88,7 +88,7 @@ impl Agent {
             return name.clone();
         }
         let read = self.shared.member.read(move |m, _| {
-            m.docket().and_then(|d| d.ticket(ticket)).map(|t| t.name.to_string())
+            m.registry().and_then(|d| d.ticket(ticket)).map(|t| t.name.to_string())
         });
         match read.await.flatten() {
             Some(name) => {
@@ -154,7 +154,7 @@ impl Agent {
                 if unblocked {
                     self.report_readiness();
                 }
-                self.tell_result(ticket, &Told { term, result: Ok(took) });
+                self.tell_result(ticket, &StartReport { term, result: Ok(took) });
             }
             RunnerEvent::StartFailed { ticket, term, why } => self.start_failed(ticket, term, &why),
             RunnerEvent::Stopped { ticket, term, took } => {
@@ -237,7 +237,7 @@ impl Agent {
         let read = self
             .shared
             .member
-            .read(|m, _| (m.docket().map(names_of), m.holder().and_then(Holder::session)));
+            .read(|m, _| (m.registry().map(names_of), m.holder().and_then(Holder::session)));
         let Some((names, session)) = read.await else { return };
         if let Some(names) = names {
             let known = names.iter().map(|(id, n)| (*id, n.clone())).collect();

@@ -1,6 +1,6 @@
 //! Other sites' machines: switched off when no majority hears their site and a ticket waits for the proof.
 //!
-//! The member says when (`tierce_ticket::silence`), the fence devices of the file do it. The proof is for
+//! The member says when (`tierce_ticket::remote_fencing`), the fence devices of the file do it. The proof is for
 //! the whole site, so each machine is looked at twice: when all of them were seen off, none is left that
 //! could have switched another one on in between, and the second look would see one that was.
 

@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use tierce_gate::vip::Vip;
 use tierce_ticket::command::{AttributeScope, Command, Outcome};
-use tierce_ticket::docket::Docket;
 use tierce_ticket::ids::{LogIndex, MemberName, TicketId};
+use tierce_ticket::registry::Registry;
 use tierce_trace::Redactor;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -22,7 +22,7 @@ use crate::limits::{LOOK_AROUND, MAX_CONCERNS, OWN_COMMANDS, PUBLISH_PAUSE};
 use crate::report::redactor;
 use crate::runner::Concern;
 use crate::shared::Shared;
-use crate::told::{ATTRIBUTE, Told};
+use crate::start_report::{ATTRIBUTE, StartReport};
 use crate::view::Scene;
 
 /// The values that this site's attributes should have.
@@ -44,7 +44,7 @@ pub(super) async fn publish(shared: Arc<Shared>) {
         let _ = timeout(LOOK_AROUND, shared.health_changed.notified()).await;
         let read = shared
             .member
-            .read(|m, now| (Facts::beside_tickets(m, now), m.docket().map(Docket::applied)));
+            .read(|m, now| (Facts::beside_tickets(m, now), m.registry().map(Registry::applied)));
         let Some((facts, applied)) = read.await else { return };
         let Some(applied) = applied.filter(|_| facts.quorate()) else { continue };
         let looked = Instant::now();
@@ -61,7 +61,7 @@ pub(super) async fn publish(shared: Arc<Shared>) {
         let (wanted, agent) = (now.1.clone(), shared.clone());
         let read = shared.member.read(move |m, _| {
             let started = |id| agent.state().told.get(&id).cloned();
-            Some(changes(m.docket()?, &agent.name, &wanted, started))
+            Some(changes(m.registry()?, &agent.name, &wanted, started))
         });
         let Some(Some(changes)) = read.await else { continue };
         settled = changes.is_empty().then_some(now);
@@ -102,26 +102,26 @@ fn wanted(scene: &Scene, mut secrets: Redactor) -> Wanted {
 }
 
 fn changes(
-    docket: &Docket,
+    registry: &Registry,
     me: &MemberName,
     wanted: &Wanted,
-    started: impl Fn(TicketId) -> Option<Told>,
+    started: impl Fn(TicketId) -> Option<StartReport>,
 ) -> Vec<Command> {
     let mut changes = Vec::new();
     for (name, value) in &wanted.site {
-        let mut all = docket.site(me).into_iter().flat_map(|site| &site.attributes);
+        let mut all = registry.site(me).into_iter().flat_map(|site| &site.attributes);
         if all.find(|(other, _)| other.as_str() == name).map(|(_, value)| value) != value.as_ref() {
             changes.extend(set(AttributeScope::Site(me.clone()), name, value.clone()));
         }
     }
-    for t in docket.tickets() {
+    for t in registry.tickets() {
         let scope = || AttributeScope::TicketAt(t.name.clone(), me.clone());
         let fault = wanted.faults.get(t.name.as_str());
         if attribute(t, me, FAULT) != fault.map(String::as_str) {
             changes.extend(set(scope(), FAULT, fault.cloned()));
         }
         // A start that worked replaces the record of one that failed.
-        if Told::by(t, me).is_some_and(|told| told.result.is_err())
+        if StartReport::by(t, me).is_some_and(|told| told.result.is_err())
             && let Some(told) = started(t.id).filter(|told| told.result.is_ok())
         {
             changes.extend(set(scope(), ATTRIBUTE, Some(told.write())));

@@ -30,7 +30,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::turn::Turn;
+use super::standby::Turn;
 use super::{Agent, Heard, Signals};
 use crate::config::{Cluster, Config, Level, check};
 use crate::control::answer::{code, error};

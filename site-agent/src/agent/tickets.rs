@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tierce_ticket::command::{Command, Outcome, RefusalCode};
-use tierce_ticket::docket::Docket;
 use tierce_ticket::entry::Policy;
 use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_ticket::member::{Input, Member, MemberSettings as Settings, Standing};
+use tierce_ticket::registry::Registry;
 use tierce_ticket::timing::Timing;
 use tokio::task::JoinSet;
 
@@ -33,10 +33,10 @@ struct Differences {
     timing: Option<Timing>,
 }
 
-fn compare(docket: &Docket, file: Vec<(TicketName, Policy)>) -> Differences {
+fn compare(registry: &Registry, file: Vec<(TicketName, Policy)>) -> Differences {
     let mut d = Differences { missing: Vec::new(), differing: Vec::new(), timing: None };
     for (name, policy) in file {
-        match docket.ticket_named(&name) {
+        match registry.ticket_named(&name) {
             None => d.missing.push((name, policy)),
             Some(t) if t.policy != policy => d.differing.push(name),
             Some(_) => {}
@@ -150,30 +150,30 @@ async fn differences(shared: &Arc<Shared>) -> Option<Differences> {
     let (config, me) = (shared.config(), shared.name.clone());
     let (file, timing) = (config.policies(), config.timing());
     let asked = shared.member.read(move |m, _| {
-        let first = m.docket().is_some_and(|d| d.site_names().first() == Some(&me));
+        let first = m.registry().is_some_and(|d| d.site_names().first() == Some(&me));
         first && *m.standing() == Standing::TakingPart && m.leader().is_some()
     });
     if asked.await != Some(true) {
         return None;
     }
-    // An old docket would lack tickets that exist, and their policy would be set back.
+    // An old registry would lack tickets that exist, and their policy would be set back.
     if !matches!(shared.member.command(Command::Read).await, Outcome::Done { .. }) {
         return None;
     }
     let compared = shared.member.read(move |m, _| {
-        let docket = m.docket()?;
+        let registry = m.registry()?;
         let in_force = m.ledger()?.configuration().0.timing;
-        let timing = Some(timing).filter(|timing| *timing != in_force && equal_files(m, docket));
-        Some(Differences { timing, ..compare(docket, file) })
+        let timing = Some(timing).filter(|timing| *timing != in_force && equal_files(m, registry));
+        Some(Differences { timing, ..compare(registry, file) })
     });
     compared.await.flatten()
 }
 
 /// Whether all sites are there, with files that say the same.
-fn equal_files(member: &Member, docket: &Docket) -> bool {
+fn equal_files(member: &Member, registry: &Registry) -> bool {
     let Settings { name, digest, .. } = member.settings();
     let same = |site: &MemberName| member.peer_hello(site).is_some_and(|h| h.digest == *digest);
-    docket.site_names().iter().all(|site| site == name || same(site))
+    registry.site_names().iter().all(|site| site == name || same(site))
 }
 
 /// False: the outcome is unknown, look again.

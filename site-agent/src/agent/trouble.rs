@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::{Agent, set_attribute};
 use crate::health::{FAULT, Fault};
 use crate::limits::{DUMPS_WAITING, MEMBER_ANSWERS, TELL_ATTEMPTS};
-use crate::told::{ATTRIBUTE, Told};
+use crate::start_report::{ATTRIBUTE, StartReport};
 
 /// Copies the recorder one time after another: troubles come in crowds, and threads of their own
 /// would take more memory than all the rest.
@@ -59,7 +59,7 @@ impl Agent {
     // ----- results of grants that people asked for -----------------------------------------------
 
     /// Remembers what became of a grant, and tells the cluster when somebody may wait for it.
-    pub(super) fn tell_result(&mut self, ticket: TicketId, told: &Told) {
+    pub(super) fn tell_result(&mut self, ticket: TicketId, told: &StartReport) {
         self.shared.state().told.insert(ticket, told.clone());
         // A failure is told in any case: other sites show it.
         if self.owed.get(&ticket) != Some(&told.term) && told.result.is_ok() {

@@ -108,7 +108,8 @@ impl Uplink {
         loop {
             self.lost().await;
             let freezes = member.read(|m, _| {
-                m.docket().is_some_and(|d| d.tickets().any(|t| t.policy.loss == LossPolicy::Freeze))
+                m.registry()
+                    .is_some_and(|d| d.tickets().any(|t| t.policy.loss == LossPolicy::Freeze))
             });
             if freezes.await == Some(false) && self.has_successor().await == Some(true) {
                 return CUT_OFF.to_owned();

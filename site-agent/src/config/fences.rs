@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tierce_fencing::{Device, FencingError, Level, Target};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::ids::MemberName;
-use tierce_ticket::silence::SwitchOff;
+use tierce_ticket::remote_fencing::SwitchOff;
 
 use super::check::{Checker, Level as Severity};
 use super::place::nearest;

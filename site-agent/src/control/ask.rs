@@ -27,9 +27,9 @@ use crate::facts::{Eligibility, Facts};
 use crate::limits::{LOOK_AROUND, PUBLISH_PAUSE};
 use crate::limits::{MAX_HISTORY, PROGRESS_EVERY};
 use crate::shared::{LoopRequest, Shared};
-use crate::told::{ATTRIBUTE, Told};
+use crate::start_report::{ATTRIBUTE, StartReport};
 use crate::view::Scene;
-use crate::view::words::ms;
+use crate::view::format::ms;
 
 type Answer = Result<Reply, Failure>;
 
@@ -150,7 +150,7 @@ impl Client<'_> {
                 let read = self
                     .shared
                     .member
-                    .read(move |m, _| m.steward().and_then(|s| s.readiness_of(&to).cloned()));
+                    .read(move |m, _| m.failover().and_then(|s| s.readiness_of(&to).cloned()));
                 read.await.flatten()
             }
             None => None,
@@ -191,7 +191,7 @@ impl Client<'_> {
                 _ = every.tick() => {
                     let text = format!(
                         "waiting for the ledger's decision, for {} at the most",
-                        crate::view::words::about(tierce_ticket::limits::COMMAND_WAIT)
+                        crate::view::format::about(tierce_ticket::limits::COMMAND_WAIT)
                     );
                     let _ = self.progress.send(Reply::Progress { text }).await;
                 }
@@ -235,7 +235,7 @@ impl Client<'_> {
         loop {
             let (asked, site) = (n.clone(), to.clone());
             let read = self.shared.member.read(move |m, _| {
-                abilities::nothing_to_run(m.docket()?, m.docket()?.ticket_named(&asked)?, &site)
+                abilities::nothing_to_run(m.registry()?, m.registry()?.ticket_named(&asked)?, &site)
             });
             let Some(why) = read.await.flatten() else { return Ok(()) };
             // The site may have got its resources just now, and not have published that yet.
@@ -260,7 +260,7 @@ impl Client<'_> {
     async fn held_by(&self, n: &TicketName) -> Option<(MemberName, Term)> {
         let asked = n.clone();
         let read = self.shared.member.read(move |m, _| {
-            let t = m.docket().and_then(|d| d.ticket_named(&asked));
+            let t = m.registry().and_then(|d| d.ticket_named(&asked));
             t.and_then(|t| t.holder()).map(|(_, site, term)| (site.clone(), term))
         });
         read.await.flatten()
@@ -291,7 +291,7 @@ impl Client<'_> {
         };
         let mut steps = Vec::new();
         for site in &scene.facts.sites() {
-            if Told::by(t, site).is_some_and(|told| told.result.is_err()) {
+            if StartReport::by(t, site).is_some_and(|told| told.result.is_err()) {
                 let scope = AttributeScope::TicketAt(n.clone(), site.clone());
                 let text = format!("{site} may start {n} again");
                 steps.extend(set_attribute(scope, ATTRIBUTE, None).map(|command| (command, text)));
@@ -299,7 +299,7 @@ impl Client<'_> {
         }
         if let Some(site) = t.diverged() {
             let scope = AttributeScope::TicketAt(n.clone(), site.clone());
-            let command = set_attribute(scope, tierce_ticket::docket::Ticket::DIVERGED, None);
+            let command = set_attribute(scope, tierce_ticket::registry::Ticket::DIVERGED, None);
             steps.extend(command.map(|c| (c, format!("the data of {n} counts as checked"))));
         }
         if steps.is_empty() || t.hold.is_some() {
@@ -319,7 +319,7 @@ impl Client<'_> {
     async fn set_ticket(&self, n: TicketName, view: &PolicyView) -> Answer {
         let asked = n.clone();
         let read = self.shared.member.read(move |m, _| {
-            let d = m.docket();
+            let d = m.registry();
             let old = d.and_then(|d| d.ticket_named(&asked)).map(|t| t.policy.clone());
             (old, d.map(|d| d.configuration().timing))
         });
@@ -515,7 +515,7 @@ fn busy() -> Failure {
 }
 
 fn no_such(scene: &Scene, n: &str) -> Failure {
-    let (quorate, known) = (scene.facts.quorate(), scene.facts.docket.is_some());
+    let (quorate, known) = (scene.facts.quorate(), scene.facts.registry.is_some());
     if !quorate && !known {
         let why = scene.facts.why_not_quorate();
         let safer = "ask a member that reaches a majority";

@@ -2,13 +2,13 @@
 //!
 //! "Done" is said when it is done: the ledger decided *and*, where a site was granted the ticket,
 //! its resources run there. For this site the runner says so; for another one its agent tells in an
-//! attribute (see [`crate::told`]). When the wait ends first, the client hears what was reached and
+//! attribute (see [`crate::start_report`]). When the wait ends first, the client hears what was reached and
 //! gets no zero: booth's `grant` that returned 0 minutes before the real grant must not come back.
 
 use std::time::Duration;
 
-use tierce_ticket::docket::{Holding, Ticket};
 use tierce_ticket::ids::{LogIndex, MemberName, Term, TicketName};
+use tierce_ticket::registry::{Holding, Ticket};
 use tierce_wire::control::Reply;
 use tierce_wire::finding::Cause;
 use tokio::sync::mpsc;
@@ -19,8 +19,8 @@ use crate::facts::TicketFacts;
 use crate::health::Fault;
 use crate::limits::{LOOK_AROUND, MAX_WAIT, PROGRESS_EVERY, REACH_WAIT};
 use crate::shared::Shared;
-use crate::told::Told;
-use crate::view::words::{about, ms};
+use crate::start_report::StartReport;
+use crate::view::format::{about, ms};
 
 /// What a client waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,12 +144,12 @@ fn safer(code: u8, name: &TicketName) -> String {
 }
 
 /// What is known of the resources at the goal's site.
-fn told_of(shared: &Shared, t: &Ticket, goal: &Goal) -> Option<Told> {
+fn told_of(shared: &Shared, t: &Ticket, goal: &Goal) -> Option<StartReport> {
     let Goal::Runs { to, .. } = goal else { return None };
     if *to == shared.name {
         return shared.state().told.get(&t.id).cloned();
     }
-    Told::by(t, to)
+    StartReport::by(t, to)
 }
 
 /// Why the holder does not give the ticket up, if its stop has failed and nothing will end it.
@@ -171,7 +171,7 @@ async fn hidden(shared: &Shared, facts: &TicketFacts, goal: &Goal) -> Option<Str
     Some(format!("{} runs at {to}, but clients cannot reach it: {why}", t.name))
 }
 
-fn step(facts: &TicketFacts, goal: &Goal, name: &TicketName, told: Option<&Told>) -> Step {
+fn step(facts: &TicketFacts, goal: &Goal, name: &TicketName, told: Option<&StartReport>) -> Step {
     if !facts.quorate {
         return Step::Wait(format!("the outcome cannot be seen here: {}", facts.why_not));
     }
@@ -193,10 +193,10 @@ fn step_runs(
     to: &MemberName,
     index: LogIndex,
     facts: &TicketFacts,
-    told: Option<&Told>,
+    told: Option<&StartReport>,
 ) -> Step {
     let name = &t.name;
-    if let Some(Told { term, result: Err(why) }) = told
+    if let Some(StartReport { term, result: Err(why) }) = told
         && term.index() >= index
     {
         return over(
@@ -282,9 +282,9 @@ fn step_free(t: &Ticket, asked: Option<Term>) -> Step {
 mod tests {
     use std::collections::{BTreeMap, VecDeque};
 
-    use tierce_ticket::docket::{FreeBecause, Handover};
     use tierce_ticket::entry::{LossPolicy, Mode, Policy, Proof, Regrant};
     use tierce_ticket::ids::{SessionId, TicketId};
+    use tierce_ticket::registry::{FreeBecause, Handover};
 
     use super::*;
 
@@ -345,7 +345,7 @@ mod tests {
         )
     }
 
-    fn at(facts: &TicketFacts, goal: &Goal, told: Option<&Told>) -> Step {
+    fn at(facts: &TicketFacts, goal: &Goal, told: Option<&StartReport>) -> Step {
         step(facts, goal, &"web".parse().unwrap(), told)
     }
 
@@ -356,12 +356,12 @@ mod tests {
         assert!(wait(at(&held("paris", 5, Some("rome")), &goal, None)));
         assert!(wait(at(&free(true, 5), &goal, None)));
         assert!(wait(at(&held("rome", 12, None), &goal, None)));
-        let old = Told { term: Term(3), result: Ok(Duration::ZERO) };
+        let old = StartReport { term: Term(3), result: Ok(Duration::ZERO) };
         assert!(wait(at(&held("rome", 12, None), &goal, Some(&old))), "an older start counted");
-        let now = Told { term: Term(12), result: Ok(Duration::ZERO) };
+        let now = StartReport { term: Term(12), result: Ok(Duration::ZERO) };
         let done = at(&held("rome", 12, None), &goal, Some(&now));
         assert!(matches!(done, Step::Reached { term: Some(Term(12)), .. }), "{done:?}");
-        let failed = Told { term: Term(12), result: Err("exit 1".to_owned()) };
+        let failed = StartReport { term: Term(12), result: Err("exit 1".to_owned()) };
         let step = at(&held("rome", 12, None), &goal, Some(&failed));
         assert!(matches!(step, Step::Over { code: code::ERROR, .. }), "{step:?}");
     }

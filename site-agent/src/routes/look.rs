@@ -9,8 +9,8 @@ use tierce_ospf::{NeighbourState, SpeakerStatus as OspfStatus};
 use tierce_routers::{Finding, Grade, Proof, Router};
 use tierce_wire::control::{RouteFinding, RoutePeer, RouteView};
 
-use super::way::{Through, Way};
-use super::{Voice, ipv4, text};
+use super::speakers::{SpeakerSettings, Through};
+use super::{Announcer, ipv4, text};
 use crate::config::RouteConfig;
 use crate::runner::limits::BGP_HOLD;
 
@@ -67,21 +67,21 @@ pub fn kernel_lease() -> RouteFinding {
 }
 
 /// What is known of a route without asking anybody.
-pub(super) fn view(route: &RouteConfig, voice: Option<&Voice>) -> RouteView {
+pub(super) fn view(route: &RouteConfig, announcer: Option<&Announcer>) -> RouteView {
     let mut view = empty(route);
     let prefix = match route.prefix() {
         Ok(prefix) => prefix,
         Err(why) => return RouteView { findings: vec![bad(why)], ..view },
     };
-    match voice {
-        Some(Voice::Bgp { speakers, .. }) => {
+    match announcer {
+        Some(Announcer::Bgp { speakers, .. }) => {
             for (peer, status) in speakers.status() {
                 view.findings.extend(bgp_findings(&status));
                 view.peers.push(bgp_peer(&peer.to_string(), prefix, &status));
             }
         }
-        Some(Voice::Ospf(speaker)) => ospf(&mut view, prefix, &speaker.status().borrow()),
-        Some(Voice::Daemon(daemon)) => {
+        Some(Announcer::Ospf(speaker)) => ospf(&mut view, prefix, &speaker.status().borrow()),
+        Some(Announcer::Daemon(daemon)) => {
             let seen = daemon.seen();
             view.findings.extend(seen.trouble.iter().map(bad));
             view.findings.extend(seen.findings.get(&prefix).into_iter().flatten().map(graded));
@@ -173,10 +173,10 @@ pub(super) fn lines(route: &RouteConfig, view: &RouteView) -> Vec<String> {
 pub async fn look_before(route: &RouteConfig, patience: Duration) -> RouteView {
     let mut view = empty(route);
     let until = Instant::now() + patience;
-    let tried = match (route.prefix(), route.way()) {
+    let tried = match (route.prefix(), route.speaker_settings()) {
         (Err(why), _) => Err(why),
         (_, Err(fault)) => Err(fault.to_string()),
-        (Ok(prefix), Ok(Way::Bgp { speakers, .. })) => {
+        (Ok(prefix), Ok(SpeakerSettings::Bgp { speakers, .. })) => {
             for config in speakers {
                 let findings = tierce_bgp::preflight(&config, prefix, until).await;
                 let up = findings.iter().any(|f| matches!(f, tierce_bgp::Finding::Ready { .. }));
@@ -196,8 +196,10 @@ pub async fn look_before(route: &RouteConfig, patience: Duration) -> RouteView {
             }
             Ok(())
         }
-        (Ok(prefix), Ok(Way::Ospf(config))) => look_at_area(&mut view, prefix, config, until).await,
-        (Ok(prefix), Ok(Way::Daemon(through))) => {
+        (Ok(prefix), Ok(SpeakerSettings::Ospf(config))) => {
+            look_at_area(&mut view, prefix, config, until).await
+        }
+        (Ok(prefix), Ok(SpeakerSettings::Daemon(through))) => {
             look_at_daemon(&mut view, prefix, &through, until).await
         }
     };
@@ -244,6 +246,6 @@ async fn look_at_daemon(
 pub fn needed_config(route: &RouteConfig) -> Option<Result<String, String>> {
     let RouteConfig::Router(router) = route else { return None };
     Some(route.prefix().and_then(|prefix| {
-        router.way().map(|through| through.daemon.needed_config(prefix)).map_err(text)
+        router.speaker_settings().map(|through| through.daemon.needed_config(prefix)).map_err(text)
     }))
 }

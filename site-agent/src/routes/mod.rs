@@ -9,16 +9,16 @@
 //! drop the route at once; a daemon goes on announcing. Neither is what keeps two sites apart: that
 //! is the gate, and the newer term, which overrules the older one by itself.
 //!
-//! - `way`: a ticket's settings as the speakers take them.
-//! - `driven`: keeps a daemon at what is wanted.
+//! - `speakers`: a ticket's settings as the speakers take them.
+//! - `daemon_route`: keeps a daemon at what is wanted.
 //! - `look`: what an operator sees of a route, and the test before a ticket depends on it.
 //!
 //! Invariant: *one session*: tickets whose settings differ in the prefix alone share a speaker, since a
 //! router takes one session from a host.
 
-mod driven;
+mod daemon_route;
 mod look;
-mod way;
+mod speakers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,32 +28,32 @@ use tierce_ticket::ids::Term;
 use tierce_wire::control::RouteView;
 
 pub use look::{kernel_lease, look_before, needed_config};
-pub use way::Fault;
+pub use speakers::Fault;
 
 use crate::config::RouteConfig;
-use driven::Driven;
-use way::Way;
+use daemon_route::DaemonRoute;
+use speakers::SpeakerSettings;
 
 /// What announces.
-enum Voice {
+enum Announcer {
     Bgp { speakers: Speakers, standby: bool },
     Ospf(Ospf),
-    Daemon(Driven),
+    Daemon(DaemonRoute),
 }
 
 /// All routes of this node.
 #[derive(Default)]
-pub(crate) struct Routes(BTreeMap<String, Voice>);
+pub(crate) struct Routes(BTreeMap<String, Announcer>);
 
 impl Routes {
     /// Opens what announces the route, and shows the site as a standby where that is wanted.
     pub(crate) fn prepare(&mut self, route: &RouteConfig) -> Result<(), String> {
         let prefix = route.prefix()?;
-        match self.voice(route)? {
-            Voice::Bgp { speakers, standby: true } => speakers.standby(prefix).map_err(text),
-            Voice::Bgp { .. } => Ok(()),
-            Voice::Ospf(_) => ipv4(prefix).map(drop),
-            Voice::Daemon(daemon) => {
+        match self.announcer(route)? {
+            Announcer::Bgp { speakers, standby: true } => speakers.standby(prefix).map_err(text),
+            Announcer::Bgp { .. } => Ok(()),
+            Announcer::Ospf(_) => ipv4(prefix).map(drop),
+            Announcer::Daemon(daemon) => {
                 daemon.know(prefix);
                 Ok(())
             }
@@ -63,25 +63,25 @@ impl Routes {
     /// Announces a route with a term, or gives it another term in place.
     pub(crate) fn announce(&mut self, route: &RouteConfig, term: Term) -> Result<(), String> {
         let prefix = route.prefix()?;
-        match self.voice(route)? {
-            Voice::Bgp { speakers, .. } => {
+        match self.announcer(route)? {
+            Announcer::Bgp { speakers, .. } => {
                 speakers.announce(prefix, tierce_bgp::Term(term.0)).map_err(text)
             }
-            Voice::Ospf(speaker) => {
+            Announcer::Ospf(speaker) => {
                 speaker.announce(ipv4(prefix)?, tierce_ospf::Term(term.0)).map_err(text)
             }
-            Voice::Daemon(daemon) => daemon.announce(prefix, term),
+            Announcer::Daemon(daemon) => daemon.announce(prefix, term),
         }
     }
 
     /// Takes a route away. Safety does not need it: a newer term overrules.
     pub(crate) fn withdraw(&mut self, route: &RouteConfig) -> Result<(), String> {
         let prefix = route.prefix()?;
-        match self.voice(route)? {
-            Voice::Bgp { speakers, standby: true } => speakers.standby(prefix).map_err(text),
-            Voice::Bgp { speakers, .. } => speakers.withdraw(prefix).map_err(text),
-            Voice::Ospf(speaker) => speaker.withdraw(ipv4(prefix)?).map_err(text),
-            Voice::Daemon(daemon) => {
+        match self.announcer(route)? {
+            Announcer::Bgp { speakers, standby: true } => speakers.standby(prefix).map_err(text),
+            Announcer::Bgp { speakers, .. } => speakers.withdraw(prefix).map_err(text),
+            Announcer::Ospf(speaker) => speaker.withdraw(ipv4(prefix)?).map_err(text),
+            Announcer::Daemon(daemon) => {
                 daemon.withdraw(prefix);
                 Ok(())
             }
@@ -92,15 +92,16 @@ impl Routes {
     /// ends the sessions that serve none. A router would refuse the new ones beside them.
     pub(crate) fn leave(&mut self, gone: &[RouteConfig], used: &[&RouteConfig]) {
         for route in gone.iter().filter(|route| !used.contains(route)) {
-            let (Some(voice), Ok(prefix)) = (self.0.get(&route.speaker()), route.prefix()) else {
+            let (Some(announcer), Ok(prefix)) = (self.0.get(&route.speaker()), route.prefix())
+            else {
                 continue;
             };
-            let left = match voice {
-                Voice::Bgp { speakers, .. } => speakers.withdraw(prefix).map_err(text),
-                Voice::Ospf(speaker) => {
+            let left = match announcer {
+                Announcer::Bgp { speakers, .. } => speakers.withdraw(prefix).map_err(text),
+                Announcer::Ospf(speaker) => {
                     ipv4(prefix).and_then(|prefix| speaker.withdraw(prefix).map_err(text))
                 }
-                Voice::Daemon(daemon) => {
+                Announcer::Daemon(daemon) => {
                     daemon.withdraw(prefix);
                     Ok(())
                 }
@@ -125,28 +126,32 @@ impl Routes {
 
     /// Ends the sessions in order. What a daemon announces stays, as its process does.
     pub(crate) async fn end(&mut self) {
-        for (_, voice) in std::mem::take(&mut self.0) {
-            match voice {
-                Voice::Bgp { speakers, .. } => speakers.shutdown("tierce: the agent ends").await,
-                Voice::Ospf(speaker) => speaker.shutdown().await,
-                Voice::Daemon(_) => {}
+        for (_, announcer) in std::mem::take(&mut self.0) {
+            match announcer {
+                Announcer::Bgp { speakers, .. } => {
+                    speakers.shutdown("tierce: the agent ends").await;
+                }
+                Announcer::Ospf(speaker) => speaker.shutdown().await,
+                Announcer::Daemon(_) => {}
             }
         }
     }
 
-    fn voice(&mut self, route: &RouteConfig) -> Result<&Voice, String> {
+    fn announcer(&mut self, route: &RouteConfig) -> Result<&Announcer, String> {
         let key = route.speaker();
         if !self.0.contains_key(&key) {
-            let voice = match route.way().map_err(text)? {
-                Way::Bgp { speakers, standby } => {
-                    Voice::Bgp { speakers: Speakers::spawn(speakers).map_err(text)?, standby }
+            let announcer = match route.speaker_settings().map_err(text)? {
+                SpeakerSettings::Bgp { speakers, standby } => {
+                    Announcer::Bgp { speakers: Speakers::spawn(speakers).map_err(text)?, standby }
                 }
-                Way::Ospf(config) => {
-                    Voice::Ospf(tierce_ospf::Speaker::spawn(config).map_err(text)?)
+                SpeakerSettings::Ospf(config) => {
+                    Announcer::Ospf(tierce_ospf::Speaker::spawn(config).map_err(text)?)
                 }
-                Way::Daemon(settings) => Voice::Daemon(Driven::spawn(settings)),
+                SpeakerSettings::Daemon(settings) => {
+                    Announcer::Daemon(DaemonRoute::spawn(settings))
+                }
             };
-            self.0.insert(key.clone(), voice);
+            self.0.insert(key.clone(), announcer);
         }
         self.0.get(&key).ok_or_else(|| "nothing announces it".to_owned())
     }

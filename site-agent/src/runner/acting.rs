@@ -1,4 +1,4 @@
-//! Carries out what the machines want: actions, doors, names, and what the agent is told.
+//! Carries out what the machines want: actions, endpoints, names, and what the agent is told.
 
 use std::mem::discriminant;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tierce_ticket::time::HolderTime;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::doors::Doors;
+use super::endpoints::Endpoints;
 use super::limits::{
     DNS_FOLLOW, DNS_RETRY, DNS_TIMEOUT, LOCK_WAIT, MAX_EVENTS, MAX_NOTES, SETTLED,
 };
@@ -47,10 +47,10 @@ impl Service {
             Effect::Shut { serial } => {
                 self.forget_names(index);
                 self.full[index].announce.clear();
-                let outcome = self.doors.shut(&self.full[index].setting);
+                let outcome = self.endpoints.shut(&self.full[index].setting);
                 self.step(now, index, Input::Shut { serial, outcome });
             }
-            Effect::Withdraw => self.doors.withdraw(&self.full[index].setting),
+            Effect::Withdraw => self.endpoints.withdraw(&self.full[index].setting),
             Effect::Arm(term) => {
                 let full = &self.full[index];
                 if let Some(id) = full.id {
@@ -160,24 +160,27 @@ impl Service {
         words
     }
 
-    // ---- doors and names ----------------------------------------------------------------------
+    // ---- endpoints and names ----------------------------------------------------------------------
 
     fn open(&mut self, now: HolderTime, index: usize, serial: u64, term: Term) {
         let ready = self.full[index].dns.ready.take();
         self.forget_names(index);
         self.full[index].dns.ready = ready;
-        let until = self.door_deadline(index);
+        let until = self.endpoint_deadline(index);
         let setting = &self.full[index].setting;
-        let names = self.doors.open(setting, term, until).and_then(|()| self.doors.names(setting));
+        let names =
+            self.endpoints.open(setting, term, until).and_then(|()| self.endpoints.names(setting));
         match names {
             Ok(Some(_)) => {
-                self.full[index].announce = Doors::announce_times(&self.full[index].setting, now);
+                self.full[index].announce =
+                    Endpoints::announce_times(&self.full[index].setting, now);
                 self.full[index].dns.opening = Some(serial);
                 self.full[index].dns.term = term;
                 self.write_names(index);
             }
             Ok(None) => {
-                self.full[index].announce = Doors::announce_times(&self.full[index].setting, now);
+                self.full[index].announce =
+                    Endpoints::announce_times(&self.full[index].setting, now);
                 self.step(now, index, Input::Opened { serial, outcome: Ok(()) });
             }
             Err(why) => self.step(now, index, Input::Opened { serial, outcome: Err(why) }),
@@ -185,13 +188,13 @@ impl Service {
     }
 
     /// While the resources start there is time to connect to the name server and to read the
-    /// fence; when the doors open one round trip is left.
+    /// fence; when the endpoints open one round trip is left.
     fn ready_names(&mut self, index: usize) {
         let full = &self.full[index];
         if full.dns.ready.is_some() || full.machine.open() {
             return;
         }
-        let Ok(Some(mut names)) = self.doors.names(&full.setting) else { return };
+        let Ok(Some(mut names)) = self.endpoints.names(&full.setting) else { return };
         self.full[index].dns.ready = Some(tokio::spawn(async move {
             // What fails here is tried again, and told, when the names are written.
             let _ = names.connect(Instant::now() + DNS_TIMEOUT).await;
@@ -201,7 +204,7 @@ impl Service {
 
     pub(super) fn write_names(&mut self, index: usize) {
         let term = self.full[index].dns.term;
-        let Ok(Some(fresh)) = self.doors.names(&self.full[index].setting) else { return };
+        let Ok(Some(fresh)) = self.endpoints.names(&self.full[index].setting) else { return };
         let ready = self.full[index].dns.ready.take();
         let task = self.tasks.spawn(async move {
             let until = Instant::now() + DNS_TIMEOUT;
@@ -267,7 +270,7 @@ impl Service {
 
     /// The primary has the names; when the other authorities have them goes into the history.
     fn follow_names(&mut self, index: usize, term: Term) {
-        let Ok(Some(names)) = self.doors.names(&self.full[index].setting) else { return };
+        let Ok(Some(names)) = self.endpoints.names(&self.full[index].setting) else { return };
         let settings = names.settings().clone();
         if settings.verify.is_empty() {
             return;
@@ -391,7 +394,7 @@ impl Service {
                 break;
             }
         }
-        self.doors.shut_down().await;
+        self.endpoints.shut_down().await;
         self.guard.shut_down();
     }
 }

@@ -11,10 +11,10 @@
 //! | `machine` | one ticket as a state machine: what is next (core, no I/O) |
 //! | `readiness` | what handlers and the lag command add up to (core, no I/O) |
 //! | `service` | the loop: orders, results and time into the machines, their effects outward |
-//! | `acting` | carries the machines' effects out: actions, doors, names, what is told |
+//! | `acting` | carries the machines' effects out: actions, endpoints, names, what is told |
 //! | `watching` | checks, renewals, evidence of life: what is done without an order |
 //! | `guard` | the link to the node guard (L2) |
-//! | `doors` | kernel gate and address (L1), routes and DNS (L3, L4) |
+//! | `endpoints` | kernel gate and address (L1), routes and DNS (L3, L4) |
 //! | `cluster`, `pacemaker` | what the cluster of a site of many nodes is told |
 //! | `nodes` | what the nodes of a Pacemaker cluster are told that follow this one |
 //! | `watched` | looks what people do to a Pacemaker cluster by hand |
@@ -28,7 +28,7 @@
 mod acting;
 mod clock;
 mod cluster;
-mod doors;
+mod endpoints;
 mod guard;
 mod handler;
 pub mod limits;
@@ -60,7 +60,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 pub(crate) use clock::now;
 pub use cluster::cluster_faults;
-pub(crate) use doors::shut;
+pub(crate) use endpoints::shut;
 pub use settings::executor_settings;
 pub use stop_ticket::{StopTicketError, stop_ticket};
 
@@ -136,7 +136,7 @@ pub enum RunnerOrder {
 /// What the runner tells the agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RunnerEvent {
-    /// Everything of the ticket runs and its doors are open.
+    /// Everything of the ticket runs and its endpoints are open.
     Started {
         /// Which ticket.
         ticket: TicketId,
@@ -331,7 +331,7 @@ impl Runner {
         let mut service = service::Service::new(options, executor, mailbox, events, nodes);
         service.stop_config = stop_config;
         for address in gone {
-            service.doors.unguard(address);
+            service.endpoints.unguard(address);
         }
         tokio::spawn(service.run());
         Ok((handle, receiver))

@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
 use super::clock;
-use super::doors::Doors;
+use super::endpoints::Endpoints;
 use super::guard::{GuardLink, News};
 use super::limits::{MAX_HANDLERS, MAX_STOPS};
 use super::machine::{Input, Machine, Verdict};
@@ -162,7 +162,7 @@ pub(super) struct Service {
     /// Effects wait to be carried out.
     pub(super) touched: BTreeSet<usize>,
     pub(super) guard: GuardLink,
-    pub(super) doors: Doors,
+    pub(super) endpoints: Endpoints,
     pub(super) memory: Memory,
     pub(super) lease: Option<HolderTime>,
     pub(super) session: SessionId,
@@ -200,7 +200,7 @@ impl Service {
             data: config.data.clone(),
             stop_config: options.config_path.clone(),
             guard: GuardLink::new(config, &timing),
-            doors: Doors::new(&config.site),
+            endpoints: Endpoints::new(&config.site),
             executor,
             mailbox,
             events,
@@ -409,7 +409,7 @@ impl Service {
                 if let Some(index) = self.find(ticket, &name) {
                     self.full[index].own_deadline = Some(deadline);
                     self.guard.pin(ticket, deadline);
-                    self.renew_doors();
+                    self.renew_endpoints();
                 }
             }
             RunnerOrder::Session(session) => {
@@ -555,7 +555,7 @@ impl Service {
 
     fn add(&mut self, now: HolderTime, mut setting: Setting) {
         let read = setting.clone();
-        let forbidden = self.doors.prepare(&setting);
+        let forbidden = self.endpoints.prepare(&setting);
         setting.plan.forbidden = setting.plan.forbidden.take().or(forbidden);
         let index = self.full.len();
         let grace = self.grace.max(now);
@@ -591,13 +591,13 @@ impl Service {
         let address = full.setting.address.take().map(|address| address.ip);
         self.forget_names(index); // what is ready writes what the old settings say
         let others = self.full.iter().flat_map(|full| &full.setting.routes);
-        self.doors.leave(&gone, &others.chain(&setting.routes).collect::<Vec<_>>());
+        self.endpoints.leave(&gone, &others.chain(&setting.routes).collect::<Vec<_>>());
         let others = self.full.iter().filter_map(|full| full.setting.address.as_ref());
         let used = others.chain(&setting.address).any(|used| Some(used.ip) == address);
         if let Some(address) = address.filter(|_| !used) {
-            self.doors.unguard(address);
+            self.endpoints.unguard(address);
         }
-        let forbidden = self.doors.prepare(&setting);
+        let forbidden = self.endpoints.prepare(&setting);
         setting.plan.forbidden = setting.plan.forbidden.take().or(forbidden);
         let full = &mut self.full[index];
         full.machine.replace(setting.plan.clone());

@@ -133,7 +133,7 @@ impl Setting {
             forbidden = Some("loss-policy fence needs the node guard, which is off".to_owned());
         }
         let routes = ticket.routes();
-        let doors = ticket.has_endpoint();
+        let endpoints = ticket.has_endpoint();
         let dependents = !specs.is_empty() || ticket.address.is_some();
         // Tierce's own nodes have guards of their own; Pacemaker would go on for ever.
         let unwatched = matches!(cluster, Some(Cluster::Pacemaker { .. }));
@@ -152,7 +152,7 @@ impl Setting {
         }
         let plan = Plan {
             parts,
-            doors,
+            endpoints,
             guarded: guard && (dependents || unwatched) && loss != Loss::Freeze,
             forbidden,
             stop_budget,

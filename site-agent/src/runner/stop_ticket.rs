@@ -17,7 +17,7 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 use tokio::time::Instant;
 
-use super::doors::Doors;
+use super::endpoints::Endpoints;
 use super::limits::LOCK_WAIT;
 use super::machine::Action::Stop;
 use super::machine::Verdict;
@@ -72,11 +72,11 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<Duration, StopTi
         why,
     };
 
-    let mut doors = Doors::new(&config.site);
+    let mut endpoints = Endpoints::new(&config.site);
     // Only the node's own data plane: sessions and sockets of the agent are not ours to end.
     let local = Setting { routes: Vec::new(), dns: None, ..setting.clone() };
-    doors.prepare(&local);
-    let shut = doors.shut(&local);
+    endpoints.prepare(&local);
+    let shut = endpoints.shut(&local);
     let _turn = turn(&lock_path(&config.data, name), LOCK_WAIT).await;
 
     let mut env = Owner::of(config).marks(name);

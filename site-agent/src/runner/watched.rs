@@ -65,7 +65,7 @@ impl Watched {
     /// `since`: when this agent did something about it last.
     pub(super) fn idle(&self, setting: &Setting, since: HolderTime) -> Option<String> {
         let seen = self.look.tickets.get(&setting.name).filter(|_| self.begun > since)?;
-        if self.is_own() && !seen.used && !setting.plan.doors {
+        if self.is_own() && !seen.used && !setting.plan.endpoints {
             let name = &setting.name;
             let next = format!("tierce cluster tie RESOURCE --ticket {name}");
             return Some(format!("no resource depends on it{CURE}{next}"));

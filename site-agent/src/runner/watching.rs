@@ -50,7 +50,7 @@ impl Service {
         let before = full.announce.len();
         full.announce.retain(|at| now < *at);
         if full.announce.len() < before && full.machine.open() {
-            self.doors.announce(&self.full[index].setting);
+            self.endpoints.announce(&self.full[index].setting);
         }
         if self.full[index].dns.retry_at.is_some_and(|at| now >= at) {
             self.write_names(index);
@@ -80,22 +80,22 @@ impl Service {
         }
         self.lease = Some(deadline);
         self.guard.lease(deadline);
-        self.renew_doors();
+        self.renew_endpoints();
         self.prolong();
         self.memory.keep(deadline);
     }
 
-    pub(super) fn renew_doors(&mut self) {
+    pub(super) fn renew_endpoints(&mut self) {
         let open: Vec<(usize, HolderTime)> = (0..self.full.len())
             .filter(|index| self.full[*index].setting.address.is_some())
             .filter(|index| self.full[*index].machine.open())
-            .filter_map(|index| Some((index, self.door_deadline(index)?)))
+            .filter_map(|index| Some((index, self.endpoint_deadline(index)?)))
             .collect();
         if open.is_empty() {
             return;
         }
         let list: Vec<_> = open.iter().map(|(i, at)| (&self.full[*i].setting, *at)).collect();
-        self.doors.renew(&list);
+        self.endpoints.renew(&list);
     }
 
     /// The cluster of a site of many nodes hears until when it may run what depends on the tickets.
@@ -132,7 +132,7 @@ impl Service {
     /// When dependents of a ticket begin to stop (R14).
     pub(super) fn stop_at(&self, index: usize) -> HolderTime {
         let budget = self.full[index].setting.plan.stop_budget;
-        self.door_deadline(index).map_or_else(HolderTime::default, |at| at.minus(budget))
+        self.endpoint_deadline(index).map_or_else(HolderTime::default, |at| at.minus(budget))
     }
 
     /// From then until its lease ends.
@@ -140,8 +140,8 @@ impl Service {
         self.full[index].setting.plan.stop_budget + self.timing.watchdog_stretched()
     }
 
-    /// When the kernel shuts a ticket's doors by itself: with the last resort, before D.
-    pub(super) fn door_deadline(&self, index: usize) -> Option<HolderTime> {
+    /// When the kernel shuts a ticket's endpoints by itself: with the last resort, before D.
+    pub(super) fn endpoint_deadline(&self, index: usize) -> Option<HolderTime> {
         let deadline = self.full[index].own_deadline.or(self.lease)?;
         Some(deadline.minus(self.timing.watchdog_stretched()))
     }
@@ -275,7 +275,7 @@ impl Service {
             term: full.machine.term(),
             resources: full.machine.parts().iter().zip(&full.setting.specs).map(resource).collect(),
             protection: self.protection(index),
-            routes: self.doors.routes(&full.setting),
+            routes: self.endpoints.routes(&full.setting),
             names: full.dns.seen.clone(),
             name_error: full.dns.trouble.clone(),
             name_moves: full.setting.name_moves(),
@@ -295,7 +295,7 @@ impl Service {
         } else {
             lines.push("L0 agent timer".to_owned());
         }
-        lines.extend(self.doors.lines(&full.setting, full.machine.open()));
+        lines.extend(self.endpoints.lines(&full.setting, full.machine.open()));
         let resort = self.guard.resort();
         if full.setting.plan.guarded {
             match self.guard.missing() {

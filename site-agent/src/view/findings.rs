@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use tierce_ticket::docket::{FreeBecause, Hold, Holding, Ticket};
 use tierce_ticket::entry::{LossPolicy, Mode, Proof};
 use tierce_ticket::ids::{MemberName, Term};
+use tierce_ticket::registry::{FreeBecause, Hold, Holding, Ticket};
 use tierce_wire::finding::Severity::{Critical, Degraded, Unknown};
 use tierce_wire::finding::{Cause, Finding, Severity};
 
@@ -17,7 +17,7 @@ use crate::abilities;
 use crate::health::{CURE, FAULT, Fault, STANDBY, cure};
 use crate::limits::{CERTIFICATE_ENDS, MAX_CONCERNS};
 use crate::runner::Concern;
-use crate::told::Told;
+use crate::start_report::StartReport;
 
 const ADD_RESOURCES: &str = "add them to agent.toml, then: tierce config reload";
 const WATCH: &str = "wait: tierce status --watch";
@@ -41,7 +41,7 @@ fn of_data(t: &Ticket) -> Option<Finding> {
 
 /// Whether the ledger shows anything of a ticket that could be a finding.
 pub(crate) fn needs_a_look(t: &Ticket) -> bool {
-    let failed = |value: &str| Told::read(value).is_some_and(|told| told.result.is_err());
+    let failed = |value: &str| StartReport::read(value).is_some_and(|told| told.result.is_err());
     !matches!(t.holding, Holding::Held { handover: None, .. })
         || matches!(t.hold, Some(Hold::Operator(_)))
         || t.diverged().is_some()
@@ -136,7 +136,7 @@ impl Scene {
             (None, true) => Cause::NoHolder,
             (None, false) => Cause::NotGranted,
         };
-        let since = super::words::utc(t.since_ms / 1_000 * 1_000);
+        let since = super::format::utc(t.since_ms / 1_000 * 1_000);
         let text = format!("no site has run {name} since {since}: {}", line.because);
         Some(of(t, Critical, cause, text, line.next))
     }
@@ -175,16 +175,17 @@ impl Scene {
         let starting = fault.as_ref().is_some_and(|fault| fault.cause == Cause::Starting);
         let elsewhere = *site != self.facts.me;
         // The result of a start arrives before the fault is brought up to date.
-        let fault = match Told::by(t, site).filter(|told| told.term == term).map(|t| t.result) {
-            Some(Ok(_)) if starting && elsewhere => None,
-            Some(Err(why)) if starting || (elsewhere && fault.is_none()) => {
-                Some(Fault { term, cause: Cause::StartFailed, why })
-            }
-            _ if !elsewhere && self.run_of(t).is_some_and(|run| run.phase == "stopped") => {
-                Some(Fault { term, cause: Cause::Starting, why: "its lease".to_owned() })
-            }
-            _ => fault,
-        };
+        let fault =
+            match StartReport::by(t, site).filter(|told| told.term == term).map(|t| t.result) {
+                Some(Ok(_)) if starting && elsewhere => None,
+                Some(Err(why)) if starting || (elsewhere && fault.is_none()) => {
+                    Some(Fault { term, cause: Cause::StartFailed, why })
+                }
+                _ if !elsewhere && self.run_of(t).is_some_and(|run| run.phase == "stopped") => {
+                    Some(Fault { term, cause: Cause::Starting, why: "its lease".to_owned() })
+                }
+                _ => fault,
+            };
         let empty = || {
             let why = format!("{}{CURE}{}", self.nothing_to_run(t, site)?, ADD_RESOURCES);
             Some(Fault { term, cause: Cause::NotRunning, why })
@@ -193,7 +194,7 @@ impl Scene {
     }
 
     fn nothing_to_run(&self, t: &Ticket, site: &MemberName) -> Option<String> {
-        abilities::nothing_to_run(self.facts.docket.as_ref()?, t, site)
+        abilities::nothing_to_run(self.facts.registry.as_ref()?, t, site)
     }
 
     /// A site's fault with a ticket. What a site without a session has published is out of date.
@@ -276,7 +277,7 @@ impl Scene {
             let next = format!("at {site}: add the resources to agent.toml, or to the CIB");
             return Some(of(t, Degraded, Cause::StandbyUnfit, text, next));
         }
-        let (name, why) = (&t.name, Told::by(t, site)?.result.err()?);
+        let (name, why) = (&t.name, StartReport::by(t, site)?.result.err()?);
         let text = format!("{name} failed at {site} the last time: {why}");
         let next = format!("repair it, then: tierce tickets resume {name}");
         Some(of(t, Degraded, Cause::StandbyUnfit, text, next))
@@ -299,7 +300,7 @@ impl Scene {
             let text = format!("{name} has no automatic failover until there is a {lacks}");
             return finding(text, "add a member: tierce sites admit --help".to_owned());
         }
-        if abilities::lacks_fence(self.facts.docket.as_ref()?, t, holder) {
+        if abilities::lacks_fence(self.facts.registry.as_ref()?, t, holder) {
             let text = format!("{name} has no automatic failover: no site can switch {holder} off");
             let next = format!(
                 "add a [[fence]] for {holder}, or: tierce tickets set {name} --regrant lapse"
@@ -320,7 +321,7 @@ impl Scene {
     /// The best site that could take the ticket now and has no known fault.
     pub(super) fn fit_site(&self, t: &Ticket) -> Option<MemberName> {
         self.eligible_sites(t).into_iter().find(|site| {
-            let failed = Told::by(t, site).is_some_and(|told| told.result.is_err());
+            let failed = StartReport::by(t, site).is_some_and(|told| told.result.is_err());
             !failed && self.fault(t, site).is_none() && self.nothing_to_run(t, site).is_none()
         })
     }

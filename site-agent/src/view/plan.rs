@@ -4,16 +4,16 @@
 
 use std::time::Duration;
 
-use tierce_ticket::docket::Ticket;
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::message::Readiness;
+use tierce_ticket::registry::Ticket;
 use tierce_ticket::timing::show;
 use tierce_wire::control::{PlanStep, PlanView};
 
 use super::Scene;
-use super::words::{about, ms};
+use super::format::{about, ms};
 use crate::health::STANDBY;
-use crate::told::{ATTRIBUTE, Told};
+use crate::start_report::{ATTRIBUTE, StartReport};
 
 impl Scene {
     /// The plan for a ticket; `to`: nobody for a revoke. `lag`: as the successor reported it.
@@ -91,7 +91,7 @@ impl Scene {
             return (d, "the last start at this site".to_owned());
         }
         let told = t.attributes.iter().find(|((s, n), _)| s == to && n.as_str() == ATTRIBUTE);
-        if let Some(Ok(d)) = told.and_then(|(_, v)| Told::read(v)).map(|t| t.result) {
+        if let Some(Ok(d)) = told.and_then(|(_, v)| StartReport::read(v)).map(|t| t.result) {
             return (d, format!("the last start that {to} told of"));
         }
         let resources = self.config.ticket(t.name.as_str()).map_or(0, |c| c.resources.len());

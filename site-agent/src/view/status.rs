@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use tierce_ticket::configuration::Role;
-use tierce_ticket::docket::{Docket, Ticket};
 use tierce_ticket::entry::SiteState;
 use tierce_ticket::holder::VoterView;
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::member::{Alarm, Standing};
 use tierce_ticket::message::Refused;
+use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::timing::show;
 use tierce_wire::control::{API_VERSION, MemberView, StatusView, TicketView};
 use tierce_wire::finding::Finding;
 
 use super::Scene;
-use super::words::ms;
+use super::format::ms;
 use crate::limits::MAX_FINDINGS;
 
 /// The standing of a member whose store the cluster does not know.
@@ -26,7 +26,7 @@ impl Scene {
     /// The whole status.
     pub(crate) fn status_view(&self) -> StatusView {
         let f = &self.facts;
-        let known: Vec<&Ticket> = f.docket.iter().flat_map(Docket::tickets).collect();
+        let known: Vec<&Ticket> = f.registry.iter().flat_map(Registry::tickets).collect();
         let tickets: Vec<TicketView> = known.iter().map(|t| self.ticket_view(t)).collect();
         let mut findings = self.findings(&known);
         let (summary, next) = self.summary(&findings, known.len());
@@ -43,7 +43,7 @@ impl Scene {
             standing: standing_word(&f.standing).to_owned(),
             leader: f.leader.as_ref().map(ToString::to_string),
             quorate: f.quorate(),
-            applied: f.docket.as_ref().map_or(0, |d| d.applied().0),
+            applied: f.registry.as_ref().map_or(0, |d| d.applied().0),
             cluster: f.identity.map(|(c, _)| c.to_string()).unwrap_or_default(),
             digest: hex(&f.digest),
             timing: self.timing_words(),
@@ -53,7 +53,7 @@ impl Scene {
             alarms: self.local.alarms.clone(),
             certificate_days: self.local.certificate_left.map(|d| d.as_secs_f64() / 86_400.0),
             distrusted: f.distrusted.clone(),
-            signatures_enforced: f.docket.as_ref().map(Docket::enforces_signatures),
+            signatures_enforced: f.registry.as_ref().map(Registry::enforces_signatures),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }
@@ -147,7 +147,7 @@ impl Scene {
         let site = view.role == "site";
         let peer = f.peers.get(name);
         let voter = f.voter(name);
-        let docket = f.docket.as_ref().filter(|_| site);
+        let registry = f.registry.as_ref().filter(|_| site);
         let own = *name == f.me;
         let promised = |v: &VoterView| v.until.map(|u| ms(u.since(f.now.holder)));
         let standing =
@@ -158,8 +158,8 @@ impl Scene {
             connected: own || peer.is_some(),
             cut_from: self.cut_from(name, site),
             rtt_ms: self.local.rtts.get(name).map(|d| d.as_secs_f64() * 1_000.0),
-            session: docket.and_then(|d| d.session_of(name)).map(|s| s.0),
-            declared: docket.map(|d| declared_word(d.site(name).map(|s| s.state)).to_owned()),
+            session: registry.and_then(|d| d.session_of(name)).map(|s| s.0),
+            declared: registry.map(|d| declared_word(d.site(name).map(|s| s.state)).to_owned()),
             promise_left_ms: voter.and_then(promised),
             refused: voter.and_then(|v| v.refused).map(|r| refused_words(r).to_owned()),
             same_config: peer.filter(|_| site).map(|p| p.digest == f.digest),

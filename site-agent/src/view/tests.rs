@@ -1,4 +1,4 @@
-//! Each state's word and its reasons, from dockets made by real decisions.
+//! Each state's word and its reasons, from registries made by real decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_ticket::configuration::{Configuration, MemberInfo, Role};
-use tierce_ticket::docket::Docket;
 use tierce_ticket::entry::{
     Entry, FenceTarget, FenceVote, Mode, Op, Payload, Policy, Proof, Regrant, Scope,
 };
 use tierce_ticket::ids::{
-    Ballot, ClusterId, Generation, Incarnation, LogIndex, MemberId, MemberName, SessionId, StoreId,
-    Term, TicketId,
+    ClusterId, Generation, Incarnation, LogIndex, MemberId, MemberName, RaftTerm, SessionId,
+    StoreId, Term, TicketId,
 };
 use tierce_ticket::member::Standing;
+use tierce_ticket::registry::Registry;
 use tierce_ticket::time::{HolderTime, Now};
 use tierce_wire::control::{ResourceView, RoutePeer, RouteView, TicketView};
 use tierce_wire::finding::Cause;
@@ -77,7 +77,7 @@ impl World {
             identity: Some((ClusterId([1; 16]), MemberId(1))),
             leader: Some(name("zurich")),
             leads: false,
-            docket: Some(Docket::new(configuration.clone())),
+            registry: Some(Registry::new(configuration.clone())),
             configuration: Some(configuration),
             session: Some(SessionId(2)),
             deadline: Some(now.holder + Duration::from_millis(900)),
@@ -103,14 +103,18 @@ impl World {
     }
 
     fn decide(&mut self, ops: Vec<Op>) -> Term {
-        let docket = self.scene.facts.docket.as_mut().unwrap();
-        let index = docket.applied().next();
+        let registry = self.scene.facts.registry.as_mut().unwrap();
+        let index = registry.applied().next();
         let payload = Payload::Batch(ops);
-        let events =
-            docket.apply(&Entry { index, ballot: Ballot(1), wall_ms: 1_700_000_000_000, payload });
+        let events = registry.apply(&Entry {
+            index,
+            raft_term: RaftTerm(1),
+            wall_ms: 1_700_000_000_000,
+            payload,
+        });
         let skipped = events.iter().any(|e| format!("{e:?}").starts_with("Skipped"));
         assert!(!skipped, "{events:?}");
-        self.scene.facts.alive = alive(docket);
+        self.scene.facts.alive = alive(registry);
         Term::new(Generation(1), index)
     }
 
@@ -251,7 +255,7 @@ fn the_start_that_a_site_told_of_is_in_the_view_and_what_is_none_is_not() {
     w.grant(w.rome);
     let mut told = |site: &str, value: &str| {
         let scope = Scope::TicketAt(WEB, name(site));
-        let name = crate::told::ATTRIBUTE.parse().unwrap();
+        let name = crate::start_report::ATTRIBUTE.parse().unwrap();
         w.decide(vec![Op::SetAttribute { scope, name, value: Some(value.to_owned()) }]);
         w.view().starts.get(site).map(|s| (s.term, s.took_ms))
     };
@@ -363,7 +367,7 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
                 let term = w.grant(w.rome);
                 let (scope, value) =
                     (Scope::TicketAt(WEB, name("rome")), format!("{term} failed x"));
-                let name = crate::told::ATTRIBUTE.parse().unwrap();
+                let name = crate::start_report::ATTRIBUTE.parse().unwrap();
                 w.decide(vec![Op::SetAttribute { scope, name, value: Some(value) }]);
             },
             "critical",

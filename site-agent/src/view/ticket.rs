@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tierce_ticket::configuration::Configuration;
-use tierce_ticket::docket::{Docket, FreeBecause, Hold, Holding, Ticket};
 use tierce_ticket::entry::{FenceTarget, LossPolicy, Mode, Policy, Proof, Regrant};
 use tierce_ticket::ids::{MemberName, SessionId, Term};
+use tierce_ticket::registry::{FreeBecause, Hold, Holding, Registry, Ticket};
 use tierce_wire::control::{PolicyView, StartView, TicketView};
 use tierce_wire::finding::{Cause, Finding};
 
 use super::Scene;
-use super::words::{about, ms, utc};
+use super::format::{about, ms, utc};
 use crate::config::Span;
 use crate::runner::TicketRun;
-use crate::told::{ATTRIBUTE, Told};
+use crate::start_report::{ATTRIBUTE, StartReport};
 
 /// State, until, because, next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ fn line(
     Line { state, until: until.into(), because: because.into(), next: next.into() }
 }
 
-/// A holder as the docket shows it.
+/// A holder as the registry shows it.
 struct Held<'a> {
     session: SessionId,
     site: &'a MemberName,
@@ -349,11 +349,11 @@ impl Scene {
 
     fn attributes(&self, t: &Ticket) -> BTreeMap<String, String> {
         let own = t.attributes.iter().map(|((s, n), v)| (format!("{s}/{n}"), v.clone()));
-        let docket = self.facts.docket.as_ref();
+        let registry = self.facts.registry.as_ref();
         let required = t.policy.require.keys().flat_map(|name| {
-            let sites = docket.map(Docket::site_names).unwrap_or_default();
+            let sites = registry.map(Registry::site_names).unwrap_or_default();
             sites.into_iter().filter_map(move |s| {
-                let value = docket?.site(&s)?.attributes.get(name)?;
+                let value = registry?.site(&s)?.attributes.get(name)?;
                 Some((format!("{s}/{}", name.as_str()), value.clone()))
             })
         });
@@ -365,7 +365,7 @@ impl Scene {
 fn starts(t: &Ticket) -> BTreeMap<String, StartView> {
     let told = t.attributes.iter().filter(|((_, name), _)| name.as_str() == ATTRIBUTE);
     told.filter_map(|((site, _), value)| {
-        let told = Told::read(value)?;
+        let told = StartReport::read(value)?;
         let took_ms = told.result.ok().map(ms);
         Some((site.to_string(), StartView { term: told.term.0, took_ms }))
     })

@@ -25,7 +25,7 @@ const HEAL_ONE_OF: u64 = 97;
 pub struct Checked {
     /// Which.
     pub scope: Scope,
-    /// With which planted bug.
+    /// With which mutant.
     pub mutant: Option<Mutant>,
 }
 
@@ -102,7 +102,7 @@ fn sometimes(sign: Sign) -> Property<Checked> {
         RanUntilJustBefore,
         QuarantineHeldAVoteBack,
         GuardStoppedWhatWasFrozen,
-        RefusedByDocket,
+        RefusedByRegistry,
         HandedOver,
         TakenBack,
         ReleasedOnTakeBack,

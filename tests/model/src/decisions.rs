@@ -25,7 +25,7 @@ impl World {
         known.map_or(self.log.len(), |n| n.min(self.log.len()))
     }
 
-    /// Whether this member may decide what its steward wants. A leader waits until its last
+    /// Whether this member may decide what its failover controller wants. A leader waits until its last
     /// decision is final: two that wait are in no other order than two after each other.
     pub fn may_decide(&self, i: usize, max_log: usize) -> bool {
         match &self.ledgers {
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// How far this member's docket had come is durable, with its vote. Without it a restarted voter
+    /// How far this member's registry had come is durable, with its vote. Without it a restarted voter
     /// no longer knows of a session that it has fenced, and promises the one that it superseded.
     pub fn commit_durable(&mut self, i: usize) {
         if let Some(c) = &mut self.ledgers {
@@ -142,6 +142,6 @@ impl World {
 /// Whether an exchange could tell either of them anything.
 fn behind(c: &Cluster, leader: usize, other: usize) -> bool {
     let (l, o) = (&c.nodes[leader].ledger, &c.nodes[other].ledger);
-    (l.ballot(), l.last_index(), l.commit()) != (o.ballot(), o.last_index(), o.commit())
+    (l.raft_term(), l.last_index(), l.commit()) != (o.raft_term(), o.last_index(), o.commit())
         || o.leader() != Some(c.nodes[leader].id)
 }

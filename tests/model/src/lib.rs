@@ -1,4 +1,4 @@
-//! The ticket protocol under a model checker: the real `Promises`, `Holder`, `Docket` and `Steward`
+//! The ticket protocol under a model checker: the real `Promises`, `Holder`, `Registry` and `FailoverController`
 //! of `tierce-ticket` are in the state, and their real methods are called. Only what lies between
 //! them is the model's: network, clocks, log, disks, and the node that obeys.
 //!
@@ -13,8 +13,8 @@
 //! - a fence request needs no message, since a voter may be asked at any time;
 //! - a renewal and its answer are one step in all scopes but one: the earliest answer gives the
 //!   longest lease for the longest time;
-//! - the steward is new each time it decides, and has every vote ever given: an older one knows no
-//!   more; what it decides on an old view is refused by the docket, or it is not;
+//! - the failover controller is new each time it decides, and has every vote ever given: an older one knows no
+//!   more; what it decides on an old view is refused by the registry, or it is not;
 //! - a node's question counts no more once it has asked again: what belongs to it is dropped.
 //!
 //! The ledger has scopes of its own ([`ledger`]), with every message and every write by itself. On

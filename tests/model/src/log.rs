@@ -1,6 +1,6 @@
 //! The abstract log: one global list of decisions, each final as soon as it is in it.
 //!
-//! Every member has applied a prefix of it, perhaps an old one. The docket after each entry is
+//! Every member has applied a prefix of it, perhaps an old one. The registry after each entry is
 //! computed once, by the real code; that all members reach the same one is what the scope with the
 //! real ledger proves.
 
@@ -9,16 +9,16 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use tierce_ticket::configuration::Configuration;
-use tierce_ticket::docket::{Docket, Event};
 use tierce_ticket::entry::{Entry, FenceTarget, Payload};
-use tierce_ticket::ids::{Ballot, LogIndex, SessionId, Term, TicketId};
+use tierce_ticket::ids::{LogIndex, RaftTerm, SessionId, Term, TicketId};
+use tierce_ticket::registry::{Event, Registry};
 
 use crate::digest::digester;
 
 /// Decisions in order, with what each led to.
 #[derive(Clone, Debug)]
 pub struct Log {
-    dockets: Vec<Arc<Docket>>,
+    registries: Vec<Arc<Registry>>,
     events: Vec<Arc<[Event]>>,
     entries: Vec<Entry>,
     digest: u64,
@@ -35,10 +35,10 @@ impl Log {
     /// The founding configuration alone.
     pub fn new(founding: Configuration) -> Self {
         Self {
-            dockets: vec![Arc::new(Docket::new(founding.clone()))],
+            registries: vec![Arc::new(Registry::new(founding.clone()))],
             entries: vec![Entry {
                 index: LogIndex(1),
-                ballot: Ballot(0),
+                raft_term: RaftTerm(0),
                 wall_ms: 0,
                 payload: Payload::Configuration(Box::new(founding)),
             }],
@@ -53,23 +53,23 @@ impl Log {
 
     /// Entries in it.
     pub fn len(&self) -> usize {
-        self.dockets.len()
+        self.registries.len()
     }
     /// Never: the founding configuration is there.
     pub fn is_empty(&self) -> bool {
-        self.dockets.is_empty()
+        self.registries.is_empty()
     }
-    /// The docket after the first `applied` entries.
-    pub fn docket(&self, applied: usize) -> &Docket {
-        &self.dockets[applied - 1]
+    /// The registry after the first `applied` entries.
+    pub fn registry(&self, applied: usize) -> &Registry {
+        &self.registries[applied - 1]
     }
     /// The entries: what members begin with where each has its own ledger.
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
-    /// The docket after all.
-    pub fn newest(&self) -> &Docket {
-        self.docket(self.len())
+    /// The registry after all.
+    pub fn newest(&self) -> &Registry {
+        self.registry(self.len())
     }
     /// What the entry of this number (from 1) did.
     pub fn events(&self, number: usize) -> &[Event] {
@@ -84,13 +84,13 @@ impl Log {
     pub fn append(&mut self, payload: Payload) -> Arc<[Event]> {
         let entry = Entry {
             index: LogIndex(self.len() as u64 + 1),
-            ballot: Ballot(1),
+            raft_term: RaftTerm(1),
             wall_ms: 0,
             payload,
         };
-        let mut docket = self.newest().clone();
-        let events: Arc<[Event]> = docket.apply(&entry).into();
-        docket.invariants();
+        let mut registry = self.newest().clone();
+        let events: Arc<[Event]> = registry.apply(&entry).into();
+        registry.invariants();
         let mut h = digester();
         (self.digest, self.len()).hash(&mut h);
         for e in &*events {
@@ -102,7 +102,7 @@ impl Log {
         }
         self.digest = h.finish();
         self.entries.push(entry);
-        self.dockets.push(Arc::new(docket));
+        self.registries.push(Arc::new(registry));
         self.events.push(Arc::clone(&events));
         events
     }

@@ -1,4 +1,4 @@
-//! Runs the model: all scopes, one of them, or the planted bugs.
+//! Runs the model: all scopes, one of them, or the mutants.
 
 use std::num::NonZeroUsize;
 use std::process::ExitCode;
@@ -18,10 +18,10 @@ struct Options {
     /// More of everything: for hours.
     #[arg(long)]
     large: bool,
-    /// Only this planted bug: it must be found.
+    /// Only this mutant: it must be found.
     #[arg(long)]
     mutant: Option<String>,
-    /// All planted bugs: each must be found.
+    /// All mutants: each must be found.
     #[arg(long)]
     mutants: bool,
     /// Seconds after which a scope counts as not complete.

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use tierce_ticket::docket::{Docket, Event, Touched};
 use tierce_ticket::entry::FenceTarget;
 use tierce_ticket::holder::{Able, Holder, Order, Request};
 use tierce_ticket::ids::{
     ConfigIndex, Incarnation, MemberId, MemberName, SessionId, Term, TicketId,
 };
 use tierce_ticket::promise::Promises;
+use tierce_ticket::registry::{Event, Registry, Touched};
 use tierce_ticket::timing::Timing;
 
 use crate::clock::{Rate, holder, reading, units, voter};
@@ -158,10 +158,10 @@ impl Member {
         log: &Log,
         m: Option<Mutant>,
     ) {
-        let timing = log.docket(self.applied).configuration().timing;
+        let timing = log.registry(self.applied).configuration().timing;
         let mut h = Holder::new(name.clone(), Incarnation([incarnation; 16]), timing);
-        configure(&mut h, log.docket(self.applied), m);
-        h.docket_changed(holder(self.clock), log.docket(self.applied), &Touched::everything());
+        configure(&mut h, log.registry(self.applied), m);
+        h.registry_changed(holder(self.clock), log.registry(self.applied), &Touched::everything());
         let mut guard = self.site.take().map(|s| s.guard).unwrap_or_default();
         guard.orphan_all();
         let (name, holder, stopping) = (name.clone(), Arc::new(h), BTreeMap::new());
@@ -171,8 +171,8 @@ impl Member {
     /// Applies the next entry, as `Member::apply_committed` does.
     pub fn apply_next(&mut self, log: &Log, mutant: Option<Mutant>) {
         self.applied += 1;
-        let docket = log.docket(self.applied);
-        let promise = docket.configuration().timing.promise;
+        let registry = log.registry(self.applied);
+        let promise = registry.configuration().timing.promise;
         let (now, mut touched) = (voter(self.clock), Touched::default());
         let promises = Arc::make_mut(&mut self.promises);
         // R1: the larger T is durable before it is promised; nothing hangs on the time between.
@@ -191,8 +191,8 @@ impl Member {
                     promises.take_back_begun(since, *ticket, *term);
                 }
                 Event::ConfigurationChanged { .. } => {
-                    let before = log.docket(self.applied - 1).configuration().voter_ids();
-                    if before != docket.configuration().voter_ids() {
+                    let before = log.registry(self.applied - 1).configuration().voter_ids();
+                    if before != registry.configuration().voter_ids() {
                         self.changed_at = Some(self.clock);
                     }
                     reconfigured = true;
@@ -203,9 +203,9 @@ impl Member {
         if let Some(s) = &mut self.site {
             let h = Arc::make_mut(&mut s.holder);
             if reconfigured {
-                configure(h, docket, mutant);
+                configure(h, registry, mutant);
             }
-            h.docket_changed(holder(self.clock), docket, &touched);
+            h.registry_changed(holder(self.clock), registry, &touched);
         }
     }
 
@@ -214,11 +214,11 @@ impl Member {
         let Some(s) = self.site.as_mut().filter(|_| self.up && !self.paused) else {
             return Vec::new();
         };
-        let (now, docket) = (holder(self.clock), log.docket(self.applied));
+        let (now, registry) = (holder(self.clock), log.registry(self.applied));
         let h = Arc::make_mut(&mut s.holder);
         h.able(now, Able::Journal);
         h.able(now, Able::Runner);
-        h.tick(now, docket);
+        h.tick(now, registry);
         while let Some(order) = h.poll_order() {
             s.guard.obey(&order, mutant);
             match order {
@@ -235,7 +235,7 @@ impl Member {
             }
         }
         if mutant.is_none() {
-            h.invariants(now, docket);
+            h.invariants(now, registry);
         }
         std::iter::from_fn(|| h.poll_request()).collect()
     }
@@ -269,13 +269,13 @@ impl Member {
         }
     }
 
-    /// It starts again with what its disk holds: votes, the largest T, and the docket, either from
+    /// It starts again with what its disk holds: votes, the largest T, and the registry, either from
     /// a snapshot at `applied` or from the log, entry by entry.
     pub fn restart(&mut self, log: &Log, from_snapshot: bool, mutant: Option<Mutant>) {
         let applied = self.applied;
         let mut disk = (*self.promises).clone();
         if from_snapshot {
-            disk.prune(log.docket(applied));
+            disk.prune(log.registry(applied));
         }
         let mut fences = disk.votes().map(|v| (v.target, v)).collect();
         let mut started = self.clock;
@@ -284,7 +284,7 @@ impl Member {
             Some(Mutant::VotesForgotten) => fences = BTreeMap::new(),
             Some(Mutant::NoQuarantine) => started -= 100,
             Some(Mutant::PresentQuarantine) => {
-                max_promise = log.docket(applied).configuration().timing.promise;
+                max_promise = log.registry(applied).configuration().timing.promise;
             }
             _ => {}
         }
@@ -306,7 +306,7 @@ impl Member {
 
     /// Lease times that this member's configuration says.
     pub fn timing(&self, log: &Log) -> Timing {
-        log.docket(self.applied).configuration().timing
+        log.registry(self.applied).configuration().timing
     }
 
     /// Its session, at sites.
@@ -351,12 +351,12 @@ impl Member {
 }
 
 /// Tells a holder of a configuration.
-fn configure(h: &mut Holder, docket: &Docket, mutant: Option<Mutant>) {
-    let c = docket.configuration();
+fn configure(h: &mut Holder, registry: &Registry, mutant: Option<Mutant>) {
+    let c = registry.configuration();
     let mut timing = c.timing;
     if mutant == Some(Mutant::HolderTimeUnscaled) {
         timing.rho_ppm = 0;
     }
-    let index = ConfigIndex(docket.config_index().0);
+    let index = ConfigIndex(registry.config_index().0);
     h.configuration(index, c.voter_ids(), timing);
 }

@@ -11,7 +11,7 @@ use crate::world::Sign;
 /// A scope of either half.
 #[derive(Clone, Debug)]
 pub enum AnyScope {
-    /// Promises, holders and dockets over decisions that are final at once.
+    /// Promises, holders and registries over decisions that are final at once.
     Tickets(Scope),
     /// The ledger.
     Ledger(ledger::scope::Scope),
@@ -105,7 +105,7 @@ fn lapses(core: &Scope) -> Vec<Scope> {
             lag: &[0, 2],
             budget: &[(Fault::Stale, 1)],
             max_log: FIRST_ENTRIES + 2,
-            sometimes: &[Sign::GrantedAfterLapse, Sign::RefusedByDocket],
+            sometimes: &[Sign::GrantedAfterLapse, Sign::RefusedByRegistry],
             ..core.clone()
         },
         Scope {
@@ -265,7 +265,7 @@ fn members(core: &Scope) -> Vec<Scope> {
 }
 
 /// With each member's own ledger in place of one log that is final at once. Few changes of leader
-/// and crashes (more in the large sizes); `max_log` bounds the decisions, first entries of ballots among them.
+/// and crashes (more in the large sizes); `max_log` bounds the decisions, first entries of Raft terms among them.
 fn on_ledger(core: &Scope) -> Vec<Scope> {
     let core = Scope {
         on_ledger: true,
@@ -286,7 +286,7 @@ fn on_ledger(core: &Scope) -> Vec<Scope> {
         },
         Scope {
             name: "restart-on-ledger",
-            words: "real ledgers: the leader restarts, and its docket with what its journal knows",
+            words: "real ledgers: the leader restarts, and its registry with what its journal knows",
             budget: &[(Fault::Crash, 1)],
             max_log: FIRST_ENTRIES + 3,
             sometimes: &[Sign::GrantedAfterLapse, Sign::SessionRolled],

@@ -6,11 +6,11 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use tierce_ticket::delegation::{Delegated, Remaining};
-use tierce_ticket::docket::{Docket, Event, Session};
 use tierce_ticket::entry::{FenceTarget, FenceVote, Op, Payload, Proof};
 use tierce_ticket::holder::{Holder, Request};
 use tierce_ticket::ids::{ConfigIndex, MemberId, RenewalSeq, SessionId, Term, TicketId};
 use tierce_ticket::message::{Answer, Renew, Verdict};
+use tierce_ticket::registry::{Event, Registry, Session};
 use tierce_ticket::time::VoterTime;
 
 use crate::clock::{Rate, holder, in_units, voter};
@@ -66,7 +66,7 @@ pub enum Sign {
     RanUntilJustBefore,
     QuarantineHeldAVoteBack,
     GuardStoppedWhatWasFrozen,
-    RefusedByDocket,
+    RefusedByRegistry,
     HandedOver,
     TakenBack,
     ReleasedOnTakeBack,
@@ -91,7 +91,7 @@ impl Sign {
             Sign::RanUntilJustBefore => "sometimes: the old holder ran until the tick before",
             Sign::QuarantineHeldAVoteBack => "sometimes: only the quarantine holds a vote back",
             Sign::GuardStoppedWhatWasFrozen => "sometimes: the guard stops what a frozen agent ran",
-            Sign::RefusedByDocket => "sometimes: a decision from an old log view is refused",
+            Sign::RefusedByRegistry => "sometimes: a decision from an old log view is refused",
             Sign::HandedOver => "sometimes: release and grant in one entry",
             Sign::TakenBack => "sometimes: a ticket is taken from a session that lives on",
             Sign::ReleasedOnTakeBack => "sometimes: a ticket being taken back is released",
@@ -218,7 +218,7 @@ impl World {
     fn renew(&mut self, scope: &Scope, i: usize, renew: Renew, mutant: Option<Mutant>) {
         let m = &self.members[i];
         let (sent, me) = (m.clock, m.id);
-        let voters = self.log.docket(m.applied).configuration().voter_ids();
+        let voters = self.log.registry(m.applied).configuration().voter_ids();
         for to in voters {
             let msg = Msg::Renew { site: i, to, renew, sent };
             // A voter answers its own site in place. The successor's network is perfect where the
@@ -286,20 +286,20 @@ impl World {
         let (id, target) = (self.members[v].id, FenceTarget::Session(renew.session));
         let fenced = [false, true].iter().any(|device| self.votes.contains(&(id, target, *device)));
         let m = self.member(v);
-        let docket = log.docket(m.applied);
-        let mut index = docket.config_index();
+        let registry = log.registry(m.applied);
+        let mut index = registry.config_index();
         if mutant == Some(Mutant::ConfigurationNotNamed) {
             index = ConfigIndex(1);
         }
-        let promise = docket.configuration().timing.promise;
+        let promise = registry.configuration().timing.promise;
         let promises = Arc::make_mut(&mut m.promises);
-        let mut answer = promises.renew(voter(m.clock), renew, docket, index, promise);
+        let mut answer = promises.renew(voter(m.clock), renew, registry, index, promise);
         answer.clock = VoterTime::UNKNOWN; // the audit has no part in this model
         if let Verdict::Promised { revoking, promise, .. } = &mut answer.verdict {
             if mutant == Some(Mutant::NotNamed) {
                 revoking.clear();
             }
-            if *promise > log.docket(1).configuration().timing.promise {
+            if *promise > log.registry(1).configuration().timing.promise {
                 self.sign(Sign::PromiseGrew);
             }
             if fenced {
@@ -475,15 +475,15 @@ fn is_older(msg: &Msg, of: usize, voter: MemberId, upto: RenewalSeq) -> bool {
 }
 
 /// Whether a holder's command would still do anything, now that these decisions are made.
-fn would_do_something(docket: &Docket, op: &Op) -> bool {
+fn would_do_something(registry: &Registry, op: &Op) -> bool {
     match op {
-        Op::Release { ticket, session, term } => docket
+        Op::Release { ticket, session, term } => registry
             .ticket(*ticket)
             .and_then(|t| t.holder())
             .is_some_and(|(s, _, t)| (s, t) == (*session, *term)),
         Op::OpenSession { incarnation, site, supersedes } => {
             let its = |s: &Session| s.site == *site && s.incarnation == *incarnation;
-            docket
+            registry
                 .open_sessions()
                 .find(|(_, s)| its(s))
                 .is_none_or(|(id, _)| Some(id) == *supersedes)

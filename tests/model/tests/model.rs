@@ -1,4 +1,4 @@
-//! What every run of the tests explores: the quickest scopes completely, and each planted bug in the
+//! What every run of the tests explores: the quickest scopes completely, and each mutant in the
 //! scope that has to find it. The rest is `tests/run model`.
 
 use std::time::Duration;
@@ -49,7 +49,7 @@ fn the_same_states_are_found_in_whatever_order_they_are_looked_for() {
 }
 
 #[test]
-fn every_planted_bug_is_found() {
+fn every_mutant_is_found() {
     let mut survived = Vec::new();
     for m in Mutant::ALL {
         let r = m.home().run(Some(*m), BREADTH);

@@ -1,4 +1,4 @@
-//! The three ways in which a planted bug is found, and what each took.
+//! The three ways in which a mutant is found, and what each took.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -11,7 +11,7 @@ use tierce_model::scopes::AnyScope;
 use tierce_sim::duties::{self, Duty};
 use tierce_sim::plan::{Setting, draw};
 use tierce_sim::seed;
-use tierce_ticket::planted::{Bug, plant};
+use tierce_ticket::mutants::{Bug, activate};
 
 /// After so long a finder has not found it: the canary's bound, and everybody's.
 pub(crate) const LIMIT: Duration = Duration::from_mins(10);
@@ -73,7 +73,7 @@ fn attempt<T>(work: impl FnOnce() -> T) -> Result<T, String> {
 impl Finder {
     /// Looks for this bug; `None` when it is not found within `limit`.
     pub(crate) fn find(self, bug: Bug, limit: Duration) -> Option<Found> {
-        plant(Some(bug));
+        activate(Some(bug));
         let found = match self {
             Self::Scope(name) => {
                 let scope = AnyScope::named(name);
@@ -85,12 +85,12 @@ impl Finder {
             }
             Self::Seeds => in_seeds(limit),
         };
-        plant(None);
+        activate(None);
         found
     }
 }
 
-/// The model checker, with a bug planted in the core or in the model's own glue.
+/// The model checker, with a mutant in the core or in the model's own glue.
 pub(crate) fn in_scope(scope: &AnyScope, glue: Option<Mutant>, limit: Duration) -> Option<Found> {
     let begun = Instant::now();
     let by = format!("model, scope {}", scope.name());

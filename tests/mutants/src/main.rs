@@ -1,8 +1,7 @@
 //! `tierce-mutants`: breaks one rule at a time and sees that it is found.
 //!
-//! A bug is planted where the code keeps the rule (`tierce_ticket::planted`), or where the model or
-//! the simulator stands for what is around the code (`tierce_model::mutant`). A proof that does not
-//! notice any of them proves nothing; so one that survives fails the run.
+//! A mutant breaks a rule in the core (`tierce_ticket::mutants`), or in the model's stand-in for
+//! the drivers (`tierce_model::mutant`). If the proofs miss one, the run fails.
 
 mod finder;
 mod page;
@@ -19,9 +18,9 @@ use finder::{Finder, Found, LIMIT, in_scope};
 use tierce_model::mutant::Mutant;
 use tierce_model::scopes::AnyScope;
 use tierce_sim::duties;
-use tierce_ticket::planted::Bug;
+use tierce_ticket::mutants::Bug;
 
-/// The rules and inequalities that must each have a planted bug: those of docs/protocol.md but I4,
+/// The rules and inequalities that must each have a mutant: those of docs/protocol.md but I4,
 /// which is the link's (its own tests are `tierce-link`'s).
 const RULES: [&str; 25] = [
     "R1", "R2", "R3", "R4", "R5", "R6", "R7", "R8", "R9", "R10", "R11", "R12", "R13", "R14", "R15",
@@ -31,7 +30,7 @@ const RULES: [&str; 25] = [
 const CANARIES: [&str; 3] =
     ["votes-early", "promise-after-vote", "a leader that hears nobody steps down"];
 
-/// Plants each bug and looks for it; exit code 1 when one is not found.
+/// Runs each mutant. The exit code is 1 if one survives.
 #[derive(Debug, Parser)]
 #[command(name = "tierce-mutants", version)]
 struct Args {
@@ -55,16 +54,16 @@ struct Args {
     page: Option<PathBuf>,
 }
 
-/// A planted bug of either kind.
+/// A mutant of either kind.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Planted {
+pub(crate) enum AnyMutant {
     /// In the core.
     Core(Bug),
     /// In what stands for the core's surroundings.
     Around(Mutant),
 }
 
-impl Planted {
+impl AnyMutant {
     fn all() -> Vec<Self> {
         let core = Bug::ALL.iter().map(|b| Self::Core(*b));
         core.chain(Mutant::ALL.iter().map(|m| Self::Around(*m))).collect()
@@ -122,11 +121,11 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<bool> {
-    let mut all = Planted::all();
+    let mut all = AnyMutant::all();
     let covered: BTreeSet<&str> = all.iter().flat_map(|p| p.rule().split(", ")).collect();
     let bare: Vec<&&str> = RULES.iter().filter(|r| !covered.contains(**r)).collect();
     if !bare.is_empty() {
-        bail!("no planted bug breaks {bare:?}");
+        bail!("no mutant breaks {bare:?}");
     }
     if let Some(only) = &args.only {
         all.retain(|p| p.word() == only);
@@ -135,7 +134,7 @@ fn run(args: &Args) -> Result<bool> {
         }
     }
     if args.canary {
-        let found_by = |p: &Planted| {
+        let found_by = |p: &AnyMutant| {
             CANARIES.contains(&p.word()) || CANARIES.iter().any(|c| p.finder().ends_with(c))
         };
         all.retain(found_by);
@@ -168,21 +167,21 @@ fn run(args: &Args) -> Result<bool> {
         rows.push((p, found));
     }
     let survived = rows.iter().filter(|(_, f)| f.is_none()).count();
-    println!("{} bugs planted, {} found, {survived} survived", rows.len(), rows.len() - survived);
+    println!("{} mutants, {} found, {survived} survived", rows.len(), rows.len() - survived);
     if let Some(path) = &args.page {
         page::write(path, &rows)?;
     }
     Ok(survived == 0)
 }
 
-fn explore(all: &[Planted], only: Option<&str>, limit: Duration) {
+fn explore(all: &[AnyMutant], only: Option<&str>, limit: Duration) {
     let say = |f: Option<Found>| {
         if let Some(f) = f {
             println!("   {:<52} {:>6.1} s  {} ({})", f.by, f.took.as_secs_f64(), f.what, f.effort);
         }
     };
     for p in all {
-        let Planted::Core(bug) = *p else { continue };
+        let AnyMutant::Core(bug) = *p else { continue };
         println!("{} ({})", bug.word(), bug.rule());
         let scopes = AnyScope::all(false);
         let chosen = scopes.iter().filter(|s| only.is_none_or(|o| s.name().contains(o)));

@@ -5,15 +5,14 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-use crate::Planted;
+use crate::AnyMutant;
 use crate::finder::Found;
 
-const BEGIN: &str =
-    "<!-- planted bugs: begin; written by tests/run mutants --page docs/safety.md -->\n";
-const END: &str = "<!-- planted bugs: end -->\n";
+const BEGIN: &str = "<!-- mutants: begin; written by tests/run mutants --page docs/safety.md -->\n";
+const END: &str = "<!-- mutants: end -->\n";
 
 /// Replaces what is between the markers.
-pub(crate) fn write(path: &Path, rows: &[(Planted, Option<Found>)]) -> Result<()> {
+pub(crate) fn write(path: &Path, rows: &[(AnyMutant, Option<Found>)]) -> Result<()> {
     let text = std::fs::read_to_string(path).with_context(|| format!("{}", path.display()))?;
     let marked = text.split_once(BEGIN).and_then(|(before, rest)| {
         let (_, after) = rest.split_once(END)?;
@@ -21,7 +20,7 @@ pub(crate) fn write(path: &Path, rows: &[(Planted, Option<Found>)]) -> Result<()
     });
     let (before, after) = marked.with_context(|| format!("{} has no markers", path.display()))?;
     let mut table =
-        String::from("| rule | planted bug | found by | as | after |\n|---|---|---|---|---|\n");
+        String::from("| rule | mutant | found by | as | after |\n|---|---|---|---|---|\n");
     for (p, found) in rows {
         let (by, what, after) = match found {
             Some(f) => (

@@ -1,7 +1,7 @@
-//! Which finder has to find which planted bug. Where several do, the one whose words say best what
+//! Which finder has to find which mutant. Where several do, the one whose words say best what
 //! the rule prevents: two sites that run, a decision that is lost, a service that stands still.
 
-use tierce_ticket::planted::Bug;
+use tierce_ticket::mutants::Bug;
 
 use crate::finder::Finder;
 
@@ -19,7 +19,7 @@ pub(crate) fn finder(bug: Bug) -> Finder {
         | Bug::HolderTimeUnscaled => Scope("lapse"),
         Bug::PromisedBeforeDurable => Duty("a larger T is durable before it is promised"),
         Bug::VoteHeardFirst => Duty("a vote that was heard outlives its voter"),
-        Bug::VoteWithoutDocket => Duty("a restarted voter knows the docket of its vote"),
+        Bug::VoteWithoutRegistry => Duty("a restarted voter knows the registry of its vote"),
         Bug::NoQuarantine => Scope("restart"),
         Bug::AdmittedUnseen => Duty("an older copy of an admitted store stays out"),
         Bug::LateWordsCount => Duty("words from before a store was lost come late"),
@@ -27,10 +27,10 @@ pub(crate) fn finder(bug: Bug) -> Finder {
         Bug::FoundOutForgotten => Duty("a copy that was found out stays out"),
         Bug::OlderStoreTakesPart => Duty("an older copy of a store stays out"),
         Bug::WriteErrorIgnored => Duty("a failed write ends the member"),
-        Bug::TwoVotesInABallot | Bug::ShortLogElected | Bug::LeaderAloneCommits => {
+        Bug::TwoVotesInARaftTerm | Bug::ShortLogElected | Bug::LeaderAloneCommits => {
             Scope("ledger-elections")
         }
-        Bug::OlderBallotCounted => Duty("an older entry is not final by count"),
+        Bug::OlderRaftTermCounted => Duty("an older entry is not final by count"),
         Bug::GapAppended => Scope("ledger-fourth"),
         Bug::TwoChangesOpen => Duty("a second change waits for the first"),
         Bug::OtherTermTold | Bug::LapseIsProof => Seeds,

@@ -1,7 +1,7 @@
 //! A leader forges entries (R21). It has its own key and no other.
 //!
 //! The members have no code for lying. So the leader appends a placeholder that has no effect, and
-//! the network swaps it for the forgery. If the forgery has any effect, the dockets differ (HIST).
+//! the network swaps it for the forgery. If the forgery has any effect, the registries differ (HIST).
 
 use tierce_ticket::command::Command;
 use tierce_ticket::entry::{FenceTarget, FenceVote, Op, Payload, Proof, SiteState};
@@ -27,19 +27,19 @@ impl World {
     /// Entries with which `who` might take a ticket from another member.
     pub(crate) fn forgeries(&self, who: usize, ticket: TicketId) -> Option<Vec<Vec<Op>>> {
         let member = self.nodes[who].member.as_ref()?;
-        let (docket, (_, me)) = (member.docket()?, member.identity()?);
-        let (session, site, term) = docket.ticket(ticket)?.holder()?;
-        let victim = docket.configuration().id_of(site).filter(|id| *id != me)?;
-        let (to, _) = docket.open_sessions().find(|(id, _)| *id != session)?;
-        let voters = docket.configuration().voter_ids();
+        let (registry, (_, me)) = (member.registry()?, member.identity()?);
+        let (session, site, term) = registry.ticket(ticket)?.holder()?;
+        let victim = registry.configuration().id_of(site).filter(|id| *id != me)?;
+        let (to, _) = registry.open_sessions().find(|(id, _)| *id != session)?;
+        let voters = registry.configuration().voter_ids();
         let target = FenceTarget::Session(session);
         let vote = |voter| FenceVote { voter, target, basis: Proof::Lapsed };
         let votes: Vec<FenceVote> = voters.iter().copied().map(vote).collect();
         let key = Simulated(self.nodes[who].disk.store).public_key();
-        let stolen = |id| Some(MemberKey { key, ..docket.key_of(id)?.clone() });
+        let stolen = |id| Some(MemberKey { key, ..registry.key_of(id)?.clone() });
         let (incarnation, supersedes) = (Incarnation([7; 16]), Some(session));
         let open =
-            Statement::Open { incarnation, supersedes, after: docket.last_opened_by(victim) };
+            Statement::Open { incarnation, supersedes, after: registry.last_opened_by(victim) };
         let release = Statement::Release { session, tickets: vec![(ticket, term)] };
         let voted = votes.iter().map(|v| (v.voter, Statement::Vote(*v))).collect();
         let lies = [
@@ -69,7 +69,7 @@ impl World {
     /// Makes these operations the next entry; false unless `who` leads and has applied its log.
     pub(crate) fn forge(&mut self, who: usize, ops: Vec<Op>) -> bool {
         let rests = |m: &Member| {
-            let both = m.ledger().zip(m.docket());
+            let both = m.ledger().zip(m.registry());
             m.leads() && both.is_some_and(|(l, d)| !l.hands_over() && l.last_index() == d.applied())
         };
         let may = self.nodes[who].acts() && self.nodes[who].member.as_ref().is_some_and(rests);

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use tierce_ticket::command::{Command, Outcome};
-use tierce_ticket::docket::Event;
 use tierce_ticket::ids::{LogIndex, RequestId};
+use tierce_ticket::registry::Event;
 
 /// Everything told and decided.
 #[derive(Debug, Default)]

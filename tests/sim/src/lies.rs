@@ -63,8 +63,9 @@ impl World {
     fn a_lie(&mut self, who: usize, own: MemberId) -> Option<Message> {
         let ticket = TicketId(1 + self.lots.below(TICKETS.len() as u64) as u32);
         let me = self.nodes[who].name.clone();
-        let docket = self.nodes.iter().find_map(|n| n.member.as_ref().and_then(Member::docket))?;
-        let (session, site, term) = docket.ticket(ticket).and_then(|t| t.holder())?;
+        let registry =
+            self.nodes.iter().find_map(|n| n.member.as_ref().and_then(Member::registry))?;
+        let (session, site, term) = registry.ticket(ticket).and_then(|t| t.holder())?;
         if *site == me {
             return None;
         }

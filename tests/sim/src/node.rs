@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tierce_ticket::command::Outcome;
 use tierce_ticket::configuration::Role;
-use tierce_ticket::docket::Docket;
 use tierce_ticket::ids::{MemberName, PersistId, RequestId, SessionId, StoreId, Term, TicketId};
 use tierce_ticket::member::{Alarm, Effect, Member};
 use tierce_ticket::message::{Envelope, Lane};
-use tierce_ticket::silence::SwitchOff;
+use tierce_ticket::registry::Registry;
+use tierce_ticket::remote_fencing::SwitchOff;
 use tierce_ticket::time::HolderTime;
 use tierce_wire::Version;
 
@@ -125,7 +125,7 @@ impl Node {
 
     /// Whether its member enforces signatures.
     pub fn signs(&self) -> bool {
-        self.member.as_ref().and_then(Member::docket).is_some_and(Docket::enforces_signatures)
+        self.member.as_ref().and_then(Member::registry).is_some_and(Registry::enforces_signatures)
     }
 
     /// Whether its process runs now.

@@ -114,7 +114,7 @@ impl World {
     /// EPOCH: at each member the term of a ticket only grows, and a term has one home everywhere.
     pub(crate) fn watch_terms(&mut self, i: usize) {
         let n = &self.nodes[i];
-        let Some(d) = n.member.as_ref().and_then(Member::docket) else { return };
+        let Some(d) = n.member.as_ref().and_then(Member::registry) else { return };
         for t in d.tickets() {
             let seen = self.terms.entry((i, n.life, t.id)).or_default();
             assert!(*seen <= t.last_term, "EPOCH: ticket {} went back at {}", t.id, n.name);

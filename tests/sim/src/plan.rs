@@ -432,7 +432,7 @@ impl Conductor {
     /// A fence device cuts the power of a site and proves it to the others.
     fn fence(w: &mut World, n: usize) -> bool {
         let session = w.nodes.iter().find_map(|x| {
-            let d = x.member.as_ref()?.docket()?;
+            let d = x.member.as_ref()?.registry()?;
             d.session_of(&w.nodes[n].name)
         });
         let Some(session) = session else { return false };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tierce_ticket::ids::{MemberName, SessionId};
 use tierce_ticket::member::Input;
-use tierce_ticket::silence::SwitchOff;
+use tierce_ticket::remote_fencing::SwitchOff;
 
 use crate::MS;
 use crate::world::{What, World, note};

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use tierce_ticket::docket::Docket;
 use tierce_ticket::entry::FenceTarget;
 use tierce_ticket::holder::Order;
 use tierce_ticket::ids::StoreId;
 use tierce_ticket::message::{Message, Verdict};
+use tierce_ticket::registry::Registry;
 use tierce_ticket::signature::{Signed, Statement};
 
 /// Everything that has left voters and binds them.
@@ -45,9 +45,9 @@ impl Said {
 ///
 /// # Panics
 /// When it is not.
-pub fn order_is_granted(who: &str, order: &Order, docket: &Docket) {
+pub fn order_is_granted(who: &str, order: &Order, registry: &Registry) {
     let Order::Run { ticket, term } = order else { return };
-    let granted = docket.ticket(*ticket).and_then(|t| t.holder());
+    let granted = registry.ticket(*ticket).and_then(|t| t.holder());
     let ours = granted.is_some_and(|(_, site, t)| site.as_str() == who && t == *term);
     assert!(ours, "R18: {who} is told to run ticket {ticket} under term {term}, which is not its");
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tierce_ticket::command::{Command, Outcome};
-use tierce_ticket::docket::{Docket, FreeBecause, Holding};
 use tierce_ticket::entry::{Mode, Policy, Proof, Regrant};
 use tierce_ticket::ids::TicketId;
 use tierce_ticket::member::{Member, Standing};
+use tierce_ticket::registry::{FreeBecause, Holding, Registry};
+use tierce_ticket::remote_fencing::SwitchOff;
 use tierce_ticket::replay::Event;
-use tierce_ticket::silence::SwitchOff;
 use tierce_wire::Version;
 
 use crate::disk::Health;
@@ -194,12 +194,12 @@ fn live_on(w: &mut World, setting: &Setting, conductor: &mut Conductor) {
     serve(w, setting, t);
     w.run_for(t);
     assert!(w.nodes.iter().all(crate::node::Node::signs), "R21: signatures have not begun");
-    let applied = w.nodes.iter().map(|n| docket(n).applied());
+    let applied = w.nodes.iter().map(|n| registry(n).applied());
     w.history.nothing_lost(applied.max().unwrap_or_default());
 }
 
-fn docket(n: &crate::node::Node) -> &Docket {
-    n.member.as_ref().and_then(Member::docket).expect("every member has a docket again")
+fn registry(n: &crate::node::Node) -> &Registry {
+    n.member.as_ref().and_then(Member::registry).expect("every member has a registry again")
 }
 
 /// What its audit tells the operator of a site: restart the agent once the cause is known. It is
@@ -247,7 +247,7 @@ fn bring_back(w: &mut World, conductor: &mut Conductor, t: u64) {
     assert!(back, "not all take part again");
 }
 
-/// Every ticket runs again, where its docket says.
+/// Every ticket runs again, where its registry says.
 fn serve(w: &mut World, setting: &Setting, t: u64) {
     w.run_for(5 * t);
     for (n, which) in TICKETS.iter().enumerate() {
@@ -272,7 +272,7 @@ fn serve(w: &mut World, setting: &Setting, t: u64) {
 /// Where a ticket waits for proof, its old holder's power is cut and that is confirmed.
 fn prove_down(w: &mut World, id: TicketId, t: u64) {
     let waits = |w: &World| {
-        let ticket = docket(&w.nodes[0]).ticket(id)?;
+        let ticket = registry(&w.nodes[0]).ticket(id)?;
         ticket.proof_missing()?;
         match &ticket.holding {
             Holding::Free { because: FreeBecause::Lost { site, .. }, .. } => Some(site.clone()),

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tierce_ticket::command::{Command, Outcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::docket::Holding;
 use tierce_ticket::entry::{LossPolicy, Mode, Policy, Regrant};
 use tierce_ticket::ids::{MemberName, RequestId, Term, TicketId, TicketName};
 use tierce_ticket::member::{Input, Member, Standing};
+use tierce_ticket::registry::Holding;
 use tierce_ticket::timing::Profile;
 use tierce_wire::Version;
 
@@ -86,7 +86,7 @@ impl World {
 
     /// Who has the ticket, as node `i` sees it.
     pub fn holder_of(&self, i: usize, t: TicketId) -> Option<String> {
-        let d = self.nodes[i].member.as_ref()?.docket()?;
+        let d = self.nodes[i].member.as_ref()?.registry()?;
         match &d.ticket(t)?.holding {
             Holding::Held { site, .. } => Some(site.to_string()),
             Holding::Free { .. } => None,

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt::Write as _;
 
 use tierce_ticket::configuration::Role;
-use tierce_ticket::docket::Event as Did;
 use tierce_ticket::durable::Record;
 use tierce_ticket::entry::Op;
 use tierce_ticket::holder::{Able, Holder};
@@ -14,7 +13,8 @@ use tierce_ticket::ids::{
 use tierce_ticket::ledger::Ledger;
 use tierce_ticket::member::{Alarm, Effect, Input, Member, Standing};
 use tierce_ticket::message::{Envelope, Lane, Message, Readiness};
-use tierce_ticket::planted::{Bug, is_planted};
+use tierce_ticket::mutants::{Bug, is_active};
+use tierce_ticket::registry::Event as Did;
 use tierce_ticket::replay::{Event, What as Happened, fingerprint};
 use tierce_ticket::time::{HolderTime, Now, VoterTime};
 use tierce_ticket::timing::{Profile, Timing};
@@ -374,8 +374,8 @@ impl World {
             }
             Effect::Order(order) => {
                 let n = &self.nodes[i];
-                if let Some(docket) = n.member.as_ref().and_then(Member::docket) {
-                    order_is_granted(n.name.as_str(), &order, docket);
+                if let Some(registry) = n.member.as_ref().and_then(Member::registry) {
+                    order_is_granted(n.name.as_str(), &order, registry);
                 }
                 self.obey(i, life, &order);
             }
@@ -413,7 +413,7 @@ impl World {
                 );
             }
             Effect::SwitchOff { site, sessions } => self.switch_off(i, &site, sessions),
-            Effect::DocketReplaced => self.watch_terms(i),
+            Effect::RegistryReplaced => self.watch_terms(i),
             Effect::Reconfigured => {}
         }
     }
@@ -423,7 +423,7 @@ impl World {
         let took = MS / 5 + self.lots.below(self.nodes[i].disk.slowest);
         let n = &mut self.nodes[i];
         let fails = n.disk.health == Health::Fails;
-        if fails && !is_planted(Bug::WriteErrorIgnored) {
+        if fails && !is_active(Bug::WriteErrorIgnored) {
             return self.crash(i); // R6
         }
         n.disk.begin(id, if fails { Vec::new() } else { records }, checkpoint && !fails);

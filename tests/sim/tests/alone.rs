@@ -90,8 +90,8 @@ fn whole(w: &mut World) {
     w.run_for(5_000);
     w.risked.clear();
     for n in &w.nodes {
-        let docket = n.member.as_ref().and_then(|m| m.docket()).expect("a formed member");
-        let voters = docket.configuration().voters.len();
+        let registry = n.member.as_ref().and_then(|m| m.registry()).expect("a formed member");
+        let voters = registry.configuration().voters.len();
         assert_eq!(voters, 2, "{}", tail(&w.log));
     }
     if w.holder_of(0, WEB).is_none() {

@@ -1,4 +1,4 @@
-//! The duties hold; that each can fail is shown by the planted bugs (`tests/run mutants`).
+//! The duties hold; that each can fail is shown by the mutants (`tests/run mutants`).
 
 use tierce_sim::duties;
 

@@ -5,13 +5,13 @@ use tierce_sim::{World, name, tail, ticket};
 use tierce_tests::fuzz;
 use tierce_tests::memory::{Counting, peak};
 use tierce_ticket::command::Command;
-use tierce_ticket::docket::{Docket, Event};
 use tierce_ticket::durable::Age;
 use tierce_ticket::entry::{Entry, FenceTarget, FenceVote, Mode, Op, Payload, Proof, SiteState};
-use tierce_ticket::ids::{Ballot, SessionId, Term, TicketId};
+use tierce_ticket::ids::{RaftTerm, SessionId, Term, TicketId};
 use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::member::{Effect, Input, Member};
 use tierce_ticket::message::{Envelope, Message};
+use tierce_ticket::registry::{Event, Registry};
 use tierce_ticket::replay::What;
 use tierce_ticket::signature::{Signed, Simulated, Statement};
 use tierce_wire::Version;
@@ -116,9 +116,9 @@ fn one_votes_too_early(arbitrators: usize) {
         (w.leader() == Some(1)).then_some(w)
     };
     let mut w = (0..100).find_map(led_by_b).expect("it leads in one of them");
-    let docket = w.nodes[1].member.as_ref().and_then(Member::docket).expect("it is formed");
+    let registry = w.nodes[1].member.as_ref().and_then(Member::registry).expect("it is formed");
     let target =
-        FenceTarget::Session(docket.ticket(WEB).and_then(|t| t.holder()).expect("a holds it").0);
+        FenceTarget::Session(registry.ticket(WEB).and_then(|t| t.holder()).expect("a holds it").0);
     let (cluster, voter) = w.nodes[2].member.as_ref().and_then(Member::identity).expect("it votes");
     let from = w.nodes[2].name.clone();
     w.weather.cut.extend([(0, 1), (1, 0)]);
@@ -168,13 +168,13 @@ fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
         ])
         .collect();
     let w = World::with_ticket(64, 2, 1, Mode::Auto);
-    let signed = w.nodes[0].member.as_ref().and_then(Member::docket).unwrap().clone();
+    let signed = w.nodes[0].member.as_ref().and_then(Member::registry).unwrap().clone();
     // Without keys, more of the decisions take effect.
-    let keyless: Docket = postcard::from_bytes(&postcard::to_allocvec(&signed).unwrap()).unwrap();
+    let keyless: Registry = postcard::from_bytes(&postcard::to_allocvec(&signed).unwrap()).unwrap();
     let scheme = Simulated(w.nodes[0].disk.store);
     for seed in 0..300 {
         let founding = if seed % 3 == 0 { &signed } else { &keyless };
-        let (mut docket, mut lots) = (founding.clone(), Lots(seed));
+        let (mut registry, mut lots) = (founding.clone(), Lots(seed));
         let mut done = 0;
         for _ in 0..400 {
             let mut ops = Vec::new();
@@ -188,10 +188,12 @@ fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
                 }
                 ops.extend(postcard::from_bytes::<Op>(&bytes));
             }
-            let index = docket.applied().next();
+            let index = registry.applied().next();
             let payload = Payload::Batch(ops);
-            let events = docket
-                .apply_signed(&Entry { index, ballot: Ballot(1), wall_ms: 1, payload }, &scheme);
+            let events = registry.apply_signed(
+                &Entry { index, raft_term: RaftTerm(1), wall_ms: 1, payload },
+                &scheme,
+            );
             done += events
                 .iter()
                 .filter(|e| !matches!(e, Event::Skipped { .. } | Event::Forged { .. }))
@@ -199,6 +201,6 @@ fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
         }
         let least = if founding.enforces_signatures() { 10 } else { 50 };
         assert!(done > least, "seed {seed}: only {done} decisions had an effect");
-        assert_eq!(Docket::from_bytes(&docket.to_bytes()).unwrap(), docket, "seed {seed}");
+        assert_eq!(Registry::from_bytes(&registry.to_bytes()).unwrap(), registry, "seed {seed}");
     }
 }

@@ -98,8 +98,9 @@ fn a_wiped_voter_is_brought_up_with_a_state_of_many_parts() {
             );
         }
     }
-    let docket = |w: &World, i: usize| w.nodes[i].member.as_ref().and_then(|m| m.docket()).cloned();
-    let large = docket(&w, 0).map_or(0, |d| d.to_bytes().len());
+    let registry =
+        |w: &World, i: usize| w.nodes[i].member.as_ref().and_then(|m| m.registry()).cloned();
+    let large = registry(&w, 0).map_or(0, |d| d.to_bytes().len());
     assert!(large > tierce_ticket::limits::SNAPSHOT_PART_BYTES, "{large} bytes are one part");
     w.crash(2);
     w.wipe(2);
@@ -125,7 +126,7 @@ fn a_wiped_voter_is_brought_up_with_a_state_of_many_parts() {
         tail(&w.log)
     );
     w.run_for(1_000);
-    assert_eq!(docket(&w, 2), docket(&w, 0));
+    assert_eq!(registry(&w, 2), registry(&w, 0));
     w.power_off(0);
     assert!(w.run_until(4_000, |w| w.runs_at(WEB) == Some("b")), "it votes\n{}", tail(&w.log));
 }

@@ -7,7 +7,7 @@ use tierce_ticket::entry::{LossPolicy, Mode, Policy, Proof, Regrant};
 use tierce_ticket::holder::Holder;
 use tierce_ticket::ids::TicketId;
 use tierce_ticket::member::{Alarm, Input, Member};
-use tierce_ticket::silence::SwitchOff;
+use tierce_ticket::remote_fencing::SwitchOff;
 use tierce_ticket::time::HolderTime;
 
 use tierce_sim::disk::Health;
@@ -77,8 +77,8 @@ fn a_site_that_misses_the_founding_or_a_report_while_it_must_be_silent_hears_it_
         let over = w.clock(1).holder + Duration::from_mins(1);
         w.step(1, Input::Until(over));
         let informed = |w: &World| {
-            let steward = w.nodes[1].member.as_ref().and_then(Member::steward);
-            w.all_take_part() && steward.is_some_and(|s| s.readiness_of(&name("a")).is_some())
+            let failover = w.nodes[1].member.as_ref().and_then(Member::failover);
+            w.all_take_part() && failover.is_some_and(|s| s.readiness_of(&name("a")).is_some())
         };
         assert!(w.run_until(5_000, informed), "from {silent_from} ms: {}", tail(&w.log));
     }
@@ -390,8 +390,11 @@ fn policy_fenced_waits_for_proof_and_takes_a_devices_word() {
 #[test]
 fn a_devices_proof_shortens_the_takeover() {
     let mut w = World::with_ticket(13, 2, 1, Mode::Auto);
-    let session =
-        w.nodes[1].member.as_ref().and_then(|m| m.docket()).and_then(|d| d.session_of(&name("a")));
+    let session = w.nodes[1]
+        .member
+        .as_ref()
+        .and_then(|m| m.registry())
+        .and_then(|d| d.session_of(&name("a")));
     w.power_off(0);
     let at = w.now;
     assert!(
@@ -465,9 +468,9 @@ fn observe_and_confirm_move_nothing_by_themselves() {
         w.power_off(0);
         w.run_for(6_000);
         assert_eq!(w.holder_of(1, WEB), None);
-        let docket = w.nodes[1].member.as_ref().and_then(|m| m.docket()).expect("a docket");
+        let registry = w.nodes[1].member.as_ref().and_then(|m| m.registry()).expect("a registry");
         let proposed =
-            docket.ticket(WEB).and_then(|t| t.proposed.clone()).map(|(to, _)| to.to_string());
+            registry.ticket(WEB).and_then(|t| t.proposed.clone()).map(|(to, _)| to.to_string());
         let expected = (mode != Mode::Manual).then(|| "b".to_owned());
         assert_eq!(proposed, expected, "{mode:?}");
         w.done(1, Command::Grant { name: ticket("web"), to: name("b") });

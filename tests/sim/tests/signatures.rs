@@ -5,17 +5,17 @@ use std::time::Duration;
 use tierce_sim::node::Node;
 use tierce_sim::{MS, World, name, policy, tail, ticket};
 use tierce_ticket::command::Command;
-use tierce_ticket::docket::Docket;
 use tierce_ticket::entry::{Mode, Op, Payload, Policy, Regrant};
 use tierce_ticket::holder::Holder;
 use tierce_ticket::ids::{LogIndex, TicketId};
 use tierce_ticket::member::{Input, Member};
+use tierce_ticket::registry::Registry;
 use tierce_wire::Version;
 
 const WEB: TicketId = TicketId(1);
 
-fn docket(w: &World) -> &Docket {
-    w.nodes[1].member.as_ref().and_then(Member::docket).expect("it is formed")
+fn registry(w: &World) -> &Registry {
+    w.nodes[1].member.as_ref().and_then(Member::registry).expect("it is formed")
 }
 
 /// The batches in the log of b after this index.
@@ -35,18 +35,21 @@ fn signatures_begin_with_the_last_upgrade_and_the_ticket_stays() {
     let (old, new) = (Version::V2, Version::V3);
     for (i, version) in [(0, new), (1, new), (1, old), (2, new), (1, new)] {
         assert!(!w.nodes.iter().any(Node::signs));
-        assert!(postcard::from_bytes::<Docket>(&docket(&w).to_bytes()).is_ok(), "the old form");
+        assert!(postcard::from_bytes::<Registry>(&registry(&w).to_bytes()).is_ok(), "the old form");
         w.crash(i);
         w.nodes[i].speaks = version;
         w.start(i);
         w.run_for(3_000);
         assert_eq!(w.runs_at(WEB), Some("a"));
-        assert_eq!(docket(&w).ticket(WEB).map(|t| t.last_term), term);
+        assert_eq!(registry(&w).ticket(WEB).map(|t| t.last_term), term);
     }
     assert!(w.nodes.iter().all(Node::signs));
-    assert!(postcard::from_bytes::<Docket>(&docket(&w).to_bytes()).is_err(), "it would lose keys");
+    assert!(
+        postcard::from_bytes::<Registry>(&registry(&w).to_bytes()).is_err(),
+        "it would lose keys"
+    );
     // The session of a is older than the keys.
-    let before = docket(&w).applied();
+    let before = registry(&w).applied();
     w.done(0, Command::Move { name: ticket("web"), to: name("b"), note: String::new() });
     assert!(w.run_until(1_000, |w| w.runs_at(WEB) == Some("b")), "{}", tail(&w.log));
     assert_eq!(batches(&w, before).len(), 2, "the handover, then the release with the grant");
@@ -63,7 +66,7 @@ fn an_arbitrator_that_leads_passes_a_signed_proof_on() {
     }
     w.run_for(3_000);
     assert_eq!(w.leader(), Some(3));
-    let (before, session) = (docket(&w).applied(), docket(&w).session_of(&name("a")).unwrap());
+    let (before, session) = (registry(&w).applied(), registry(&w).session_of(&name("a")).unwrap());
     w.weather.cut.insert((1, 2));
     w.power_off(0);
     w.step(1, Input::DeviceProof(session));
@@ -80,16 +83,16 @@ fn many_releases_share_few_signatures() {
     for n in 1..many {
         let t = ticket(&format!("t{n}"));
         w.ask(0, Command::SetTicket { name: t.clone(), policy: policy(Mode::Manual) });
-        assert!(w.run_until(1_000, |w| docket(w).ticket_named(&t).is_some()));
+        assert!(w.run_until(1_000, |w| registry(w).ticket_named(&t).is_some()));
         w.done(0, Command::Grant { name: t, to: name("a") });
     }
     w.run_for(100);
-    let (before, begun) = (docket(&w).applied(), w.now);
+    let (before, begun) = (registry(&w).applied(), w.now);
     w.step(0, Input::Leave);
     for (ticket, running) in std::mem::take(&mut w.nodes[0].running) {
         w.step(0, Input::Stopped { ticket, term: running.term });
     }
-    assert!(w.run_until(1_000, |w| docket(w).tickets().all(|t| t.holder().is_none())));
+    assert!(w.run_until(1_000, |w| registry(w).tickets().all(|t| t.holder().is_none())));
     let signatures = batches(&w, before).iter().flatten().filter_map(Op::signed).count();
     assert!((1..=7 + many / 256).contains(&signatures), "{signatures}");
     assert!(w.now - begun < 200 * MS);
@@ -101,13 +104,13 @@ fn many_releases_share_few_signatures() {
 
 #[test]
 fn a_snapshot_that_breaks_an_invariant_is_refused() {
-    let bytes = docket(&World::with_ticket(73, 2, 1, Mode::Auto)).to_bytes();
+    let bytes = registry(&World::with_ticket(73, 2, 1, Mode::Auto)).to_bytes();
     let mut read = 0;
     for (at, value) in (0..bytes.len()).flat_map(|at| (0..4).map(move |value| (at, value))) {
         let mut changed = bytes.clone();
         changed[at] = value;
-        if let Ok(docket) = Docket::from_bytes(&changed) {
-            docket.invariants();
+        if let Ok(registry) = Registry::from_bytes(&changed) {
+            registry.invariants();
             read += 1;
         }
     }
@@ -177,9 +180,9 @@ fn a_member_that_was_away_follows_a_new_member_and_learns_its_key() {
 
 #[test]
 fn an_impossible_duration_is_refused_in_a_snapshot_and_in_a_command() {
-    let mut configuration = docket(&World::before_upgrade(76)).configuration().clone();
+    let mut configuration = registry(&World::before_upgrade(76)).configuration().clone();
     configuration.timing.promise = Duration::MAX;
     let command = postcard::to_allocvec(&Command::SetTiming(configuration.timing)).unwrap();
     assert!(postcard::from_bytes::<Command>(&command).is_err());
-    assert!(Docket::from_bytes(&Docket::new(configuration).to_bytes()).is_err());
+    assert!(Registry::from_bytes(&Registry::new(configuration).to_bytes()).is_err());
 }

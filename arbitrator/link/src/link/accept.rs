@@ -1,4 +1,4 @@
-//! Strangers at the door: what is answered, who is let in, and as whom.
+//! Incoming connections: which are answered, which are accepted, and under which name.
 //!
 //! Before a certificate is shown, a stranger costs one token of a bucket and one of a bounded
 //! number of open handshakes; beyond that he is not answered, and from a lower mark on he must

@@ -30,7 +30,7 @@ use crate::pki::{Ca, is_signed_by};
 use crate::report::Teller;
 use crate::sync::lock;
 use crate::tls::{TenantTable, TenantTls};
-use crate::verdict::Desk;
+use crate::verdict::TieBreaker;
 
 /// All that a link is.
 pub(super) struct Inner {
@@ -46,7 +46,7 @@ pub(super) struct Inner {
     /// Those without a certificate, who want one.
     pub(super) newcomers: Queue,
     pub(super) renewals: Queue,
-    pub(super) verdicts: Mutex<Desk>,
+    pub(super) verdicts: Mutex<TieBreaker>,
     pub(super) verdict_permits: Semaphore,
     pub(super) teller: OnceLock<Teller>,
     pub(super) report_permits: Semaphore,
@@ -119,7 +119,7 @@ impl Inner {
             removed: Mutex::default(),
             newcomers: Queue::default(),
             renewals: Queue::default(),
-            verdicts: Mutex::new(Desk::new(Instant::now())),
+            verdicts: Mutex::new(TieBreaker::new(Instant::now())),
             verdict_permits: Semaphore::new(MAX_CONCURRENT_VERDICTS),
             teller: OnceLock::new(),
             report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),

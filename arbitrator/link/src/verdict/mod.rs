@@ -8,10 +8,10 @@
 //! ([`Verdict::until`]). Decisions are on no disk: an arbitrator that has just begun decides nothing new until what it may
 //! have said before is over, but goes on with the ring that has its verdict still.
 //!
-//! Reading order: `desk` (the rule), `server`, [`Arbiter`] (who asks).
+//! Reading order: `tie_breaker` (the rule), `server`, [`Arbiter`] (who asks).
 
-mod desk;
 mod server;
+mod tie_breaker;
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,8 +24,8 @@ use crate::identity::{Identity, Name, Role};
 use crate::limits::{MAX_VERDICT_MESSAGE_BYTES, VERDICT_TIMEOUT};
 use crate::pki::PkiError;
 
-pub(crate) use desk::Desk;
 pub(crate) use server::serve;
+pub(crate) use tie_breaker::TieBreaker;
 
 /// The protocol of these questions.
 pub(crate) const VERDICT: Protocol = Protocol {

@@ -112,8 +112,8 @@ impl Task {
         let frame = Some(frame).filter(|frame| frame.len() <= MAX_JOIN_MESSAGE_BYTES)?;
         let (nonce, body, signature): (Nonce, Body, Signature) =
             postcard::from_bytes(frame).ok()?;
-        let docket = self.member.docket()?;
-        let sender = docket.key_of(docket.configuration().id_of(from)?)?;
+        let registry = self.member.registry()?;
+        let sender = registry.key_of(registry.configuration().id_of(from)?)?;
         let covered =
             covered(self.member.identity()?.0, &self.member.settings().name, nonce, &body)?;
         self.key.verify(&sender.key, &covered, &signature).then_some(())?;

@@ -126,14 +126,14 @@ pub async fn serve<A>(
 ) where
     A: Future<Output = Answer> + Send + 'static,
 {
-    let door = Arc::new(Door { names, answer, turns: Semaphore::new(ANSWERS) });
+    let handler = Arc::new(Handler { names, answer, turns: Semaphore::new(ANSWERS) });
     let mut places = Places::default();
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let place = places.one().await;
                 let asked = Arc::new(AtomicBool::new(false));
-                let talk = door.clone().talk(stream, asked.clone());
+                let talk = handler.clone().talk(stream, asked.clone());
                 places.fill(place, asked, talk);
             }
             // No descriptor is free, or the caller has gone already.
@@ -202,13 +202,13 @@ impl Places {
 
 // ---- one connection ---------------------------------------------------------------------------
 
-struct Door<F> {
+struct Handler<F> {
     names: Vec<String>,
     answer: F,
     turns: Semaphore,
 }
 
-impl<F, A> Door<F>
+impl<F, A> Handler<F>
 where
     F: Fn(Request) -> A,
     A: Future<Output = Answer>,

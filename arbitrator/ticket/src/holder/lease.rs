@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::{HeldTicket, Holder, Request};
-use crate::docket::Docket;
 use crate::ids::{ConfigIndex, MemberId, RenewalSeq};
 use crate::limits;
 use crate::message::{Answer, Refused, Renew, Verdict};
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
 use crate::quorum;
+use crate::registry::Registry;
 use crate::time::HolderTime;
 
 impl Holder {
@@ -28,7 +28,7 @@ impl Holder {
         let mut named = Vec::new();
         match &answer.verdict {
             Verdict::Promised { promise, revoking, .. } => {
-                let from = if is_planted(Bug::CountedFromReceipt) { now } else { sent };
+                let from = if is_active(Bug::CountedFromReceipt) { now } else { sent };
                 let end = from + self.timing.holder_time_of(*promise);
                 for (ticket, term) in revoking.iter().take(limits::MAX_REVOKING) {
                     if let Some(h) = self.tickets.get_mut(ticket)
@@ -65,18 +65,18 @@ impl Holder {
     /// A configuration is in somebody's log. One whose place holds something else in what is final
     /// here can never become final, and no quorum of it can decide anything: it does not count.
     pub(super) fn name_configuration(&mut self, index: ConfigIndex) {
-        if index.0 > self.settled.0 || is_planted(Bug::OvertakenAwaited) {
+        if index.0 > self.settled.0 || is_active(Bug::OvertakenAwaited) {
             self.newest_named = self.newest_named.max(index);
         }
     }
 
     /// What is final here has grown.
-    pub(super) fn note_final(&mut self, docket: &Docket) {
-        self.settled = docket.applied();
-        self.settled_config = docket.config_index();
+    pub(super) fn note_final(&mut self, registry: &Registry) {
+        self.settled = registry.applied();
+        self.settled_config = registry.config_index();
         let overtaken =
             self.newest_named.0 <= self.settled.0 && self.newest_named > self.settled_config;
-        if overtaken && !is_planted(Bug::OvertakenAwaited) {
+        if overtaken && !is_active(Bug::OvertakenAwaited) {
             self.newest_named = self.settled_config;
             self.reckon();
         }
@@ -86,14 +86,14 @@ impl Holder {
     /// this member does not have, D stays where it is.
     pub(super) fn reckon(&mut self) {
         let newest = self.newest_named.max(self.settled_config);
-        if newest > self.config_index && !is_planted(Bug::NewerVotersIgnored) {
+        if newest > self.config_index && !is_active(Bug::NewerVotersIgnored) {
             return;
         }
         let own = quorum::reached_by_majority(&self.voters, |v| {
             self.leases.get(&v).and_then(|l| l.until)
         });
         let mut own = own;
-        if is_planted(Bug::OneAnswerIsEnough) {
+        if is_active(Bug::OneAnswerIsEnough) {
             own = self.leases.values().filter_map(|l| l.until).max();
         }
         self.deadline = own.max(self.inherited);
@@ -121,14 +121,14 @@ impl Holder {
         })
     }
 
-    pub(super) fn renew(&mut self, now: HolderTime, docket: &Docket) {
+    pub(super) fn renew(&mut self, now: HolderTime, registry: &Registry) {
         let Some(session) = self.session else {
             if now >= self.next_open {
                 self.next_open = now + self.timing.renew_every;
                 if !self.leaving && self.is_able(now) && self.distrusted.is_none() {
                     // An earlier session of this site belongs to a process that is gone: the site
                     // vouches for it (one node: by the lock on its data directory).
-                    self.requests.push_back(Request::Open(docket.session_of(&self.site)));
+                    self.requests.push_back(Request::Open(registry.session_of(&self.site)));
                 }
             }
             return;
@@ -137,12 +137,12 @@ impl Holder {
             return;
         }
         self.next_renewal = now + self.timing.renew_every;
-        let able = self.is_able(now) || is_planted(Bug::RenewsUnable);
+        let able = self.is_able(now) || is_active(Bug::RenewsUnable);
         if !able || self.distrusted.is_some() {
             return; // R15
         }
         let fenced = self.leases.values().any(|l| l.last_refusal == Some(Refused::Fenced));
-        let taken = docket.session(session).map_or(0, |s| s.taken.len());
+        let taken = registry.session(session).map_or(0, |s| s.taken.len());
         let crowded = taken >= limits::MAX_TAKEN;
         if (fenced || crowded) && now >= self.next_open && !self.leaving {
             // A minority fenced this session: without a new one it would be lost for good there. Or

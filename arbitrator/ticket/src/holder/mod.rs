@@ -20,11 +20,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::audit::{ClockAudit, Finding};
-use crate::docket::{Docket, SessionState};
 use crate::ids::{
     ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, RenewalSeq, SessionId, Term, TicketId,
 };
 use crate::message::{Refused, Renew};
+use crate::registry::{Registry, SessionState};
 use crate::time::HolderTime;
 use crate::timing::Timing;
 
@@ -393,18 +393,18 @@ impl Holder {
     ///
     /// # Panics
     /// When an invariant is broken.
-    pub fn invariants(&self, now: HolderTime, docket: &Docket) {
+    pub fn invariants(&self, now: HolderTime, registry: &Registry) {
         self.rest_is_known();
         for (id, h) in &self.tickets {
             if h.phase == Phase::Running {
                 let within = now < self.stop_at(h.stop_budget, self.ticket_deadline(h));
                 assert!(within || h.freeze, "runs_within_lease (R13)");
-                let holder = docket.ticket(*id).and_then(|t| t.holder());
+                let holder = registry.ticket(*id).and_then(|t| t.holder());
                 assert!(
                     holder.is_some_and(|(s, _, t)| Some(s) == self.session && t == h.term),
                     "runs_only_what_the_log_shows (R13)"
                 );
-                let open = self.session.and_then(|s| docket.session(s));
+                let open = self.session.and_then(|s| registry.session(s));
                 assert!(open.is_some_and(|s| s.state == SessionState::Open));
             }
         }

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Holder, Order, Phase, Request, Rest, StopReason};
-use crate::docket::{Docket, Holding};
 use crate::ids::{Term, TicketId};
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
+use crate::registry::{Holding, Registry};
 use crate::time::{HolderTime, earlier};
 
 impl Holder {
     /// Does what is due: renewals, stops, runs.
-    pub fn tick(&mut self, now: HolderTime, docket: &Docket) {
+    pub fn tick(&mut self, now: HolderTime, registry: &Registry) {
         self.judge_clock();
-        self.renew(now, docket);
+        self.renew(now, registry);
         self.tell_leases();
         if self.first_stop().is_some_and(|t| now >= t) {
             self.wake_all();
@@ -24,7 +24,7 @@ impl Holder {
         }
         let ids: Vec<TicketId> = self.restless.iter().copied().collect();
         for id in ids {
-            let given_up = self.review(now, id, docket);
+            let given_up = self.review(now, id, registry);
             self.settle(id, given_up);
         }
         if self.leaving
@@ -153,7 +153,7 @@ impl Holder {
         if self.deadline != self.told
             && let Some(deadline) = self.deadline
         {
-            let late = if is_planted(Bug::GuardToldLate) {
+            let late = if is_active(Bug::GuardToldLate) {
                 self.timing.renew_every
             } else {
                 Duration::ZERO
@@ -164,12 +164,12 @@ impl Holder {
     }
 
     /// What one ticket may do now. True: it is stopped, and only to be released.
-    fn review(&mut self, now: HolderTime, id: TicketId, docket: &Docket) -> bool {
+    fn review(&mut self, now: HolderTime, id: TicketId, registry: &Registry) -> bool {
         let Some(h) = self.tickets.get(&id) else { return false };
         let (term, phase) = (h.term, h.phase);
         let deadline = self.ticket_deadline(h);
         let by = self.stop_at(h.stop_budget, deadline);
-        let held = docket.ticket(id).map(|t| &t.holding);
+        let held = registry.ticket(id).map(|t| &t.holding);
         let kept = h.freeze && (phase == Phase::Running || self.withheld.contains(&id));
         let reason =
             self.reason_to_stop(now, by, held).filter(|w| !kept || *w != StopReason::LeaseEnding);
@@ -185,7 +185,7 @@ impl Holder {
         let Some(h) = self.tickets.get_mut(&id) else { return false };
         // R17: a release that was asked for may come at any time, even after the handover was called
         // off. So this term never runs again: it is released, and granted anew.
-        let asked = h.release_asked.is_some() && !is_planted(Bug::ReleasedRunsAgain);
+        let asked = h.release_asked.is_some() && !is_active(Bug::ReleasedRunsAgain);
         let going = !h.frozen.is_empty();
         match (phase, reason) {
             (Phase::Stopped, _) if asked && release_due => {
@@ -197,12 +197,12 @@ impl Holder {
             (Phase::Stopped, _) if asked => {}
             // It is being taken back, which this member's own log may not show yet. Started anew it
             // would run under the session's deadline where its own has been forgotten with the stop.
-            (Phase::Stopped | Phase::Inherited, None)
-                if going && !is_planted(Bug::TakenStarted) => {}
-            (Phase::Stopped | Phase::Inherited, None) if !docket.may_start(id) => {}
+            (Phase::Stopped | Phase::Inherited, None) if going && !is_active(Bug::TakenStarted) => {
+            }
+            (Phase::Stopped | Phase::Inherited, None) if !registry.may_start(id) => {}
             (Phase::Stopped | Phase::Inherited, None) => {
                 h.phase = Phase::Running;
-                let other = u64::from(is_planted(Bug::OtherTermTold));
+                let other = u64::from(is_active(Bug::OtherTermTold));
                 self.orders.push_back(Order::Run { ticket: id, term: Term(term.0 + other) });
             }
             // It may run without any lease, so no deadline would stop it.
@@ -216,7 +216,7 @@ impl Holder {
             (Phase::Running | Phase::Inherited, Some(why)) => {
                 h.phase = Phase::Stopping;
                 if gives_up
-                    && is_planted(Bug::ReleasedRunning)
+                    && is_active(Bug::ReleasedRunning)
                     && let Some(session) = session
                 {
                     self.requests.push_back(Request::Release(id, session, term));
@@ -252,7 +252,7 @@ impl Holder {
         if self.leaving {
             return Some(StopReason::Leaving);
         }
-        let ends = now >= by && !is_planted(Bug::RunsOn);
+        let ends = now >= by && !is_active(Bug::RunsOn);
         ends.then_some(StopReason::LeaseEnding) // R13, R14
     }
 

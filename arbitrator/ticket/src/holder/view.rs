@@ -1,42 +1,42 @@
-//! The log view: which tickets the docket shows as this session's (R13), and successions named.
+//! The log view: which tickets the registry shows as this session's (R13), and successions named.
 
 use std::collections::BTreeMap;
 
 use super::{HeldTicket, Holder, Order, Phase, StopReason};
-use crate::docket::{Docket, Holding, Ticket, Touched};
 use crate::entry::{LossPolicy, Mode};
 use crate::ids::TicketId;
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
+use crate::registry::{Holding, Registry, Ticket, Touched};
 use crate::time::HolderTime;
 
 impl Holder {
-    /// Takes in the docket after applied entries (R13: only the own log view counts). `touched`: the
+    /// Takes in the registry after applied entries (R13: only the own log view counts). `touched`: the
     /// tickets that they may have changed.
-    pub fn docket_changed(&mut self, now: HolderTime, docket: &Docket, touched: &Touched) {
-        self.note_final(docket);
-        let other_session = self.find_session(now, docket);
+    pub fn registry_changed(&mut self, now: HolderTime, registry: &Registry, touched: &Touched) {
+        self.note_final(registry);
+        let other_session = self.find_session(now, registry);
         if !touched.all && !other_session {
             for id in &touched.tickets {
-                self.look_at(*id, docket);
+                self.look_at(*id, registry);
             }
             return;
         }
         let known: Vec<TicketId> = self.tickets.keys().copied().collect();
         for id in known {
-            self.look_at(id, docket);
+            self.look_at(id, registry);
         }
-        for t in docket.tickets() {
+        for t in registry.tickets() {
             if !self.tickets.contains_key(&t.id) {
-                self.look_at(t.id, docket);
+                self.look_at(t.id, registry);
             }
         }
-        let gone = |id: &TicketId| docket.ticket(*id).is_some();
+        let gone = |id: &TicketId| registry.ticket(*id).is_some();
         self.prepared.retain(gone);
     }
 
     /// One ticket, as the log view shows it.
-    fn look_at(&mut self, id: TicketId, docket: &Docket) {
-        let ticket = docket.ticket(id);
+    fn look_at(&mut self, id: TicketId, registry: &Registry) {
+        let ticket = registry.ticket(id);
         let ours = ticket.and_then(|t| {
             let (session, _, term) = t.holder()?;
             (Some(session) == self.session).then_some((t, term, session))
@@ -103,7 +103,7 @@ impl Holder {
             self.prepared.remove(&id);
         } else if self.prepared.insert(id) {
             self.orders.push_back(Order::Prepare { ticket: id });
-            if is_planted(Bug::RunsWhenNamed)
+            if is_active(Bug::RunsWhenNamed)
                 && let Some(t) = ticket
             {
                 self.orders.push_back(Order::Run { ticket: id, term: t.last_term });
@@ -112,8 +112,8 @@ impl Holder {
     }
 
     /// True when it is another one than before.
-    fn find_session(&mut self, now: HolderTime, docket: &Docket) -> bool {
-        let ours = docket
+    fn find_session(&mut self, now: HolderTime, registry: &Registry) -> bool {
+        let ours = registry
             .open_sessions()
             .filter(|(_, s)| s.site == self.site && s.incarnation == self.incarnation)
             .map(|(id, _)| id)

@@ -2,7 +2,7 @@
 //!
 //! Voters change one at a time, so that any majority before a change and any after it share a
 //! voter. For that to hold over several changes, each waits until the last is committed and an
-//! entry of the leader's own ballot is committed: else two leaders could each take a step from the
+//! entry of the leader's own Raft term is committed: else two leaders could each take a step from the
 //! same configuration in different directions. The time T after each change of voters is there for
 //! the promises: a lease counted over the old voters must have ended before the voters change
 //! again. Learners, addresses and timing may change without it.
@@ -15,7 +15,7 @@ use crate::configuration::{Configuration, ConfigurationError};
 use crate::entry::{Entry, Op, Payload};
 use crate::ids::{ConfigIndex, LogIndex, MemberId};
 use crate::limits::MAX_PENDING_COMMANDS;
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
 use crate::time::VoterTime;
 
 /// Nothing can be decided here now.
@@ -42,7 +42,7 @@ pub enum ChangeRefused {
     Uncommitted(ConfigIndex),
     /// This leader has not committed anything yet.
     #[error(
-        "the leader has no committed entry of its own ballot yet (R11); nothing was changed; ask again in a moment"
+        "the leader has no committed entry of its own Raft term yet (R11); nothing was changed; ask again in a moment"
     )]
     NewLeader,
     /// Promises counted over the former voters may still be running.
@@ -60,7 +60,7 @@ pub enum ChangeRefused {
 
 impl Ledger {
     /// Appends decisions; `wall_ms` is for people. The index is final once a `Commit` covers it
-    /// and the entry there still has this ballot.
+    /// and the entry there still has this Raft term.
     pub fn propose(
         &mut self,
         now: VoterTime,
@@ -96,10 +96,10 @@ impl Ledger {
     /// R11, against the newest configuration in the log.
     fn change_allowed(&self, next: &Configuration) -> Result<(), ChangeRefused> {
         let (present, index) = self.log.configuration();
-        if index.0 > self.commit.0 && !is_planted(Bug::TwoChangesOpen) {
+        if index.0 > self.commit.0 && !is_active(Bug::TwoChangesOpen) {
             return Err(ChangeRefused::Uncommitted(index));
         }
-        if self.log.ballot_at(self.commit) != Some(self.hard.ballot) {
+        if self.log.raft_term_at(self.commit) != Some(self.hard.raft_term) {
             return Err(ChangeRefused::NewLeader);
         }
         present.check_successor(next)?;
@@ -107,7 +107,7 @@ impl Ledger {
             && let Some(changed) = self.voters_changed_at
         {
             let wait = self.settings.change_wait.saturating_sub(self.now.since(changed));
-            if !wait.is_zero() && !is_planted(Bug::VotersChangeAtOnce) {
+            if !wait.is_zero() && !is_active(Bug::VotersChangeAtOnce) {
                 return Err(ChangeRefused::TooSoon { wait });
             }
         }
@@ -123,14 +123,14 @@ impl Ledger {
         Ok(())
     }
 
-    /// The first entry of a ballot: it makes everything before it final (R7).
+    /// The first entry of a Raft term: it makes everything before it final (R7).
     pub(super) fn append_noop(&mut self) {
         self.append_own(self.wall_ms, Payload::Noop);
     }
 
     fn append_own(&mut self, wall_ms: u64, payload: Payload) -> LogIndex {
         let index = self.log.last_index().next();
-        let entry = Entry { index, ballot: self.hard.ballot, wall_ms, payload };
+        let entry = Entry { index, raft_term: self.hard.raft_term, wall_ms, payload };
         self.log.append(entry.clone());
         self.save_hard();
         self.persist(LedgerRecord::Entries(vec![entry]), index);
@@ -214,7 +214,7 @@ mod tests {
     fn a_leader_without_answers_stops_taking_decisions_at_the_bound() {
         let mut l = leader_of_three();
         let taken = (0..5_000).take_while(|_| l.propose(at(201), 0, vec![]).is_ok()).count();
-        assert_eq!(taken, MAX_PENDING_COMMANDS - 1, "and the first entry of the ballot");
+        assert_eq!(taken, MAX_PENDING_COMMANDS - 1, "and the first entry of the Raft term");
         drain(&mut l);
     }
 }

@@ -1,7 +1,7 @@
 //! What has become final, and what may be forgotten.
 //!
 //! An entry is committed when a majority of the newest configuration holds it durably and it is of
-//! the leader's own ballot; everything before it is committed with it. Followers learn it at once.
+//! the leader's own Raft term; everything before it is committed with it. Followers learn it at once.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::message::LedgerMessage;
 use super::progress::Mode;
 use super::{Ledger, LedgerEffect, State};
 use crate::ids::{LogIndex, MemberId};
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
 use crate::quorum;
 use crate::time::VoterTime;
 
@@ -23,11 +23,11 @@ impl Ledger {
             let own = (m == self.settings.me).then_some(self.durability.index);
             own.or_else(|| l.progress.get(&m).map(|p| p.matched))
         });
-        let alone = is_planted(Bug::LeaderAloneCommits).then_some(self.durability.index);
+        let alone = is_active(Bug::LeaderAloneCommits).then_some(self.durability.index);
         let Some(upto) = reached.max(alone).filter(|i| *i > self.commit) else { return };
-        let counted = is_planted(Bug::OlderBallotCounted);
-        if self.log.ballot_at(upto) != Some(self.hard.ballot) && !counted {
-            return; // Of an older ballot: it becomes final with one of this ballot, not by count.
+        let counted = is_active(Bug::OlderRaftTermCounted);
+        if self.log.raft_term_at(upto) != Some(self.hard.raft_term) && !counted {
+            return; // Of an older Raft term: it becomes final with one of this Raft term, not by count.
         }
         self.commit_to(upto);
         for to in self.attended() {
@@ -82,8 +82,8 @@ impl Ledger {
         let voters = l.progress.iter().filter(|(m, _)| configuration.is_voter(**m));
         let heir: Option<MemberId> = voters.max_by_key(|(_, p)| p.matched).map(|(m, _)| *m);
         if let Some(heir) = heir {
-            let ballot = self.hard.ballot;
-            self.send(heir, LedgerMessage::TimeoutNow { ballot });
+            let raft_term = self.hard.raft_term;
+            self.send(heir, LedgerMessage::TimeoutNow { raft_term });
         }
         self.follow_nobody();
     }
@@ -98,7 +98,7 @@ impl Ledger {
         let (configuration, config_index) = self.log.configuration_at(upto);
         let snapshot = Snapshot {
             last_index: upto,
-            last_ballot: self.log.ballot_at(upto).unwrap_or_default(),
+            last_raft_term: self.log.raft_term_at(upto).unwrap_or_default(),
             configuration: configuration.clone(),
             config_index,
             state,
@@ -114,23 +114,23 @@ mod tests {
     use super::super::testing::*;
     use super::super::{LedgerDurable, LedgerRole};
     use super::*;
-    use crate::ids::Ballot;
+    use crate::ids::RaftTerm;
 
     #[test]
-    fn an_entry_of_an_older_ballot_is_final_only_with_one_of_the_new() {
+    fn an_entry_of_an_older_raft_term_is_final_only_with_one_of_the_new() {
         let mut l = ledger(3);
         l.receive(at(1), MemberId(2), append(1, (1, 0), &[(2, 1), (3, 1)], 1));
         sync(&mut l, 1);
         l.tick(at(400));
-        let reply = LedgerMessage::PreVoteReply { ballot: Ballot(2), granted: true };
+        let reply = LedgerMessage::PreVoteReply { raft_term: RaftTerm(2), granted: true };
         l.receive(at(400), MemberId(3), reply);
         sync(&mut l, 400);
-        let reply = LedgerMessage::VoteReply { ballot: Ballot(2), granted: true };
+        let reply = LedgerMessage::VoteReply { raft_term: RaftTerm(2), granted: true };
         l.receive(at(400), MemberId(3), reply);
         assert_eq!((l.role(), l.last_index()), (LedgerRole::Leader, LogIndex(4)));
         sync(&mut l, 401);
         l.receive(at(402), MemberId(3), matched(2, 3, 0));
-        assert_eq!(l.commit(), LogIndex(1), "a majority holds entry 3, but it is of ballot 1");
+        assert_eq!(l.commit(), LogIndex(1), "a majority holds entry 3, but it is of Raft term 1");
         l.receive(at(403), MemberId(3), matched(2, 4, 0));
         assert_eq!(l.commit(), LogIndex(4));
         drain(&mut l);
@@ -145,7 +145,7 @@ mod tests {
         l.receive(at(203), MemberId(2), matched(1, 2, 0));
         let effects = drain(&mut l);
         assert_eq!(effects[0], LedgerEffect::Commit { upto: LogIndex(2) });
-        let lines = [2, 3].map(|to| format!("{to}: append ballot 1 after 2@1 commit 2 round 0"));
+        let lines = [2, 3].map(|to| format!("{to}: append Raft term 1 after 2@1 commit 2 round 0"));
         assert_eq!(sent(&effects), lines);
     }
 
@@ -192,6 +192,6 @@ mod tests {
         drain(&mut l);
         l.receive(at(205), MemberId(3), matched(1, 3, 0));
         assert_eq!((l.commit(), l.role()), (LogIndex(3), LedgerRole::Follower));
-        assert!(sent(&drain(&mut l)).contains(&"3: campaign now, ballot is 1".to_owned()));
+        assert!(sent(&drain(&mut l)).contains(&"3: campaign now, Raft term is 1".to_owned()));
     }
 }

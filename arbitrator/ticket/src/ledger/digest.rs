@@ -42,12 +42,12 @@ impl Ledger {
         } = self;
         assert!(effects.is_empty(), "effects are drained after each call");
         (settings.me, settings.may_lead, hard_dirty, commit, leader, announced, wall_ms).hash(into);
-        (hard.ballot, hard.voted_for, hard.commit).hash(into);
+        (hard.raft_term, hard.voted_for, hard.commit).hash(into);
         let heard = |t: VoterTime| now.since(t) < settings.election_min;
         (leader_heard.is_some_and(heard), election_at.is_some()).hash(into);
         let waits = |t: VoterTime| now.since(t) < settings.change_wait;
         voters_changed_at.is_some_and(waits).hash(into);
-        (log.covered(), log.base(), log.ballot_at(log.base())).hash(into);
+        (log.covered(), log.base(), log.raft_term_at(log.base())).hash(into);
         log.between(LogIndex(0), log.last_index()).for_each(|e| digest_of_entry(e, into));
         durability.digest(into);
         if let Some(Incoming { identity, bytes }) = incoming {
@@ -104,8 +104,8 @@ impl Durability {
 
 /// An entry as bytes: payloads are nested too deep to hash them by hand.
 fn digest_of_entry(entry: &Entry, into: &mut impl Hasher) {
-    let Entry { index, ballot, wall_ms, payload } = entry;
-    (index, ballot, wall_ms).hash(into);
+    let Entry { index, raft_term, wall_ms, payload } = entry;
+    (index, raft_term, wall_ms).hash(into);
     match payload {
         Payload::Noop => 0_u8.hash(into),
         Payload::Batch(ops) if ops.is_empty() => 1_u8.hash(into),

@@ -6,22 +6,22 @@
 //! memory any more (R5), so every broken order is refused with its numbers instead of repaired.
 //!
 //! Invariants of the result: entries are without gaps and begin at most [`LOG_KEEP_ENTRIES`] before
-//! the snapshot's end; ballots never fall along the log; hard state never goes back; nothing that
+//! the snapshot's end; Raft terms never fall along the log; hard state never goes back; nothing that
 //! was known to be committed is ever replaced.
 
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::Configuration;
 use crate::entry::{Entry, Payload};
-use crate::ids::{Ballot, ConfigIndex, LogIndex, MemberId};
+use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
 use crate::limits::LOG_KEEP_ENTRIES;
 
-/// What a voter has sworn: one vote per ballot, and no going back to an older ballot.
+/// What a voter has sworn: one vote per Raft term, and no going back to an older Raft term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
-    /// Newest ballot taken part in.
-    pub ballot: Ballot,
-    /// Who got the vote of that ballot.
+    /// Newest Raft term taken part in.
+    pub raft_term: RaftTerm,
+    /// Who got the vote of that Raft term.
     pub voted_for: Option<MemberId>,
     /// Entries known to be committed when this was written. A hint that may lag: it only spares a
     /// restarted member the wait for a leader's word on old entries.
@@ -33,13 +33,13 @@ pub struct HardState {
 pub struct Snapshot {
     /// Last entry that it covers.
     pub last_index: LogIndex,
-    /// Ballot of that entry.
-    pub last_ballot: Ballot,
+    /// Raft term of that entry.
+    pub last_raft_term: RaftTerm,
     /// Newest configuration at that entry.
     pub configuration: Configuration,
     /// Entry that brought it.
     pub config_index: ConfigIndex,
-    /// The docket's bytes; the ledger does not look inside.
+    /// The registry's bytes; the ledger does not look inside.
     pub state: Vec<u8>,
 }
 
@@ -59,7 +59,7 @@ pub enum LedgerRecord {
 /// Why a journal is not the memory of a ledger.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    /// Ballot, vote or commit fell.
+    /// Raft term, vote or commit fell.
     #[error(
         "hard state goes back from {old:?} to {new:?}; the journal is not this voter's memory; re-admit the member under a new store (R5)"
     )]
@@ -69,7 +69,7 @@ pub enum ReplayError {
         /// In the record.
         new: HardState,
     },
-    /// Entries leave a gap, are empty, overlap a snapshot, or their ballots fall.
+    /// Entries leave a gap, are empty, overlap a snapshot, or their Raft terms fall.
     #[error(
         "entries from {first} do not follow a log that ends at {last} ({why}); the journal is damaged; re-admit the member under a new store (R5)"
     )]
@@ -109,7 +109,7 @@ impl LedgerDurable {
     /// The memory of a founding voter: entry 1, the same at all of them.
     pub fn founding(configuration: Configuration, wall_ms: u64) -> Self {
         let payload = Payload::Configuration(Box::new(configuration));
-        let entry = Entry { index: LogIndex(1), ballot: Ballot(0), wall_ms, payload };
+        let entry = Entry { index: LogIndex(1), raft_term: RaftTerm(0), wall_ms, payload };
         Self { entries: vec![entry], ..Self::default() }
     }
 
@@ -118,9 +118,9 @@ impl LedgerDurable {
         self.last().0
     }
 
-    fn last(&self) -> (LogIndex, Ballot) {
-        let of_snapshot = self.snapshot.as_ref().map(|s| (s.last_index, s.last_ballot));
-        self.entries.last().map(|e| (e.index, e.ballot)).or(of_snapshot).unwrap_or_default()
+    fn last(&self) -> (LogIndex, RaftTerm) {
+        let of_snapshot = self.snapshot.as_ref().map(|s| (s.last_index, s.last_raft_term));
+        self.entries.last().map(|e| (e.index, e.raft_term)).or(of_snapshot).unwrap_or_default()
     }
 
     fn at(&self, index: LogIndex) -> Option<&Entry> {
@@ -164,7 +164,8 @@ impl LedgerDurable {
     fn replay_hard(&mut self, new: HardState) -> Result<(), ReplayError> {
         let old = self.hard;
         let vote_kept = old.voted_for.is_none() || old.voted_for == new.voted_for;
-        let forward = new.ballot > old.ballot || (new.ballot == old.ballot && vote_kept);
+        let forward =
+            new.raft_term > old.raft_term || (new.raft_term == old.raft_term && vote_kept);
         if !forward || new.commit < old.commit {
             return Err(ReplayError::HardStateBack { old, new });
         }
@@ -187,19 +188,19 @@ impl LedgerDurable {
             return refuse("a snapshot covers them");
         }
         let before = match self.at(first.prev()) {
-            Some(e) => e.ballot,
+            Some(e) => e.raft_term,
             // The snapshot ends right before them.
-            None => self.snapshot.as_ref().map_or(Ballot(0), |s| s.last_ballot),
+            None => self.snapshot.as_ref().map_or(RaftTerm(0), |s| s.last_raft_term),
         };
         let mut previous = (first.prev(), before);
         for e in &new {
             if e.index.prev() != previous.0 || e.index == LogIndex(0) {
                 return refuse("there is a gap within");
             }
-            if e.ballot < previous.1 {
-                return refuse("their ballots are out of order");
+            if e.raft_term < previous.1 {
+                return refuse("their Raft terms are out of order");
             }
-            previous = (e.index, e.ballot);
+            previous = (e.index, e.raft_term);
         }
         let committed = self.entries.iter().filter(|e| e.index >= first);
         let mut committed = committed.take_while(|e| e.index <= self.hard.commit).zip(0..);
@@ -223,11 +224,11 @@ impl LedgerDurable {
                 return refuse("another one of the same index is there");
             }
         }
-        let here = self.at(index).map(|e| e.ballot).or_else(|| {
+        let here = self.at(index).map(|e| e.raft_term).or_else(|| {
             let s = self.snapshot.as_ref().filter(|s| s.last_index == index);
-            s.map(|s| s.last_ballot)
+            s.map(|s| s.last_raft_term)
         });
-        if here == Some(new.last_ballot) {
+        if here == Some(new.last_raft_term) {
             let keep = kept_from(index);
             self.entries.retain(|e| e.index >= keep);
         } else {
@@ -251,9 +252,9 @@ mod tests {
     use super::super::testing::{configuration, entry};
     use super::*;
 
-    fn hard(ballot: u64, vote: Option<u32>, commit: u64) -> LedgerRecord {
+    fn hard(raft_term: u64, vote: Option<u32>, commit: u64) -> LedgerRecord {
         LedgerRecord::HardState(HardState {
-            ballot: Ballot(ballot),
+            raft_term: RaftTerm(raft_term),
             voted_for: vote.map(MemberId),
             commit: LogIndex(commit),
         })
@@ -263,10 +264,10 @@ mod tests {
         LedgerRecord::Entries(of.iter().map(|(i, b)| entry(*i, *b)).collect())
     }
 
-    fn snapshot(index: u64, ballot: u64) -> LedgerRecord {
+    fn snapshot(index: u64, raft_term: u64) -> LedgerRecord {
         LedgerRecord::Snapshot(Snapshot {
             last_index: LogIndex(index),
-            last_ballot: Ballot(ballot),
+            last_raft_term: RaftTerm(raft_term),
             configuration: configuration(3),
             config_index: ConfigIndex(1),
             state: vec![7],
@@ -288,9 +289,9 @@ mod tests {
             entries(&[(3, 2)]),
         ])
         .unwrap();
-        let shape: Vec<_> = d.entries.iter().map(|e| (e.index.0, e.ballot.0)).collect();
+        let shape: Vec<_> = d.entries.iter().map(|e| (e.index.0, e.raft_term.0)).collect();
         assert_eq!(shape, [(1, 0), (2, 1), (3, 2)]);
-        assert_eq!(d.hard.ballot, Ballot(2));
+        assert_eq!(d.hard.raft_term, RaftTerm(2));
     }
 
     #[test]
@@ -314,7 +315,7 @@ mod tests {
     }
 
     fn shape(d: &LedgerDurable) -> Vec<(u64, u64)> {
-        d.entries.iter().map(|e| (e.index.0, e.ballot.0)).collect()
+        d.entries.iter().map(|e| (e.index.0, e.raft_term.0)).collect()
     }
 
     #[test]
@@ -342,7 +343,7 @@ mod tests {
     #[test]
     fn every_broken_order_is_refused() {
         let bad: [(&str, Vec<LedgerRecord>); 11] = [
-            ("ballot back", vec![hard(2, None, 1), hard(1, None, 1)]),
+            ("Raft term back", vec![hard(2, None, 1), hard(1, None, 1)]),
             ("second vote", vec![hard(2, Some(1), 1), hard(2, Some(2), 1)]),
             ("vote withdrawn", vec![hard(2, Some(1), 1), hard(2, None, 1)]),
             ("commit back", vec![hard(2, None, 1), hard(2, None, 0)]),
@@ -350,7 +351,7 @@ mod tests {
             ("no entries", vec![LedgerRecord::Entries(vec![])]),
             ("gap", vec![hard(1, None, 1), entries(&[(3, 1)])]),
             ("gap within", vec![hard(1, None, 1), entries(&[(2, 1), (4, 1)])]),
-            ("ballot falls", vec![hard(2, None, 1), entries(&[(2, 2), (3, 1)])]),
+            ("Raft term falls", vec![hard(2, None, 1), entries(&[(2, 2), (3, 1)])]),
             ("committed replaced", vec![hard(2, None, 2), entries(&[(2, 1)]), entries(&[(2, 2)])]),
             ("snapshot back", vec![hard(1, None, 1), snapshot(5, 1), snapshot(4, 1)]),
         ];

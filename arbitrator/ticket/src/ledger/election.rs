@@ -1,8 +1,8 @@
 //! Who leads: silence, PreVote, votes, and stepping down.
 //!
 //! A member that has not heard a leader for a while first asks whether a campaign would succeed
-//! (PreVote); only then does it open a new ballot. So a member that was cut off, or removed without
-//! its knowledge, cannot unseat a working leader by counting ballots up. A voter refuses both kinds
+//! (PreVote); only then does it open a new Raft term. So a member that was cut off, or removed without
+//! its knowledge, cannot unseat a working leader by counting Raft terms up. A voter refuses both kinds
 //! of question while it has heard a leader within the shortest silence, and a leader refuses them
 //! for as long as it leads (it steps down by itself when it loses its majority).
 //!
@@ -14,29 +14,29 @@ use std::time::Duration;
 use super::leader::Leading;
 use super::message::LedgerMessage;
 use super::{Ledger, LedgerEffect, State};
-use crate::ids::{Ballot, LogIndex, MemberId};
-use crate::planted::{Bug, is_planted};
+use crate::ids::{LogIndex, MemberId, RaftTerm};
+use crate::mutants::{Bug, is_active};
 use crate::quorum;
 use crate::time::VoterTime;
 
 /// Who has said yes in a campaign, or would.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Ballots {
+pub(super) struct RaftTerms {
     pub(super) granted: BTreeSet<MemberId>,
     /// Journal record with the candidate's own vote.
     pub(super) own_record: u64,
 }
 
-/// A log's end, in the order in which logs are compared: the later ballot wins, then the longer.
-type LogEnd = (Ballot, LogIndex);
+/// A log's end, in the order in which logs are compared: the later Raft term wins, then the longer.
+type LogEnd = (RaftTerm, LogIndex);
 
 impl Ledger {
-    /// A fresh silence, different for each member, ballot and attempt.
+    /// A fresh silence, different for each member, Raft term and attempt.
     pub(super) fn restart_election_timer(&mut self) {
         self.attempt += 1;
         let (min, max) = (self.settings.election_min, self.settings.election_max);
         let spread = u64::try_from(max.saturating_sub(min).as_nanos()).unwrap_or(u64::MAX - 1);
-        let words = [u64::from(self.settings.me.0), self.hard.ballot.0, self.attempt];
+        let words = [u64::from(self.settings.me.0), self.hard.raft_term.0, self.attempt];
         let mixed = words.iter().fold(self.settings.seed, |h, w| mix(h ^ w));
         let wait = min + Duration::from_nanos(mixed % (spread + 1));
         self.election_at = Some(self.now + wait);
@@ -57,30 +57,33 @@ impl Ledger {
             return;
         }
         self.restart_election_timer();
-        let ballot = self.hard.ballot;
-        self.state = State::PreCandidate(Ballots { granted: [me].into(), own_record: 0 });
-        if self.elected() || is_planted(Bug::NoPreVote) {
+        let raft_term = self.hard.raft_term;
+        self.state = State::PreCandidate(RaftTerms { granted: [me].into(), own_record: 0 });
+        if self.elected() || is_active(Bug::NoPreVote) {
             return self.campaign(false);
         }
-        let (last_ballot, last_index) = self.log_end();
-        let message =
-            LedgerMessage::PreVote { ballot: Ballot(ballot.0 + 1), last_index, last_ballot };
+        let (last_raft_term, last_index) = self.log_end();
+        let message = LedgerMessage::PreVote {
+            raft_term: RaftTerm(raft_term.0 + 1),
+            last_index,
+            last_raft_term,
+        };
         self.ask_voters(|ledger, to| ledger.send(to, message.clone()));
     }
 
-    /// Opens a ballot and asks for votes.
+    /// Opens a Raft term and asks for votes.
     pub(super) fn campaign(&mut self, transfer: bool) {
         let me = self.settings.me;
-        let ballot = Ballot(self.hard.ballot.0 + 1);
-        self.adopt(ballot);
+        let raft_term = RaftTerm(self.hard.raft_term.0 + 1);
+        self.adopt(raft_term);
         self.hard.voted_for = Some(me);
         self.save_hard();
         let own_record = self.durability.emitted;
-        self.state = State::Candidate(Ballots { granted: BTreeSet::new(), own_record });
+        self.state = State::Candidate(RaftTerms { granted: BTreeSet::new(), own_record });
         self.restart_election_timer();
-        let (last_ballot, last_index) = self.log_end();
-        let message = LedgerMessage::Vote { ballot, last_index, last_ballot, transfer };
-        // A request is sworn too: were the ballot forgotten in a crash, it could be opened twice.
+        let (last_raft_term, last_index) = self.log_end();
+        let message = LedgerMessage::Vote { raft_term, last_index, last_raft_term, transfer };
+        // A request is sworn too: were the Raft term forgotten in a crash, it could be opened twice.
         self.ask_voters(|ledger, to| ledger.send_sworn(to, message.clone()));
     }
 
@@ -91,7 +94,7 @@ impl Ledger {
         let voter = self.configuration().0.is_voter(me);
         // Both sites of a pair have forced, and the other one's generation is greater.
         let own = self.configuration().0;
-        if own.left_behind().is_some() && self.hard.ballot.generation() > own.generation {
+        if own.left_behind().is_some() && self.hard.raft_term.generation() > own.generation {
             return false;
         }
         self.settings.may_lead && (voter || self.committed_configuration().0.is_voter(me))
@@ -106,7 +109,7 @@ impl Ledger {
     }
 
     pub(super) fn log_end(&self) -> LogEnd {
-        (self.log.last_ballot(), self.log.last_index())
+        (self.log.last_raft_term(), self.log.last_index())
     }
 
     /// Whether a leader is at work as far as this member can tell.
@@ -116,55 +119,61 @@ impl Ledger {
         matches!(self.state, State::Leader(_)) || (self.leader.is_some() && heard)
     }
 
-    pub(super) fn on_pre_vote(&mut self, from: MemberId, asked: Ballot, end: LogEnd) {
-        let mine = self.hard.ballot;
+    pub(super) fn on_pre_vote(&mut self, from: MemberId, asked: RaftTerm, end: LogEnd) {
+        let mine = self.hard.raft_term;
         let granted = asked > mine && end >= self.log_end() && !self.leader_alive();
-        let ballot = if granted { asked } else { mine };
-        self.send(from, LedgerMessage::PreVoteReply { ballot, granted });
+        let raft_term = if granted { asked } else { mine };
+        self.send(from, LedgerMessage::PreVoteReply { raft_term, granted });
     }
 
-    pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, ballot: Ballot, granted: bool) {
-        let mine = self.hard.ballot;
+    pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, raft_term: RaftTerm, granted: bool) {
+        let mine = self.hard.raft_term;
         match &mut self.state {
-            State::PreCandidate(b) if granted && ballot.0 == mine.0 + 1 => {
+            State::PreCandidate(b) if granted && raft_term.0 == mine.0 + 1 => {
                 b.granted.insert(from);
                 if self.elected() {
                     self.campaign(false);
                 }
             }
-            // Refused by one that is ahead: the next question is asked from its ballot.
-            State::PreCandidate(_) if !granted && ballot > mine => self.adopt(ballot),
+            // Refused by one that is ahead: the next question is asked from its Raft term.
+            State::PreCandidate(_) if !granted && raft_term > mine => self.adopt(raft_term),
             _ => {}
         }
     }
 
-    pub(super) fn on_vote(&mut self, from: MemberId, ballot: Ballot, end: LogEnd, transfer: bool) {
-        if ballot > self.hard.ballot {
+    pub(super) fn on_vote(
+        &mut self,
+        from: MemberId,
+        raft_term: RaftTerm,
+        end: LogEnd,
+        transfer: bool,
+    ) {
+        if raft_term > self.hard.raft_term {
             if self.leader_alive() && !transfer {
                 return;
             }
-            self.adopt(ballot);
+            self.adopt(raft_term);
         }
         let free = self.hard.voted_for.is_none_or(|v| v == from)
-            || (self.leader.is_none() && is_planted(Bug::TwoVotesInABallot));
-        let complete = end >= self.log_end() || is_planted(Bug::ShortLogElected);
-        let granted = ballot == self.hard.ballot && free && complete;
+            || (self.leader.is_none() && is_active(Bug::TwoVotesInARaftTerm));
+        let complete = end >= self.log_end() || is_active(Bug::ShortLogElected);
+        let granted = raft_term == self.hard.raft_term && free && complete;
         if granted {
             assert!(self.leader != Some(self.settings.me), "a leader has voted for itself");
             self.hard_dirty |= self.hard.voted_for.is_none();
             self.hard.voted_for = Some(from);
             self.restart_election_timer();
         }
-        let ballot = self.hard.ballot;
-        self.send_sworn(from, LedgerMessage::VoteReply { ballot, granted });
+        let raft_term = self.hard.raft_term;
+        self.send_sworn(from, LedgerMessage::VoteReply { raft_term, granted });
     }
 
-    pub(super) fn on_vote_reply(&mut self, from: MemberId, ballot: Ballot, granted: bool) {
-        if ballot > self.hard.ballot {
-            return self.adopt(ballot);
+    pub(super) fn on_vote_reply(&mut self, from: MemberId, raft_term: RaftTerm, granted: bool) {
+        if raft_term > self.hard.raft_term {
+            return self.adopt(raft_term);
         }
         if let State::Candidate(b) = &mut self.state
-            && ballot == self.hard.ballot
+            && raft_term == self.hard.raft_term
             && granted
         {
             b.granted.insert(from);
@@ -186,7 +195,7 @@ impl Ledger {
     fn elected(&self) -> bool {
         let (State::PreCandidate(b) | State::Candidate(b)) = &self.state else { return false };
         let voters = self.log.configuration().0.voter_ids();
-        if self.log.last_index() <= LogIndex(1) && !is_planted(Bug::FoundedByAMajority) {
+        if self.log.last_index() <= LogIndex(1) && !is_active(Bug::FoundedByAMajority) {
             return !voters.is_empty() && voters.is_subset(&b.granted);
         }
         quorum::has_majority(&voters, &b.granted)
@@ -197,23 +206,23 @@ impl Ledger {
             return;
         }
         assert_eq!(self.hard.voted_for, Some(self.settings.me), "a leader has voted for itself");
-        let (me, ballot) = (self.settings.me, self.hard.ballot);
+        let (me, raft_term) = (self.settings.me, self.hard.raft_term);
         self.leader = Some(me);
         self.incoming = None;
         self.election_at = None;
-        self.announced = (Some(me), ballot);
-        self.effects.push_back(LedgerEffect::Led { ballot });
+        self.announced = (Some(me), raft_term);
+        self.effects.push_back(LedgerEffect::Led { raft_term });
         let noop = self.log.last_index().next();
         self.state = State::Leader(Box::new(Leading::new(noop, self.now, self.settings.heartbeat)));
         self.attend_members();
         self.append_noop();
     }
 
-    /// Takes part in a later ballot: the vote is free again, and nobody leads yet.
-    pub(super) fn adopt(&mut self, ballot: Ballot) {
-        assert!(ballot > self.hard.ballot, "ballots go forward");
+    /// Takes part in a later Raft term: the vote is free again, and nobody leads yet.
+    pub(super) fn adopt(&mut self, raft_term: RaftTerm) {
+        assert!(raft_term > self.hard.raft_term, "Raft terms go forward");
         self.follow_nobody();
-        self.hard.ballot = ballot;
+        self.hard.raft_term = raft_term;
         self.hard.voted_for = None;
         self.hard_dirty = true;
     }
@@ -248,13 +257,13 @@ mod tests {
     use super::super::{LedgerDurable, LedgerRecord, LedgerRole, LedgerSettings};
     use super::*;
 
-    fn yes(ballot: u64) -> LedgerMessage {
-        LedgerMessage::VoteReply { ballot: Ballot(ballot), granted: true }
+    fn yes(raft_term: u64) -> LedgerMessage {
+        LedgerMessage::VoteReply { raft_term: RaftTerm(raft_term), granted: true }
     }
 
-    fn vote(ballot: u64, last: (u64, u64), transfer: bool) -> LedgerMessage {
-        let (last_index, last_ballot) = (LogIndex(last.0), Ballot(last.1));
-        LedgerMessage::Vote { ballot: Ballot(ballot), last_index, last_ballot, transfer }
+    fn vote(raft_term: u64, last: (u64, u64), transfer: bool) -> LedgerMessage {
+        let (last_index, last_raft_term) = (LogIndex(last.0), RaftTerm(last.1));
+        LedgerMessage::Vote { raft_term: RaftTerm(raft_term), last_index, last_raft_term, transfer }
     }
 
     #[test]
@@ -273,7 +282,7 @@ mod tests {
         l.receive(at(1), MemberId(2), append(1, (1, 0), &[(2, 1)], 2));
         l.tick(at(400));
         for from in [3, 4] {
-            let reply = LedgerMessage::PreVoteReply { ballot: Ballot(2), granted: true };
+            let reply = LedgerMessage::PreVoteReply { raft_term: RaftTerm(2), granted: true };
             l.receive(at(401), MemberId(from), reply);
         }
         let before = l.durability.emitted - 1;
@@ -289,14 +298,16 @@ mod tests {
     }
 
     #[test]
-    fn a_pre_vote_is_for_a_later_ballot_only() {
+    fn a_pre_vote_is_for_a_later_raft_term_only() {
         let mut l = ledger(3);
         l.receive(at(1), MemberId(2), vote(4, (1, 0), false));
         drain(&mut l);
-        for (asked, answer) in [(3, "no ballot 4"), (4, "no ballot 4"), (5, "yes ballot 5")] {
-            let (last_index, last_ballot) = (LogIndex(1), Ballot(0));
-            let ballot = Ballot(asked);
-            let message = LedgerMessage::PreVote { ballot, last_index, last_ballot };
+        for (asked, answer) in
+            [(3, "no Raft term 4"), (4, "no Raft term 4"), (5, "yes Raft term 5")]
+        {
+            let (last_index, last_raft_term) = (LogIndex(1), RaftTerm(0));
+            let raft_term = RaftTerm(asked);
+            let message = LedgerMessage::PreVote { raft_term, last_index, last_raft_term };
             l.receive(at(300), MemberId(3), message);
             assert_eq!(sent(&drain(&mut l)), [format!("3: pre-vote {answer}")]);
         }
@@ -304,29 +315,32 @@ mod tests {
 
     #[test]
     fn only_answers_to_what_was_asked_count_and_who_is_ahead_is_followed_up() {
-        let pre = |ballot, granted| LedgerMessage::PreVoteReply { ballot: Ballot(ballot), granted };
+        let pre = |raft_term, granted| LedgerMessage::PreVoteReply {
+            raft_term: RaftTerm(raft_term),
+            granted,
+        };
         let mut l = ledger(5);
         l.receive(at(1), MemberId(2), append(3, (1, 0), &[(2, 3)], 2));
         l.tick(at(400));
-        assert_eq!((l.role(), l.ballot()), (LedgerRole::PreCandidate, Ballot(3)));
+        assert_eq!((l.role(), l.raft_term()), (LedgerRole::PreCandidate, RaftTerm(3)));
         for (from, answer) in [(2, pre(9, true)), (3, pre(3, true)), (4, pre(2, false))] {
             l.receive(at(401), MemberId(from), answer);
-            assert_eq!((l.role(), l.ballot()), (LedgerRole::PreCandidate, Ballot(3)));
+            assert_eq!((l.role(), l.raft_term()), (LedgerRole::PreCandidate, RaftTerm(3)));
         }
         l.receive(at(402), MemberId(5), pre(7, false));
-        assert_eq!(l.ballot(), Ballot(7), "the next question is asked from there");
+        assert_eq!(l.raft_term(), RaftTerm(7), "the next question is asked from there");
         // A refusal with the number that was asked for is no vote either.
         l.tick(at(900));
-        assert_eq!((l.role(), l.ballot()), (LedgerRole::PreCandidate, Ballot(7)));
+        assert_eq!((l.role(), l.raft_term()), (LedgerRole::PreCandidate, RaftTerm(7)));
         each([2, 3, 4], |from| l.receive(at(901), MemberId(from), pre(7, false)));
         assert_eq!(l.role(), LedgerRole::PreCandidate);
         each([2, 3], |from| l.receive(at(902), MemberId(from), pre(8, true)));
-        assert_eq!((l.role(), l.ballot()), (LedgerRole::Candidate, Ballot(8)));
+        assert_eq!((l.role(), l.raft_term()), (LedgerRole::Candidate, RaftTerm(8)));
         drain(&mut l);
     }
 
     #[test]
-    fn a_vote_in_a_ballot_that_is_known_already_is_written_too() {
+    fn a_vote_in_a_raft_term_that_is_known_already_is_written_too() {
         let mut l = ledger(3);
         l.receive(at(1), MemberId(2), vote(1, (0, 0), false));
         drain(&mut l);
@@ -337,7 +351,7 @@ mod tests {
             _ => false,
         };
         assert!(voted(&effects[0]), "{effects:?}");
-        assert_eq!(sent(&effects), ["3: vote yes ballot 1"]);
+        assert_eq!(sent(&effects), ["3: vote yes Raft term 1"]);
     }
 
     #[test]
@@ -345,11 +359,11 @@ mod tests {
         let mut l = ledger(5);
         l.tick(at(200));
         for from in 2..=4 {
-            let reply = LedgerMessage::PreVoteReply { ballot: Ballot(1), granted: true };
+            let reply = LedgerMessage::PreVoteReply { raft_term: RaftTerm(1), granted: true };
             l.receive(at(201), MemberId(from), reply);
         }
         assert_eq!(l.role(), LedgerRole::PreCandidate, "four of five are not all");
-        let reply = LedgerMessage::PreVoteReply { ballot: Ballot(1), granted: true };
+        let reply = LedgerMessage::PreVoteReply { raft_term: RaftTerm(1), granted: true };
         l.receive(at(201), MemberId(5), reply);
         sync(&mut l, 201);
         (2..=4).for_each(|from| l.receive(at(202), MemberId(from), yes(1)));
@@ -366,7 +380,7 @@ mod tests {
         sync(&mut l, 1);
         l.tick(at(400));
         for from in [3, 4] {
-            let reply = LedgerMessage::PreVoteReply { ballot: Ballot(2), granted: true };
+            let reply = LedgerMessage::PreVoteReply { raft_term: RaftTerm(2), granted: true };
             l.receive(at(401), MemberId(from), reply);
         }
         sync(&mut l, 402);
@@ -376,13 +390,13 @@ mod tests {
     }
 
     #[test]
-    fn one_vote_per_ballot_also_across_a_restart() {
+    fn one_vote_per_raft_term_also_across_a_restart() {
         let mut l = ledger(3);
         drain(&mut l);
         l.receive(at(1), MemberId(2), vote(1, (1, 0), false));
         let effects = drain(&mut l);
         assert!(matches!(effects[0], LedgerEffect::Persist(LedgerRecord::HardState(_))));
-        assert_eq!(sent(&effects), ["2: vote yes ballot 1"]);
+        assert_eq!(sent(&effects), ["2: vote yes Raft term 1"]);
         let sworn = |e: &LedgerEffect| matches!(e, LedgerEffect::Send { needs_persist: true, .. });
         assert!(sworn(&effects[1]), "a vote leaves only after it is durable");
         let mut durable = LedgerDurable::founding(configuration(3), 0);
@@ -394,7 +408,7 @@ mod tests {
         let mut l = Ledger::new(settings(1), durable, at(2));
         l.receive(at(2), MemberId(3), vote(1, (1, 0), false));
         l.receive(at(2), MemberId(2), vote(1, (1, 0), false));
-        assert_eq!(sent(&drain(&mut l)), ["3: vote no ballot 1", "2: vote yes ballot 1"]);
+        assert_eq!(sent(&drain(&mut l)), ["3: vote no Raft term 1", "2: vote yes Raft term 1"]);
     }
 
     #[test]
@@ -405,7 +419,8 @@ mod tests {
         l.receive(at(300), MemberId(3), vote(2, (2, 1), false));
         l.receive(at(300), MemberId(3), vote(3, (9, 0), false));
         l.receive(at(300), MemberId(3), vote(4, (3, 1), false));
-        let expected = ["3: vote no ballot 2", "3: vote no ballot 3", "3: vote yes ballot 4"];
+        let expected =
+            ["3: vote no Raft term 2", "3: vote no Raft term 3", "3: vote yes Raft term 4"];
         assert_eq!(sent(&drain(&mut l)), expected);
     }
 
@@ -414,19 +429,22 @@ mod tests {
         let mut l = ledger(3);
         l.receive(at(100), MemberId(2), append(1, (1, 0), &[], 1));
         drain(&mut l);
-        let end = (LogIndex(1), Ballot(0));
-        let ask =
-            LedgerMessage::PreVote { ballot: Ballot(2), last_index: end.0, last_ballot: end.1 };
+        let end = (LogIndex(1), RaftTerm(0));
+        let ask = LedgerMessage::PreVote {
+            raft_term: RaftTerm(2),
+            last_index: end.0,
+            last_raft_term: end.1,
+        };
         l.receive(at(199), MemberId(3), ask.clone());
         l.receive(at(199), MemberId(3), vote(2, (1, 0), false));
-        assert_eq!(sent(&drain(&mut l)), ["3: pre-vote no ballot 1"]);
-        assert_eq!(l.ballot(), Ballot(1), "a vote request does not even move the ballot");
+        assert_eq!(sent(&drain(&mut l)), ["3: pre-vote no Raft term 1"]);
+        assert_eq!(l.raft_term(), RaftTerm(1), "a vote request does not even move the Raft term");
         l.receive(at(200), MemberId(3), ask);
-        assert_eq!(sent(&drain(&mut l)), ["3: pre-vote yes ballot 2"]);
+        assert_eq!(sent(&drain(&mut l)), ["3: pre-vote yes Raft term 2"]);
         l.receive(at(201), MemberId(2), append(1, (1, 0), &[], 1));
         drain(&mut l);
         l.receive(at(202), MemberId(3), vote(2, (1, 0), true));
-        assert_eq!(sent(&drain(&mut l)), ["3: vote yes ballot 2"]);
+        assert_eq!(sent(&drain(&mut l)), ["3: vote yes Raft term 2"]);
     }
 
     #[test]
@@ -436,7 +454,7 @@ mod tests {
         l.receive(at(1), MemberId(2), append(1, (1, 0), &[], 1));
         drain(&mut l);
         l.tick(l.deadline().unwrap());
-        let followed = LedgerEffect::Followed { leader: None, ballot: Ballot(1) };
+        let followed = LedgerEffect::Followed { leader: None, raft_term: RaftTerm(1) };
         assert_eq!(drain(&mut l), [followed]);
         assert_eq!(l.deadline(), None);
     }

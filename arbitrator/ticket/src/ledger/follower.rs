@@ -10,14 +10,14 @@ use super::durable::{LedgerRecord, Snapshot};
 use super::message::{Append, AppendOutcome, LedgerMessage, Round, SnapshotPart};
 use super::{Ledger, LedgerEffect, State};
 use crate::entry::Entry;
-use crate::ids::{Ballot, ConfigIndex, LogIndex, MemberId};
+use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
 use crate::limits::MAX_UNSETTLED_OPS;
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
 
 /// A snapshot of which not all parts have come. Bounded by the check of each part.
 #[derive(Clone, Debug)]
 pub(super) struct Incoming {
-    pub(super) identity: (MemberId, Ballot, LogIndex, Ballot, u64),
+    pub(super) identity: (MemberId, RaftTerm, LogIndex, RaftTerm, u64),
     pub(super) bytes: Vec<u8>,
 }
 
@@ -40,19 +40,19 @@ enum Refusal {
 
 impl Ledger {
     /// Whether a message from a leader is to be heard; if so, it is the leader.
-    fn hear_leader(&mut self, from: MemberId, ballot: Ballot, round: Round) -> bool {
-        if ballot < self.hard.ballot {
-            let ballot = self.hard.ballot;
+    fn hear_leader(&mut self, from: MemberId, raft_term: RaftTerm, round: Round) -> bool {
+        if raft_term < self.hard.raft_term {
+            let raft_term = self.hard.raft_term;
             let outcome = AppendOutcome::Stale;
-            self.send_sworn(from, LedgerMessage::AppendReply { ballot, round, outcome });
+            self.send_sworn(from, LedgerMessage::AppendReply { raft_term, round, outcome });
             return false;
         }
-        if ballot > self.hard.ballot {
-            self.adopt(ballot);
+        if raft_term > self.hard.raft_term {
+            self.adopt(raft_term);
         }
         if let Some(other) = self.leader.filter(|l| *l != from) {
             self.alarm(format!(
-                "members {other} and {from} both lead in ballot {ballot}; the second is refused"
+                "members {other} and {from} both lead in Raft term {raft_term}; the second is refused"
             ));
             return false;
         }
@@ -64,11 +64,11 @@ impl Ledger {
     }
 
     pub(super) fn on_append(&mut self, from: MemberId, append: Append) {
-        let Append { prev_index, prev_ballot, entries, commit, round, .. } = append;
-        if !self.hear_leader(from, append.ballot, round) {
+        let Append { prev_index, prev_raft_term, entries, commit, round, .. } = append;
+        if !self.hear_leader(from, append.raft_term, round) {
             return;
         }
-        let outcome = match self.take_entries((prev_index, prev_ballot), entries) {
+        let outcome = match self.take_entries((prev_index, prev_raft_term), entries) {
             Ok(upto) => {
                 self.commit_to(commit.min(upto).max(self.commit));
                 AppendOutcome::Matched(upto)
@@ -87,14 +87,14 @@ impl Ledger {
                 ));
             }
         };
-        let ballot = self.hard.ballot;
-        self.send_sworn(from, LedgerMessage::AppendReply { ballot, round, outcome });
+        let raft_term = self.hard.raft_term;
+        self.send_sworn(from, LedgerMessage::AppendReply { raft_term, round, outcome });
     }
 
     /// Makes the log agree with the leader's; the index up to which it now does.
     fn take_entries(
         &mut self,
-        prev: (LogIndex, Ballot),
+        prev: (LogIndex, RaftTerm),
         mut entries: Vec<Entry>,
     ) -> Result<LogIndex, Refusal> {
         let last = self.log.last_index();
@@ -102,8 +102,8 @@ impl Ledger {
             return Err(Refusal::Missing(last));
         }
         // Before the base everything is committed, so it agrees; what is kept can be compared.
-        let differs = self.log.ballot_at(prev.0).is_some_and(|b| b != prev.1);
-        if differs && !is_planted(Bug::GapAppended) {
+        let differs = self.log.raft_term_at(prev.0).is_some_and(|b| b != prev.1);
+        if differs && !is_active(Bug::GapAppended) {
             return Err(if prev.0 <= self.commit {
                 Refusal::Contradiction(prev.0)
             } else {
@@ -111,8 +111,9 @@ impl Ledger {
             });
         }
         let upto = entries.last().map_or(prev.0, |e| e.index);
-        let known =
-            |e: &Entry| e.index < self.log.base() || self.log.ballot_at(e.index) == Some(e.ballot);
+        let known = |e: &Entry| {
+            e.index < self.log.base() || self.log.raft_term_at(e.index) == Some(e.raft_term)
+        };
         let Some(first_new) = entries.iter().position(|e| !known(e)) else { return Ok(upto) };
         let fresh = entries.split_off(first_new);
         let from = fresh[0].index;
@@ -148,23 +149,23 @@ impl Ledger {
     }
 
     pub(super) fn on_snapshot_part(&mut self, from: MemberId, part: SnapshotPart) {
-        let (ballot, round, last_index) = (part.ballot, part.round, part.last_index);
-        if !self.hear_leader(from, ballot, round) {
+        let (raft_term, round, last_index) = (part.raft_term, part.round, part.last_index);
+        if !self.hear_leader(from, raft_term, round) {
             return;
         }
-        let here = self.log.ballot_at(last_index);
-        if here.is_some_and(|b| b != part.last_ballot) && last_index <= self.commit {
+        let here = self.log.raft_term_at(last_index);
+        if here.is_some_and(|b| b != part.last_raft_term) && last_index <= self.commit {
             return self.alarm(format!(
                 "leader {from} has another entry {last_index} than the one committed here; \
                  its snapshot was refused"
             ));
         }
         // What the snapshot covers is here already: it is committed, and no state is needed.
-        if last_index <= self.commit || here == Some(part.last_ballot) {
+        if last_index <= self.commit || here == Some(part.last_raft_term) {
             self.commit_to(last_index.max(self.commit));
             return self.answer_matched(from, round, last_index);
         }
-        let identity = (from, ballot, last_index, part.last_ballot, part.total);
+        let identity = (from, raft_term, last_index, part.last_raft_term, part.total);
         let mut incoming = match self.incoming.take() {
             Some(i) if i.identity == identity => i,
             _ => Incoming { identity, bytes: Vec::new() },
@@ -176,12 +177,12 @@ impl Ledger {
         let offset = incoming.bytes.len() as u64;
         if offset < part.total {
             self.incoming = Some(incoming);
-            let reply = LedgerMessage::SnapshotReply { ballot, round, last_index, offset };
+            let reply = LedgerMessage::SnapshotReply { raft_term, round, last_index, offset };
             return self.send_sworn(from, reply);
         }
         self.install(Snapshot {
             last_index,
-            last_ballot: part.last_ballot,
+            last_raft_term: part.last_raft_term,
             configuration: part.configuration,
             config_index: part.config_index,
             state: incoming.bytes,
@@ -190,8 +191,8 @@ impl Ledger {
     }
 
     fn answer_matched(&mut self, to: MemberId, round: Round, index: LogIndex) {
-        let (ballot, outcome) = (self.hard.ballot, AppendOutcome::Matched(index));
-        self.send_sworn(to, LedgerMessage::AppendReply { ballot, round, outcome });
+        let (raft_term, outcome) = (self.hard.raft_term, AppendOutcome::Matched(index));
+        self.send_sworn(to, LedgerMessage::AppendReply { raft_term, round, outcome });
     }
 
     fn install(&mut self, snapshot: Snapshot) {
@@ -219,7 +220,7 @@ mod tests {
     use crate::limits::MAX_BATCH_OPS;
 
     fn shape(l: &Ledger) -> Vec<(u64, u64)> {
-        l.entries_between(LogIndex(1), l.last_index()).map(|e| (e.index.0, e.ballot.0)).collect()
+        l.entries_between(LogIndex(1), l.last_index()).map(|e| (e.index.0, e.raft_term.0)).collect()
     }
 
     #[test]
@@ -235,7 +236,7 @@ mod tests {
         let effects = drain(&mut l);
         assert!(!effects.iter().any(|e| matches!(e, LedgerEffect::Persist(_))), "{effects:?}");
         assert_eq!(shape(&l), [(1, 0), (2, 1), (3, 2)]);
-        let answers = ["3: matched 3 ballot 2 round 1", "3: matched 2 ballot 2 round 1"];
+        let answers = ["3: matched 3 Raft term 2 round 1", "3: matched 2 Raft term 2 round 1"];
         assert_eq!(sent(&effects), answers);
     }
 
@@ -263,8 +264,9 @@ mod tests {
                 Entry { payload, ..entry(index, 1) }
             };
             let entries: Vec<_> = (last + 1..=last + 64).map(heavy).collect();
-            let ballots: Vec<_> = entries.iter().map(|e| (e.index.0, 1)).collect();
-            let LedgerMessage::Append(mut a) = append(1, (last, u64::from(last > 1)), &ballots, 1)
+            let raft_terms: Vec<_> = entries.iter().map(|e| (e.index.0, 1)).collect();
+            let LedgerMessage::Append(mut a) =
+                append(1, (last, u64::from(last > 1)), &raft_terms, 1)
             else {
                 unreachable!("it is an append")
             };
@@ -282,7 +284,7 @@ mod tests {
     fn a_gap_is_refused_with_a_hint() {
         let mut l = ledger(3);
         l.receive(at(1), MemberId(2), append(1, (7, 1), &[(8, 1)], 8));
-        assert_eq!(sent(&drain(&mut l)), ["2: missing 7 try 1 ballot 1 round 1"]);
+        assert_eq!(sent(&drain(&mut l)), ["2: missing 7 try 1 Raft term 1 round 1"]);
         assert_eq!(l.commit(), LogIndex(1), "a commit index beyond what agrees is not taken");
     }
 
@@ -314,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn two_leaders_of_one_ballot_are_an_alarm() {
+    fn two_leaders_of_one_raft_term_are_an_alarm() {
         let mut l = ledger(3);
         l.receive(at(1), MemberId(2), append(1, (1, 0), &[(2, 1)], 1));
         drain(&mut l);
@@ -341,10 +343,10 @@ mod tests {
 
     fn part(offset: u64, bytes: &[u8]) -> LedgerMessage {
         LedgerMessage::SnapshotPart(Box::new(SnapshotPart {
-            ballot: Ballot(4),
+            raft_term: RaftTerm(4),
             round: Round(9),
             last_index: LogIndex(50),
-            last_ballot: Ballot(3),
+            last_raft_term: RaftTerm(3),
             configuration: configuration(5),
             config_index: ConfigIndex(20),
             offset,
@@ -365,7 +367,7 @@ mod tests {
         assert_eq!(sent(&effects), [wants[0], wants[1], wants[1]]);
         l.receive(at(2), MemberId(2), part(3, &[3, 4, 5]));
         let effects = drain(&mut l);
-        assert_eq!(sent(&effects), ["2: matched 50 ballot 4 round 9"]);
+        assert_eq!(sent(&effects), ["2: matched 50 Raft term 4 round 9"]);
         let installed = effects.iter().find_map(|e| match e {
             LedgerEffect::InstallSnapshot(s) => Some(s.state.clone()),
             _ => None,
@@ -373,7 +375,7 @@ mod tests {
         assert_eq!(installed, Some(vec![0, 1, 2, 3, 4, 5]));
         assert_eq!((l.commit(), l.configuration().1), (LogIndex(50), ConfigIndex(20)));
         l.receive(at(3), MemberId(2), part(0, &[0, 1, 2]));
-        assert_eq!(sent(&drain(&mut l)), ["2: matched 50 ballot 4 round 9"], "already there");
+        assert_eq!(sent(&drain(&mut l)), ["2: matched 50 Raft term 4 round 9"], "already there");
     }
 
     #[test]
@@ -390,7 +392,7 @@ mod tests {
         drain(&mut l);
     }
 
-    /// A follower whose log begins behind a snapshot up to 50, of ballot 3.
+    /// A follower whose log begins behind a snapshot up to 50, of Raft term 3.
     fn from_a_snapshot() -> Ledger {
         let mut l = Ledger::new(settings(1), LedgerDurable::default(), at(0));
         l.receive(at(1), MemberId(2), part(0, &[0, 1, 2]));
@@ -403,7 +405,7 @@ mod tests {
     fn entries_from_before_a_snapshot_agree_and_its_last_must() {
         let mut l = from_a_snapshot();
         l.receive(at(2), MemberId(2), append(4, (48, 3), &[(49, 3), (50, 3), (51, 4)], 50));
-        assert_eq!(sent(&drain(&mut l)), ["2: matched 51 ballot 4 round 1"]);
+        assert_eq!(sent(&drain(&mut l)), ["2: matched 51 Raft term 4 round 1"]);
         let mut l = from_a_snapshot();
         l.receive(at(2), MemberId(2), append(4, (49, 3), &[(50, 4), (51, 4)], 50));
         assert!(matches!(drain(&mut l)[..], [LedgerEffect::Alarm(_)]));
@@ -417,7 +419,7 @@ mod tests {
         drain(&mut l);
         l.receive(at(2), MemberId(2), part(0, &[0, 1, 2]));
         let effects = drain(&mut l);
-        assert_eq!(sent(&effects), ["2: matched 50 ballot 4 round 9"]);
+        assert_eq!(sent(&effects), ["2: matched 50 Raft term 4 round 9"]);
         assert!(!effects.iter().any(|e| matches!(e, LedgerEffect::InstallSnapshot(_))));
         assert_eq!(l.commit(), LogIndex(50));
     }

@@ -13,9 +13,9 @@ use super::progress::{Mode, Progress};
 use super::read::PendingRead;
 use super::transfer::Transfer;
 use super::{Ledger, LedgerEffect, State};
-use crate::ids::{Ballot, LogIndex, MemberId};
+use crate::ids::{LogIndex, MemberId, RaftTerm};
 use crate::limits::SNAPSHOT_PART_BYTES;
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
 use crate::quorum;
 use crate::time::VoterTime;
 
@@ -23,7 +23,7 @@ use crate::time::VoterTime;
 #[derive(Clone, Debug)]
 pub(super) struct Leading {
     pub(super) progress: BTreeMap<MemberId, Progress>,
-    /// The first entry of this ballot: once it is committed, so is everything before it.
+    /// The first entry of this Raft term: once it is committed, so is everything before it.
     pub(super) noop: LogIndex,
     pub(super) round: Round,
     pub(super) reads: VecDeque<PendingRead>,
@@ -88,7 +88,7 @@ impl Ledger {
             l.heartbeat_at = self.now + self.settings.heartbeat;
         }
         let State::Leader(l) = &self.state else { return };
-        if self.quorum_until(l) <= self.now && !is_planted(Bug::DeafLeaderStays) {
+        if self.quorum_until(l) <= self.now && !is_active(Bug::DeafLeaderStays) {
             return self.follow_nobody();
         }
         if heartbeat {
@@ -138,41 +138,42 @@ impl Ledger {
 
     /// A sign of life that needs an answer: an append without entries.
     pub(super) fn send_heartbeat(&mut self, to: MemberId) {
-        let (ballot, commit) = (self.hard.ballot, self.commit);
+        let (raft_term, commit) = (self.hard.raft_term, self.commit);
         let State::Leader(l) = &mut self.state else { return };
         let round = l.round;
         let Some(p) = l.progress.get_mut(&to) else { return };
-        let (prev_index, prev_ballot) = match p.mode {
+        let (prev_index, prev_raft_term) = match p.mode {
             // The beginning of all logs is the same: it is asked about while a snapshot is sent.
-            Mode::Snapshot { .. } => (LogIndex(0), Ballot(0)),
+            Mode::Snapshot { .. } => (LogIndex(0), RaftTerm(0)),
             Mode::Probe { .. } | Mode::Stream { .. } => {
                 let prev = p.next.prev();
-                let Some(ballot) = self.log.ballot_at(prev) else {
+                let Some(raft_term) = self.log.raft_term_at(prev) else {
                     return self.begin_snapshot(to);
                 };
                 p.commit_told = commit;
-                (prev, ballot)
+                (prev, raft_term)
             }
         };
-        let append = Append { ballot, prev_index, prev_ballot, entries: Vec::new(), commit, round };
+        let append =
+            Append { raft_term, prev_index, prev_raft_term, entries: Vec::new(), commit, round };
         self.send(to, LedgerMessage::Append(append));
     }
 
     /// Sends all entries that may be on their way to this member now.
     pub(super) fn send_log(&mut self, to: MemberId) {
-        let (ballot, commit, last) = (self.hard.ballot, self.commit, self.log.last_index());
+        let (raft_term, commit, last) = (self.hard.raft_term, self.commit, self.log.last_index());
         let State::Leader(l) = &mut self.state else { return };
         let round = l.round;
         let Some(p) = l.progress.get_mut(&to) else { return };
         while p.ready(last) {
             let prev_index = p.next.prev();
-            let Some(prev_ballot) = self.log.ballot_at(prev_index) else {
+            let Some(prev_raft_term) = self.log.raft_term_at(prev_index) else {
                 return self.begin_snapshot(to);
             };
             let entries = self.log.chunk(p.next);
             p.sent(entries.last().map_or(prev_index, |e| e.index));
             p.commit_told = commit;
-            let append = Append { ballot, prev_index, prev_ballot, entries, commit, round };
+            let append = Append { raft_term, prev_index, prev_raft_term, entries, commit, round };
             let message = LedgerMessage::Append(append);
             self.effects.push_back(LedgerEffect::Send { to, message, needs_persist: false });
         }
@@ -188,7 +189,7 @@ impl Ledger {
     }
 
     fn send_part(&mut self, to: MemberId) {
-        let (ballot, now) = (self.hard.ballot, self.now);
+        let (raft_term, now) = (self.hard.raft_term, self.now);
         let State::Leader(l) = &mut self.state else { return };
         let round = l.round;
         let Some(Mode::Snapshot { snapshot, offset, sent }) =
@@ -200,10 +201,10 @@ impl Ledger {
         let begin = (*offset as usize).min(snapshot.state.len());
         let end = (begin + SNAPSHOT_PART_BYTES).min(snapshot.state.len());
         let part = SnapshotPart {
-            ballot,
+            raft_term,
             round,
             last_index: snapshot.last_index,
-            last_ballot: snapshot.last_ballot,
+            last_raft_term: snapshot.last_raft_term,
             configuration: snapshot.configuration.clone(),
             config_index: snapshot.config_index,
             offset: begin as u64,
@@ -217,16 +218,16 @@ impl Ledger {
     fn hear_answer(
         &mut self,
         from: MemberId,
-        ballot: Ballot,
+        raft_term: RaftTerm,
         round: Round,
     ) -> Option<&mut Progress> {
-        if ballot > self.hard.ballot {
-            self.adopt(ballot);
+        if raft_term > self.hard.raft_term {
+            self.adopt(raft_term);
             return None;
         }
-        let (mine, now) = (self.hard.ballot, self.now);
+        let (mine, now) = (self.hard.raft_term, self.now);
         let State::Leader(l) = &mut self.state else { return None };
-        if ballot < mine || round > l.round {
+        if raft_term < mine || round > l.round {
             return None;
         }
         let p = l.progress.get_mut(&from)?;
@@ -238,12 +239,12 @@ impl Ledger {
     pub(super) fn on_append_reply(
         &mut self,
         from: MemberId,
-        ballot: Ballot,
+        raft_term: RaftTerm,
         round: Round,
         outcome: AppendOutcome,
     ) {
         let last = self.log.last_index();
-        let Some(p) = self.hear_answer(from, ballot, round) else { return };
+        let Some(p) = self.hear_answer(from, raft_term, round) else { return };
         match outcome {
             AppendOutcome::Matched(index) if index > last => {
                 let what = format!(
@@ -270,12 +271,12 @@ impl Ledger {
     pub(super) fn on_snapshot_reply(
         &mut self,
         from: MemberId,
-        ballot: Ballot,
+        raft_term: RaftTerm,
         round: Round,
         of: LogIndex,
         wanted: u64,
     ) {
-        let Some(p) = self.hear_answer(from, ballot, round) else { return };
+        let Some(p) = self.hear_answer(from, raft_term, round) else { return };
         if let Mode::Snapshot { snapshot, offset, .. } = &mut p.mode
             && snapshot.last_index == of
             && *offset != wanted
@@ -304,7 +305,7 @@ mod tests {
         drain(&mut l);
         l.tick(at(450));
         assert_eq!(l.role(), LedgerRole::Follower);
-        let followed = LedgerEffect::Followed { leader: None, ballot: Ballot(1) };
+        let followed = LedgerEffect::Followed { leader: None, raft_term: RaftTerm(1) };
         assert_eq!(drain(&mut l), [followed]);
     }
 
@@ -325,12 +326,13 @@ mod tests {
         let mut l = leader_of_three();
         drain(&mut l);
         let missing = LedgerMessage::AppendReply {
-            ballot: Ballot(1),
+            raft_term: RaftTerm(1),
             round: Round(0),
             outcome: AppendOutcome::Missing { prev_index: LogIndex(1), hint: LogIndex(0) },
         };
         l.receive(at(210), MemberId(3), missing.clone());
-        let line = "3: append ballot 1 after 0@0 [1@0 configuration] [2@1 noop] commit 1 round 0";
+        let line =
+            "3: append Raft term 1 after 0@0 [1@0 configuration] [2@1 noop] commit 1 round 0";
         assert_eq!(sent(&drain(&mut l)), [line]);
         l.receive(at(211), MemberId(3), missing);
         assert!(sent(&drain(&mut l)).is_empty(), "a doubled refusal is old news");
@@ -361,14 +363,14 @@ mod tests {
             at(211),
             MemberId(3),
             LedgerMessage::AppendReply {
-                ballot: Ballot(1),
+                raft_term: RaftTerm(1),
                 round: Round(0),
                 outcome: AppendOutcome::Missing { prev_index: LogIndex(1), hint: LogIndex(0) },
             },
         );
         assert_eq!(sent(&drain(&mut l)), ["3: snapshot 1030@1 bytes 0..262144 of 262147"]);
         let wants = |offset| LedgerMessage::SnapshotReply {
-            ballot: Ballot(1),
+            raft_term: RaftTerm(1),
             round: Round(0),
             last_index: LogIndex(1_030),
             offset,
@@ -405,7 +407,7 @@ mod tests {
         l.receive(at(212), MemberId(3), matched(1, 1, 0));
         assert_eq!(heard(&l), Some(at(212)));
         l.receive(at(213), MemberId(3), matched(2, 1, 0));
-        assert_eq!((l.role(), l.ballot()), (LedgerRole::Follower, Ballot(2)));
+        assert_eq!((l.role(), l.raft_term()), (LedgerRole::Follower, RaftTerm(2)));
         drain(&mut l);
     }
 

@@ -1,7 +1,7 @@
 //! The log in memory: entries after a base, the newest snapshot, and the configurations in both.
 //!
-//! It knows nothing of ballots being won or entries being committed. It keeps three things true:
-//! indices have no gaps, ballots never fall, and the list of configurations says exactly what the
+//! It knows nothing of Raft terms being won or entries being committed. It keeps three things true:
+//! indices have no gaps, Raft terms never fall, and the list of configurations says exactly what the
 //! entries say. The last is what makes a configuration take effect when it is appended and be
 //! gone when its entry is truncated (R11) without anybody having to remember it.
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::durable::{LedgerDurable, Snapshot, kept_from};
 use crate::configuration::Configuration;
 use crate::entry::{Entry, Payload};
-use crate::ids::{Ballot, ClusterId, ConfigIndex, Generation, LogIndex, MemberId};
+use crate::ids::{ClusterId, ConfigIndex, Generation, LogIndex, MemberId, RaftTerm};
 use crate::limits::{LOG_KEEP_OPS, MAX_APPEND_ENTRIES, MAX_BATCH_OPS};
 use crate::timing::Profile;
 
@@ -19,7 +19,7 @@ use crate::timing::Profile;
 #[derive(Clone, Debug)]
 pub(super) struct Log {
     snapshot: Option<Arc<Snapshot>>,
-    base: (LogIndex, Ballot),
+    base: (LogIndex, RaftTerm),
     entries: VecDeque<Entry>,
     /// Of all these entries.
     weight: usize,
@@ -44,11 +44,12 @@ impl Log {
     pub(super) fn new(durable: LedgerDurable) -> Self {
         let LedgerDurable { snapshot, entries, .. } = durable;
         let mut entries = VecDeque::from(entries);
-        let covered = snapshot.as_ref().map(|s| (s.last_index, s.last_ballot)).unwrap_or_default();
-        let first = entries.front().map(|e| (e.index, e.ballot));
+        let covered =
+            snapshot.as_ref().map(|s| (s.last_index, s.last_raft_term)).unwrap_or_default();
+        let first = entries.front().map(|e| (e.index, e.raft_term));
         // The tail before the snapshot's end has lost what came before it: its first entry is base.
         let base = match first {
-            Some((LogIndex(1), _)) => (LogIndex(0), Ballot(0)),
+            Some((LogIndex(1), _)) => (LogIndex(0), RaftTerm(0)),
             Some(first) if first.0 <= covered.0 => {
                 entries.pop_front();
                 first
@@ -96,8 +97,8 @@ impl Log {
         self.entries.back().map_or(self.base.0, |e| e.index)
     }
 
-    pub(super) fn last_ballot(&self) -> Ballot {
-        self.entries.back().map_or(self.base.1, |e| e.ballot)
+    pub(super) fn last_raft_term(&self) -> RaftTerm {
+        self.entries.back().map_or(self.base.1, |e| e.raft_term)
     }
 
     pub(super) fn entry(&self, index: LogIndex) -> Option<&Entry> {
@@ -105,9 +106,13 @@ impl Log {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Ballot of an entry from the base to the last; `None` outside.
-    pub(super) fn ballot_at(&self, index: LogIndex) -> Option<Ballot> {
-        if index == self.base.0 { Some(self.base.1) } else { self.entry(index).map(|e| e.ballot) }
+    /// Raft term of an entry from the base to the last; `None` outside.
+    pub(super) fn raft_term_at(&self, index: LogIndex) -> Option<RaftTerm> {
+        if index == self.base.0 {
+            Some(self.base.1)
+        } else {
+            self.entry(index).map(|e| e.raft_term)
+        }
     }
 
     /// Entries of `from ..= to` that are kept.
@@ -129,14 +134,14 @@ impl Log {
     }
 
     /// Where the logs may agree when the entry at `prev` is not the leader's: before all entries
-    /// of the ballot that is wrong there, but not before `floor`, which is known to agree.
+    /// of the Raft term that is wrong there, but not before `floor`, which is known to agree.
     pub(super) fn hint(&self, prev: LogIndex, floor: LogIndex) -> LogIndex {
         if prev > self.last_index() {
             return self.last_index();
         }
-        let wrong = self.ballot_at(prev);
+        let wrong = self.raft_term_at(prev);
         let mut hint = prev.prev();
-        while hint > floor && self.ballot_at(hint) == wrong {
+        while hint > floor && self.raft_term_at(hint) == wrong {
             hint = hint.prev();
         }
         hint
@@ -144,7 +149,7 @@ impl Log {
 
     pub(super) fn append(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index().next(), "the log has no gaps");
-        assert!(entry.ballot >= self.last_ballot(), "ballots never fall along the log");
+        assert!(entry.raft_term >= self.last_raft_term(), "Raft terms never fall along the log");
         if let Payload::Configuration(c) = &entry.payload {
             self.configurations.push((ConfigIndex(entry.index.0), (**c).clone()));
         }
@@ -186,7 +191,11 @@ impl Log {
     /// Lets a snapshot of this log stand for its beginning; a tail is kept for followers.
     pub(super) fn compact(&mut self, snapshot: Arc<Snapshot>) {
         let covered = snapshot.last_index;
-        assert_eq!(self.ballot_at(covered), Some(snapshot.last_ballot), "a snapshot of this log");
+        assert_eq!(
+            self.raft_term_at(covered),
+            Some(snapshot.last_raft_term),
+            "a snapshot of this log"
+        );
         assert!(covered >= self.covered(), "snapshots never go back");
         self.snapshot = Some(snapshot);
         self.trim();
@@ -200,7 +209,7 @@ impl Log {
         while let Some(e) = self.entries.front().filter(|e| {
             e.index <= kept_from(covered) || (e.index <= covered && self.weight > LOG_KEEP_OPS)
         }) {
-            self.base = (e.index, e.ballot);
+            self.base = (e.index, e.raft_term);
             self.weight -= e.weight();
             self.entries.pop_front();
         }
@@ -210,7 +219,7 @@ impl Log {
     pub(super) fn install(&mut self, snapshot: Arc<Snapshot>) {
         self.entries.clear();
         self.weight = 0;
-        self.base = (snapshot.last_index, snapshot.last_ballot);
+        self.base = (snapshot.last_index, snapshot.last_raft_term);
         self.configurations = vec![(snapshot.config_index, snapshot.configuration.clone())];
         self.snapshot = Some(snapshot);
     }
@@ -220,8 +229,8 @@ impl Log {
         let mut previous = self.base;
         for e in &self.entries {
             assert_eq!(e.index, previous.0.next(), "the log has no gaps");
-            assert!(e.ballot >= previous.1, "ballots never fall along the log");
-            previous = (e.index, e.ballot);
+            assert!(e.raft_term >= previous.1, "Raft terms never fall along the log");
+            previous = (e.index, e.raft_term);
         }
         let weight: usize = self.entries.iter().map(Entry::weight).sum();
         assert_eq!(self.weight, weight, "the weight is that of the entries");
@@ -274,7 +283,7 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        Append { count: u64, ballot_up: bool, configuration: bool },
+        Append { count: u64, raft_term_up: bool, configuration: bool },
         Truncate(u64),
         Compact(u64),
         Install(u64),
@@ -283,8 +292,8 @@ mod tests {
 
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
-            6 => (1..MOST, any::<bool>(), any::<bool>()).prop_map(|(count, ballot_up, c)| {
-                Step::Append { count, ballot_up, configuration: c }
+            6 => (1..MOST, any::<bool>(), any::<bool>()).prop_map(|(count, raft_term_up, c)| {
+                Step::Append { count, raft_term_up, configuration: c }
             }),
             3 => (0u64..500).prop_map(Step::Truncate),
             2 => (0u64..300).prop_map(Step::Compact),
@@ -301,19 +310,19 @@ mod tests {
         };
         Snapshot {
             last_index: LogIndex(index),
-            last_ballot: dumb.at(index).map_or(Ballot(0), |e| e.ballot),
+            last_raft_term: dumb.at(index).map_or(RaftTerm(0), |e| e.raft_term),
             configuration,
             config_index: ConfigIndex(config_index),
             state: vec![],
         }
     }
 
-    fn apply(log: &mut Log, dumb: &mut Dumb, ballot: &mut u64, step: &Step) {
+    fn apply(log: &mut Log, dumb: &mut Dumb, raft_term: &mut u64, step: &Step) {
         match *step {
-            Step::Append { count, ballot_up, configuration: c } => {
-                *ballot += u64::from(ballot_up);
+            Step::Append { count, raft_term_up, configuration: c } => {
+                *raft_term += u64::from(raft_term_up);
                 for i in 0..count {
-                    let mut e = entry(dumb.last() + 1, *ballot);
+                    let mut e = entry(dumb.last() + 1, *raft_term);
                     if c && i == count / 2 {
                         e.payload =
                             Payload::Configuration(Box::new(configuration(3 + (i % 4) as u32)));
@@ -337,9 +346,9 @@ mod tests {
                 dumb.kept_after = dumb.kept_after.max(index.saturating_sub(LOG_KEEP_ENTRIES));
             }
             Step::Install(ahead) => {
-                *ballot += 1;
+                *raft_term += 1;
                 for _ in 0..ahead {
-                    dumb.all.push(entry(dumb.last() + 1, *ballot));
+                    dumb.all.push(entry(dumb.last() + 1, *raft_term));
                 }
                 log.install(Arc::new(snapshot_of(dumb, dumb.last())));
                 (dumb.covered, dumb.kept_after) = (dumb.last(), dumb.last());
@@ -364,13 +373,13 @@ mod tests {
         #[test]
         fn the_log_agrees_with_a_plain_list(steps in prop::collection::vec(step(), 1..STEPS)) {
             let mut log = Log::new(LedgerDurable::default());
-            let (mut dumb, mut ballot) = (Dumb::default(), 0);
+            let (mut dumb, mut raft_term) = (Dumb::default(), 0);
             for s in steps {
-                apply(&mut log, &mut dumb, &mut ballot, &s);
+                apply(&mut log, &mut dumb, &mut raft_term, &s);
                 log.invariants();
                 prop_assert_eq!(log.last_index().0, dumb.last());
                 prop_assert_eq!(log.base().0, dumb.kept_after);
-                prop_assert_eq!(log.last_ballot(), dumb.all.last().map_or(Ballot(0), |e| e.ballot));
+                prop_assert_eq!(log.last_raft_term(), dumb.all.last().map_or(RaftTerm(0), |e| e.raft_term));
                 let around = [dumb.kept_after, dumb.covered, dumb.last(), dumb.last() / 2];
                 for i in around.iter().flat_map(|i| i.saturating_sub(1)..=i + 1) {
                     let kept = dumb.at(i).filter(|_| i > dumb.kept_after);
@@ -385,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_goes_back_over_the_whole_wrong_ballot() {
+    fn a_hint_goes_back_over_the_whole_wrong_raft_term() {
         let mut log = Log::new(LedgerDurable::founding(configuration(3), 0));
         each([(2, 1), (3, 4), (4, 4), (5, 4)], |(i, b)| log.append(entry(i, b)));
         assert_eq!(log.hint(LogIndex(5), LogIndex(1)), LogIndex(2));

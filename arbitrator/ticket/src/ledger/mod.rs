@@ -19,20 +19,20 @@
 //! goes out), `follower` (the log comes in), `commit` (what has become final, snapshots), `read`
 //! and `transfer`; below them `log` (in memory) and `durable` (what the journal gives back).
 //!
-//! Differences from the textbook: what Raft calls term is *ballot*, because *term* is the fencing
+//! Differences from the textbook: what Raft calls term is *Raft term*, because *term* is the fencing
 //! token here. Entry 1 is the founding configuration and the same at all founders. **Founding
 //! rule**: while a candidate's log holds nothing but entry 1, it needs the votes of *all* voters, so
 //! that a cluster comes to life only when every founding voter has been there once.
 //!
 //! Invariants, asserted in release builds and by [`Ledger::invariants`]:
-//! - *one vote*: no two votes in one ballot, across restarts (the vote is durable before it leaves);
+//! - *one vote*: no two votes in one Raft term, across restarts (the vote is durable before it leaves);
 //! - *own durability*: a leader counts itself only for entries that its journal holds;
 //! - *commit forward*: the commit index never falls and a committed entry is never truncated. A
 //!   message that would make it so is refused and raised as an alarm: one of the two is broken;
 //! - *newest configuration*: every count is taken over the newest configuration in the log.
 //!
 //! Further reading: Ongaro's dissertation on Raft (2014), chapters 3, 4, 6 and 9; his note of 2015
-//! on single-server changes, the reason why a change waits for an entry of the leader's own ballot.
+//! on single-server changes, the reason why a change waits for an entry of the leader's own Raft term.
 
 mod change;
 mod commit;
@@ -59,7 +59,7 @@ use self::leader::Leading;
 use self::log::Log;
 use crate::configuration::Configuration;
 use crate::entry::Entry;
-use crate::ids::{Ballot, ConfigIndex, LogIndex, MemberId};
+use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
 use crate::time::VoterTime;
 
 pub use self::change::{ChangeRefused, NotLeader};
@@ -124,15 +124,15 @@ pub enum LedgerEffect {
     InstallSnapshot(Snapshot),
     /// This member leads now.
     Led {
-        /// The ballot that it won.
-        ballot: Ballot,
+        /// The Raft term that it won.
+        raft_term: RaftTerm,
     },
     /// This member follows, or knows no leader.
     Followed {
         /// Whom.
         leader: Option<MemberId>,
-        /// In which ballot.
-        ballot: Ballot,
+        /// In which Raft term.
+        raft_term: RaftTerm,
     },
     /// A read may be answered once entries up to `index` are applied.
     ReadReady {
@@ -153,8 +153,8 @@ pub enum LedgerEffect {
 #[derive(Clone, Debug)]
 enum State {
     Follower,
-    PreCandidate(election::Ballots),
-    Candidate(election::Ballots),
+    PreCandidate(election::RaftTerms),
+    Candidate(election::RaftTerms),
     Leader(Box<Leading>),
 }
 
@@ -183,7 +183,7 @@ pub struct Ledger {
     durability: Durability,
     state: State,
     leader: Option<MemberId>,
-    announced: (Option<MemberId>, Ballot),
+    announced: (Option<MemberId>, RaftTerm),
     leader_heard: Option<VoterTime>,
     election_at: Option<VoterTime>,
     attempt: u64,
@@ -207,9 +207,9 @@ impl Ledger {
         let wall_ms = durable.entries.last().map_or(0, |e| e.wall_ms);
         let log = Log::new(durable);
         let last = log.last_index();
-        // A joining member may have been given entries of ballots that it took no part in.
-        if log.last_ballot() > hard.ballot {
-            hard = HardState { ballot: log.last_ballot(), voted_for: None, ..hard };
+        // A joining member may have been given entries of Raft terms that it took no part in.
+        if log.last_raft_term() > hard.raft_term {
+            hard = HardState { raft_term: log.last_raft_term(), voted_for: None, ..hard };
         }
         // Entry 1 is the founding configuration: all founders have it, so it is committed.
         let commit = hard.commit.max(log.covered()).max(last.min(LogIndex(1)));
@@ -227,7 +227,7 @@ impl Ledger {
             },
             state: State::Follower,
             leader: None,
-            announced: (None, hard.ballot),
+            announced: (None, hard.raft_term),
             leader_heard: None,
             election_at: None,
             attempt: 0,
@@ -255,35 +255,35 @@ impl Ledger {
         if from == self.settings.me {
             return;
         }
-        if let Err(why) = message.check(self.hard.ballot) {
+        if let Err(why) = message.check(self.hard.raft_term) {
             self.alarm(format!("member {from} sent {why}; the message was refused"));
             return;
         }
         let newest = self.configuration().0.member(from);
         let known = newest.or_else(|| self.committed_configuration().0.member(from)).is_some();
         match message {
-            LedgerMessage::PreVote { ballot, last_index, last_ballot } => {
-                self.on_pre_vote(from, ballot, (last_ballot, last_index));
+            LedgerMessage::PreVote { raft_term, last_index, last_raft_term } => {
+                self.on_pre_vote(from, raft_term, (last_raft_term, last_index));
             }
-            LedgerMessage::Vote { ballot, last_index, last_ballot, transfer } => {
-                self.on_vote(from, ballot, (last_ballot, last_index), transfer);
+            LedgerMessage::Vote { raft_term, last_index, last_raft_term, transfer } => {
+                self.on_vote(from, raft_term, (last_raft_term, last_index), transfer);
             }
             LedgerMessage::Append(append) => self.on_append(from, append),
             LedgerMessage::SnapshotPart(part) => self.on_snapshot_part(from, *part),
-            LedgerMessage::TimeoutNow { ballot } => self.on_timeout_now(from, ballot),
+            LedgerMessage::TimeoutNow { raft_term } => self.on_timeout_now(from, raft_term),
             // Answers count only from members: one that was removed is not listened to any more.
             _ if !known => {}
-            LedgerMessage::PreVoteReply { ballot, granted } => {
-                self.on_pre_vote_reply(from, ballot, granted);
+            LedgerMessage::PreVoteReply { raft_term, granted } => {
+                self.on_pre_vote_reply(from, raft_term, granted);
             }
-            LedgerMessage::VoteReply { ballot, granted } => {
-                self.on_vote_reply(from, ballot, granted);
+            LedgerMessage::VoteReply { raft_term, granted } => {
+                self.on_vote_reply(from, raft_term, granted);
             }
-            LedgerMessage::AppendReply { ballot, round, outcome } => {
-                self.on_append_reply(from, ballot, round, outcome);
+            LedgerMessage::AppendReply { raft_term, round, outcome } => {
+                self.on_append_reply(from, raft_term, round, outcome);
             }
-            LedgerMessage::SnapshotReply { ballot, round, last_index, offset } => {
-                self.on_snapshot_reply(from, ballot, round, last_index, offset);
+            LedgerMessage::SnapshotReply { raft_term, round, last_index, offset } => {
+                self.on_snapshot_reply(from, raft_term, round, last_index, offset);
             }
         }
         self.finish();
@@ -386,9 +386,9 @@ impl Ledger {
         self.leader
     }
 
-    /// Newest ballot.
-    pub fn ballot(&self) -> Ballot {
-        self.hard.ballot
+    /// Newest Raft term.
+    pub fn raft_term(&self) -> RaftTerm {
+        self.hard.raft_term
     }
 
     /// The newest configuration in the log, committed or not: the one that counts (R11). A member
@@ -408,9 +408,9 @@ impl Ledger {
         l.progress.get(&member).map(|p| (p.matched, p.last_heard))
     }
 
-    /// The ballot of an entry that is kept, or of the last one that is not.
-    pub fn ballot_at(&self, index: LogIndex) -> Option<Ballot> {
-        self.log.ballot_at(index)
+    /// The Raft term of an entry that is kept, or of the last one that is not.
+    pub fn raft_term_at(&self, index: LogIndex) -> Option<RaftTerm> {
+        self.log.raft_term_at(index)
     }
 
     /// What the journal holds once all effects are drained and written, for a fresh journal. The
@@ -437,7 +437,10 @@ impl Ledger {
         assert!(self.log.covered() <= self.commit, "snapshots cover committed entries only");
         assert!(self.durability.index <= last, "the journal holds no more than the log");
         assert!(self.durability.durable <= self.durability.emitted);
-        assert!(self.log.last_ballot() <= self.hard.ballot, "no entry is from a later ballot");
+        assert!(
+            self.log.last_raft_term() <= self.hard.raft_term,
+            "no entry is from a later Raft term"
+        );
         assert!(self.hard.commit <= self.commit, "the durable commit index lags");
         assert!(!self.hard_dirty, "no call leaves a vote unwritten");
         let me = self.settings.me;
@@ -449,8 +452,11 @@ impl Ledger {
             }
             State::Leader(l) => {
                 assert_eq!((self.leader, self.hard.voted_for), (Some(me), Some(me)));
-                let ballot = self.log.ballot_at(l.noop);
-                assert!(ballot.is_none_or(|b| b == self.hard.ballot), "its first entry is its own");
+                let raft_term = self.log.raft_term_at(l.noop);
+                assert!(
+                    raft_term.is_none_or(|b| b == self.hard.raft_term),
+                    "its first entry is its own"
+                );
                 assert!(l.progress.keys().eq(&self.others()), "all members are attended to");
                 l.progress.values().for_each(|p| p.invariants(last));
                 assert!(
@@ -469,11 +475,11 @@ impl Ledger {
     /// Ends a call: nothing that was sworn stays unwritten, nothing that changed stays unsaid.
     fn finish(&mut self) {
         self.save_hard();
-        let view = (self.leader, self.hard.ballot);
+        let view = (self.leader, self.hard.raft_term);
         if view != self.announced {
             self.announced = view;
-            let (leader, ballot) = view;
-            self.effects.push_back(LedgerEffect::Followed { leader, ballot });
+            let (leader, raft_term) = view;
+            self.effects.push_back(LedgerEffect::Followed { leader, raft_term });
         }
     }
 

@@ -192,7 +192,7 @@ mod tests {
     fn entries_stream_again_once_the_snapshot_is_there() {
         let snapshot = Snapshot {
             last_index: LogIndex(50),
-            last_ballot: crate::ids::Ballot(1),
+            last_raft_term: crate::ids::RaftTerm(1),
             configuration: super::super::testing::configuration(3),
             config_index: crate::ids::ConfigIndex(1),
             state: vec![],

@@ -2,14 +2,14 @@
 //!
 //! The leader notes the commit index, asks everybody in a new round whether it still leads, and
 //! answers when a majority has answered that round or a later one. Had another leader been elected
-//! before the read was asked, a majority would have left this ballot, and this one would not find
+//! before the read was asked, a majority would have left this Raft term, and this one would not find
 //! a majority still in it. No clock takes part.
 
 use super::message::Round;
 use super::{Ledger, LedgerEffect, NotLeader, State};
 use crate::ids::LogIndex;
 use crate::limits::MAX_PENDING_COMMANDS;
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
 use crate::quorum;
 use crate::time::VoterTime;
 
@@ -32,7 +32,7 @@ impl Ledger {
             return Ok(());
         }
         l.round = Round(l.round.0 + 1);
-        // Before the first entry of its ballot is final a leader does not know what else is.
+        // Before the first entry of its Raft term is final a leader does not know what else is.
         let index = self.commit.max(l.noop);
         l.reads.push_back(PendingRead { context, round: l.round, index });
         self.attended().into_iter().for_each(|to| self.send_heartbeat(to));
@@ -52,7 +52,7 @@ impl Ledger {
             let own = (m == self.settings.me).then_some(l.round);
             own.or_else(|| l.progress.get(&m).and_then(|p| p.round))
         });
-        let alone = is_planted(Bug::ReadAtOnce).then_some(l.round);
+        let alone = is_active(Bug::ReadAtOnce).then_some(l.round);
         let confirmed = confirmed.max(alone);
         let Some(confirmed) = confirmed else { return };
         let commit = self.commit;

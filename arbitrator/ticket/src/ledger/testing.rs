@@ -4,7 +4,7 @@ use super::{Append, AppendOutcome, Ledger, Round};
 use super::{LedgerDurable, LedgerEffect, LedgerMessage, LedgerSettings};
 use crate::configuration::{Configuration, MemberInfo, Role};
 use crate::entry::{Entry, Payload};
-use crate::ids::{Ballot, ClusterId, Generation, LogIndex, MemberId, StoreId};
+use crate::ids::{ClusterId, Generation, LogIndex, MemberId, RaftTerm, StoreId};
 use crate::time::VoterTime;
 use crate::timing::Profile;
 use std::collections::BTreeMap;
@@ -41,9 +41,9 @@ pub(super) fn configuration(voters: u32) -> Configuration {
     }
 }
 
-pub(super) fn entry(index: u64, ballot: u64) -> Entry {
+pub(super) fn entry(index: u64, raft_term: u64) -> Entry {
     let payload = Payload::Noop;
-    Entry { index: LogIndex(index), ballot: Ballot(ballot), wall_ms: 0, payload }
+    Entry { index: LogIndex(index), raft_term: RaftTerm(raft_term), wall_ms: 0, payload }
 }
 
 pub(super) fn settings(me: u32) -> LedgerSettings {
@@ -82,40 +82,40 @@ pub(super) fn sent(effects: &[LedgerEffect]) -> Vec<String> {
     effects.iter().filter_map(line).collect()
 }
 
-/// Member 1 of three as leader of ballot 1, its first entry appended and not yet answered.
+/// Member 1 of three as leader of Raft term 1, its first entry appended and not yet answered.
 pub(super) fn leader_of_three() -> Ledger {
     let mut l = ledger(3);
     l.tick(at(200));
     for from in [2, 3] {
-        let reply = LedgerMessage::PreVoteReply { ballot: Ballot(1), granted: true };
+        let reply = LedgerMessage::PreVoteReply { raft_term: RaftTerm(1), granted: true };
         l.receive(at(200), MemberId(from), reply);
     }
     sync(&mut l, 200);
     for from in [2, 3] {
-        let reply = LedgerMessage::VoteReply { ballot: Ballot(1), granted: true };
+        let reply = LedgerMessage::VoteReply { raft_term: RaftTerm(1), granted: true };
         l.receive(at(200), MemberId(from), reply);
     }
     l
 }
 
-pub(super) fn matched(ballot: u64, index: u64, round: u64) -> LedgerMessage {
+pub(super) fn matched(raft_term: u64, index: u64, round: u64) -> LedgerMessage {
     LedgerMessage::AppendReply {
-        ballot: Ballot(ballot),
+        raft_term: RaftTerm(raft_term),
         round: Round(round),
         outcome: AppendOutcome::Matched(LogIndex(index)),
     }
 }
 
 pub(super) fn append(
-    ballot: u64,
+    raft_term: u64,
     prev: (u64, u64),
     of: &[(u64, u64)],
     commit: u64,
 ) -> LedgerMessage {
     LedgerMessage::Append(Append {
-        ballot: Ballot(ballot),
+        raft_term: RaftTerm(raft_term),
         prev_index: LogIndex(prev.0),
-        prev_ballot: Ballot(prev.1),
+        prev_raft_term: RaftTerm(prev.1),
         entries: of.iter().map(|(i, b)| entry(*i, *b)).collect(),
         commit: LogIndex(commit),
         round: Round(1),

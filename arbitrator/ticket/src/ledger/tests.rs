@@ -2,7 +2,7 @@
 
 use super::testing::*;
 use super::{LedgerEffect, LedgerMessage, LedgerRecord, LedgerRole};
-use crate::ids::{Ballot, LogIndex, MemberId};
+use crate::ids::{LogIndex, MemberId, RaftTerm};
 
 #[test]
 fn what_is_to_be_done_is_told_until_it_was_handed_out() {
@@ -20,19 +20,23 @@ fn an_answer_from_one_who_is_no_member_unseats_nobody() {
     let mut l = leader_of_three();
     drain(&mut l);
     for answer in [
-        LedgerMessage::VoteReply { ballot: Ballot(50), granted: false },
-        LedgerMessage::PreVoteReply { ballot: Ballot(50), granted: false },
+        LedgerMessage::VoteReply { raft_term: RaftTerm(50), granted: false },
+        LedgerMessage::PreVoteReply { raft_term: RaftTerm(50), granted: false },
         matched(50, 2, 0),
     ] {
         l.receive(at(210), MemberId(9), answer);
-        assert_eq!((l.role(), l.ballot()), (LedgerRole::Leader, Ballot(1)));
+        assert_eq!((l.role(), l.raft_term()), (LedgerRole::Leader, RaftTerm(1)));
     }
     l.receive(
         at(211),
         MemberId(3),
-        LedgerMessage::VoteReply { ballot: Ballot(50), granted: false },
+        LedgerMessage::VoteReply { raft_term: RaftTerm(50), granted: false },
     );
-    assert_eq!((l.role(), l.ballot()), (LedgerRole::Follower, Ballot(50)), "a member's counts");
+    assert_eq!(
+        (l.role(), l.raft_term()),
+        (LedgerRole::Follower, RaftTerm(50)),
+        "a member's counts"
+    );
     drain(&mut l);
 }
 

@@ -5,7 +5,7 @@
 
 use super::message::LedgerMessage;
 use super::{Ledger, State};
-use crate::ids::{Ballot, MemberId};
+use crate::ids::{MemberId, RaftTerm};
 use crate::time::VoterTime;
 
 #[derive(Clone, Debug)]
@@ -38,18 +38,18 @@ impl Ledger {
 
     /// Asks the heir once its log is complete.
     pub(super) fn try_transfer(&mut self) {
-        let (ballot, last) = (self.hard.ballot, self.log.last_index());
+        let (raft_term, last) = (self.hard.raft_term, self.log.last_index());
         let State::Leader(l) = &mut self.state else { return };
         let Some(t) = l.transfer.as_mut().filter(|t| !t.asked) else { return };
         if l.progress.get(&t.to).is_some_and(|p| p.matched == last) {
             t.asked = true;
             let to = t.to;
-            self.send(to, LedgerMessage::TimeoutNow { ballot });
+            self.send(to, LedgerMessage::TimeoutNow { raft_term });
         }
     }
 
-    pub(super) fn on_timeout_now(&mut self, from: MemberId, ballot: Ballot) {
-        let asked_by_leader = ballot == self.hard.ballot && self.leader == Some(from);
+    pub(super) fn on_timeout_now(&mut self, from: MemberId, raft_term: RaftTerm) {
+        let asked_by_leader = raft_term == self.hard.raft_term && self.leader == Some(from);
         if asked_by_leader && self.may_campaign() {
             self.campaign(true);
         }
@@ -72,7 +72,7 @@ mod tests {
         assert!(!sent(&drain(&mut l)).iter().any(|s| s.contains("campaign now")));
         assert!(l.propose(at(204), 0, vec![]).is_err(), "no decisions while handing over");
         l.receive(at(205), MemberId(3), matched(1, 3, 0));
-        assert!(sent(&drain(&mut l)).contains(&"3: campaign now, ballot is 1".to_owned()));
+        assert!(sent(&drain(&mut l)).contains(&"3: campaign now, Raft term is 1".to_owned()));
         l.receive(at(206), MemberId(2), matched(1, 3, 0));
         l.receive(at(300), MemberId(2), matched(1, 3, 0));
         l.tick(at(403));
@@ -96,12 +96,12 @@ mod tests {
     fn one_that_is_asked_by_its_leader_campaigns_at_once_and_no_one_else_may_ask() {
         let mut l = ledger(3);
         l.receive(at(1), MemberId(2), append(1, (1, 0), &[(2, 1)], 2));
-        l.receive(at(2), MemberId(3), LedgerMessage::TimeoutNow { ballot: Ballot(1) });
+        l.receive(at(2), MemberId(3), LedgerMessage::TimeoutNow { raft_term: RaftTerm(1) });
         assert_eq!(l.role(), LedgerRole::Follower);
         drain(&mut l);
-        l.receive(at(3), MemberId(2), LedgerMessage::TimeoutNow { ballot: Ballot(1) });
+        l.receive(at(3), MemberId(2), LedgerMessage::TimeoutNow { raft_term: RaftTerm(1) });
         assert_eq!(l.role(), LedgerRole::Candidate);
-        let ask = [2, 3].map(|to| format!("{to}: vote? ballot 2 log 2@1 transfer"));
+        let ask = [2, 3].map(|to| format!("{to}: vote? Raft term 2 log 2@1 transfer"));
         assert_eq!(sent(&drain(&mut l)), ask);
     }
 }

@@ -10,11 +10,11 @@ use super::commands::refuse;
 use super::{Formed, Member, Standing};
 use crate::command::{AttributeScope, Command, Outcome, Refusal, RefusalCode};
 use crate::configuration::Role;
-use crate::docket::{Docket, Holding, Ticket};
 use crate::entry::FenceTarget;
 use crate::holder::Holder;
 use crate::ids::{LogIndex, TicketName};
 use crate::ledger::{HardState, Ledger, LedgerDurable, Snapshot};
+use crate::registry::{Holding, Registry, Ticket};
 use crate::signature::Scheme;
 use crate::time::Now;
 use crate::timing::show;
@@ -57,9 +57,12 @@ impl Member {
             return not_now(format!("a majority is at work, led by {leader}"), next);
         }
         self.leases_ended(now, f)?;
-        let docket =
-            f.newest_docket(&*self.signing.scheme).of_one(f.me, f.ledger.ballot(), now.wall_ms);
-        self.begin_generation(now, docket)
+        let registry = f.newest_registry(&*self.signing.scheme).of_one(
+            f.me,
+            f.ledger.raft_term(),
+            now.wall_ms,
+        );
+        self.begin_generation(now, registry)
     }
 
     fn force_grant(&mut self, now: Now, name: &TicketName) -> Result<LogIndex, Refusal> {
@@ -74,16 +77,16 @@ impl Member {
             let next = "if they are gone for good: tierce sites go-alone";
             return Err(refuse(RefusalCode::Unsafe, what, next));
         }
-        let docket = f.newest_docket(&*self.signing.scheme);
-        let ticket = docket.ticket_named(name).ok_or_else(|| no_such(name))?;
+        let registry = f.newest_registry(&*self.signing.scheme);
+        let ticket = registry.ticket_named(name).ok_or_else(|| no_such(name))?;
         if !ticket.policy.prefer.is_empty() && !ticket.policy.prefer.contains(site) {
             let what = format!("the policy of {name} does not name {site}");
             return not_now(what, "force it at the other site");
         }
         self.leases_ended(now, f)?;
         let (ticket, me) = (ticket.id, (f.me, self.settings.boot));
-        let docket = docket.forced(me, ticket, f.ledger.ballot(), now.wall_ms);
-        let index = self.begin_generation(now, docket)?;
+        let registry = registry.forced(me, ticket, f.ledger.raft_term(), now.wall_ms);
+        let index = self.begin_generation(now, registry)?;
         if let Some(h) = self.holder_mut() {
             h.withhold(ticket, false);
         }
@@ -94,7 +97,7 @@ impl Member {
     /// grant that the operator types next at the other site.
     fn force_revoke(&mut self, name: &TicketName) -> Result<LogIndex, Refusal> {
         let f = self.working_site()?;
-        let ticket = f.docket.ticket_named(name).ok_or_else(|| no_such(name))?;
+        let ticket = f.registry.ticket_named(name).ok_or_else(|| no_such(name))?;
         let Some((_, site, _)) = ticket.holder() else {
             return not_now(format!("{name} is not held by any site"), "tierce tickets list");
         };
@@ -102,7 +105,7 @@ impl Member {
             let next = format!("at {site}: tierce tickets revoke {name} --force");
             return not_now(format!("{site} holds {name}, and only {site} can stop it"), next);
         }
-        let (ticket, index) = (ticket.id, f.docket.applied());
+        let (ticket, index) = (ticket.id, f.registry.applied());
         if let Some(h) = self.holder_mut() {
             h.withhold(ticket, true);
         }
@@ -112,10 +115,10 @@ impl Member {
     /// Both sites of a pair may have forced. Neither may give out numbers that the other one could
     /// use for something else, or stop a service for a site that is away.
     fn needs_both_sites(&self, command: &Command) -> Option<Refusal> {
-        let docket = self.docket()?;
-        let other = &docket.configuration().left_behind()?.1.name;
+        let registry = self.registry()?;
+        let other = &registry.configuration().left_behind()?.1.name;
         let refused = match command {
-            Command::SetTicket { name, .. } => docket.ticket_named(name).is_none(),
+            Command::SetTicket { name, .. } => registry.ticket_named(name).is_none(),
             Command::Admit { name, .. } => name != other,
             Command::Grant { to, .. } | Command::Move { to, .. } => to == other,
             Command::RemoveTicket { .. } => true,
@@ -145,7 +148,7 @@ impl Member {
     fn leases_ended(&self, now: Now, f: &Formed) -> Result<(), Refusal> {
         let own = f.holder.as_ref().and_then(Holder::deadline_d).filter(|_| !f.has_forced());
         let own = own.map(|d| d.since(now.holder));
-        let others = f.docket.open_sessions().filter(|(_, s)| s.site != self.settings.name);
+        let others = f.registry.open_sessions().filter(|(_, s)| s.site != self.settings.name);
         let others =
             others.map(|(id, _)| f.promises.free_at(FenceTarget::Session(id)).since(now.voter));
         others.chain(own).max().filter(|left| !left.is_zero()).map_or(Ok(()), |left| {
@@ -154,27 +157,32 @@ impl Member {
         })
     }
 
-    /// Replaces the ledger by one that begins with this docket.
-    fn begin_generation(&mut self, now: Now, docket: Option<Docket>) -> Result<LogIndex, Refusal> {
-        let (Some(docket), Some((_, me))) = (docket, self.identity()) else {
+    /// Replaces the ledger by one that begins with this registry.
+    fn begin_generation(
+        &mut self,
+        now: Now,
+        registry: Option<Registry>,
+    ) -> Result<LogIndex, Refusal> {
+        let (Some(registry), Some((_, me))) = (registry, self.identity()) else {
             return not_now("this member does not vote", "tierce sites list");
         };
-        let (index, ballot) = (docket.applied(), docket.configuration().generation.first_ballot());
+        let (index, raft_term) =
+            (registry.applied(), registry.configuration().generation.first_raft_term());
         let snapshot = Snapshot {
             last_index: index,
-            last_ballot: ballot,
-            configuration: docket.configuration().clone(),
-            config_index: docket.config_index(),
-            state: docket.to_bytes(),
+            last_raft_term: raft_term,
+            configuration: registry.configuration().clone(),
+            config_index: registry.config_index(),
+            state: registry.to_bytes(),
         };
-        let hard = HardState { ballot, voted_for: None, commit: index };
+        let hard = HardState { raft_term, voted_for: None, commit: index };
         let durable = LedgerDurable { hard, snapshot: Some(snapshot), entries: Vec::new() };
-        let settings = self.ledger_settings(me, &docket.configuration().timing);
+        let settings = self.ledger_settings(me, &registry.configuration().timing);
         if let Some(f) = &mut self.formed {
-            // Its first effect replaces the docket.
+            // Its first effect replaces the registry.
             f.ledger = Ledger::new(settings, durable, now.voter);
             f.ledger.campaign_now(now.voter);
-            f.steward.lead(now.voter, None);
+            f.failover.lead(now.voter, None);
             f.led_from = None;
             f.holder.iter_mut().for_each(Holder::forget_promises);
         }
@@ -212,7 +220,7 @@ impl Member {
             Some(Command::SetAttribute { scope, name, value })
         };
         let marks: Vec<_> =
-            f.diverged.iter().filter_map(|id| mark(f.docket.ticket(*id)?)).collect();
+            f.diverged.iter().filter_map(|id| mark(f.registry.ticket(*id)?)).collect();
         for command in marks {
             self.internal_command(now, command);
         }
@@ -220,13 +228,13 @@ impl Member {
 
     /// Asks the leader to record the revokes that this site has carried out alone.
     pub(super) fn record_revokes(&mut self, now: Now) {
-        let (Some(docket), Some(holder)) = (self.docket(), self.holder()) else { return };
+        let (Some(registry), Some(holder)) = (self.registry(), self.holder()) else { return };
         // A leader of a newer generation may have forced the ticket. The revoke would hit that grant.
-        let leaders = self.ledger().map(|ledger| ledger.ballot().generation());
-        if leaders > Some(docket.configuration().generation) {
+        let leaders = self.ledger().map(|ledger| ledger.raft_term().generation());
+        if leaders > Some(registry.configuration().generation) {
             return;
         }
-        let tickets = holder.withheld().filter_map(|id| docket.ticket(id));
+        let tickets = holder.withheld().filter_map(|id| registry.ticket(id));
         let open = tickets.filter(|t| matches!(t.holding, Holding::Held { handover: None, .. }));
         let names: Vec<TicketName> = open.map(|t| t.name.clone()).collect();
         for name in names {
@@ -246,13 +254,14 @@ impl Formed {
         self.ledger.configuration().0.left_behind().is_some_and(|(other, _)| other != self.me)
     }
 
-    /// The docket with all entries in the log: one that is not known to be final may be final.
-    fn newest_docket(&self, scheme: &dyn Scheme) -> Docket {
-        let mut docket = self.docket.clone();
-        for entry in self.ledger.entries_between(docket.applied().next(), self.ledger.last_index())
+    /// The registry with all entries in the log: one that is not known to be final may be final.
+    fn newest_registry(&self, scheme: &dyn Scheme) -> Registry {
+        let mut registry = self.registry.clone();
+        for entry in
+            self.ledger.entries_between(registry.applied().next(), self.ledger.last_index())
         {
-            docket.apply_signed(entry, scheme);
+            registry.apply_signed(entry, scheme);
         }
-        docket
+        registry
     }
 }

@@ -37,19 +37,19 @@ impl Member {
         }
         let unformed =
             self.peers.get(&a.name).is_some_and(|p| p.up && p.cluster == ClusterId::default());
-        let in_docket = f.docket.configuration().learners.contains_key(&id);
-        if !unformed || !in_docket {
+        let in_registry = f.registry.configuration().learners.contains_key(&id);
+        if !unformed || !in_registry {
             return;
         }
         a.asked = Some(now.voter);
-        let applied = f.docket.applied();
-        let Some(ballot) = f.ledger.ballot_at(applied) else { return };
+        let applied = f.registry.applied();
+        let Some(raft_term) = f.ledger.raft_term_at(applied) else { return };
         let snapshot = Snapshot {
             last_index: applied,
-            last_ballot: ballot,
-            configuration: f.docket.configuration().clone(),
-            config_index: f.docket.config_index(),
-            state: f.docket.to_bytes(),
+            last_raft_term: raft_term,
+            configuration: f.registry.configuration().clone(),
+            config_index: f.registry.config_index(),
+            state: f.registry.to_bytes(),
         };
         if snapshot.state.len() <= SNAPSHOT_PART_BYTES {
             self.send(&a.name, Lane::Stream, Message::Admitted { you: id, snapshot }, true);
@@ -78,10 +78,10 @@ impl Member {
         let begin = offset as usize;
         let end = (begin + SNAPSHOT_PART_BYTES).min(snapshot.state.len());
         let part = SnapshotPart {
-            ballot: f.ledger.ballot(),
+            raft_term: f.ledger.raft_term(),
             round: Round(0),
             last_index: snapshot.last_index,
-            last_ballot: snapshot.last_ballot,
+            last_raft_term: snapshot.last_raft_term,
             configuration: snapshot.configuration.clone(),
             config_index: snapshot.config_index,
             offset,
@@ -147,9 +147,9 @@ impl Member {
         let offset = arriving.bytes.len() as u64;
         if offset < part.total {
             self.arriving = Some(arriving);
-            let (ballot, last_index) = (part.ballot, part.last_index);
+            let (raft_term, last_index) = (part.raft_term, part.last_index);
             let reply =
-                LedgerMessage::SnapshotReply { ballot, round: part.round, last_index, offset };
+                LedgerMessage::SnapshotReply { raft_term, round: part.round, last_index, offset };
             self.send(from, Lane::Stream, Message::Ledger(reply), false);
             return;
         }
@@ -162,7 +162,7 @@ impl Member {
         };
         let snapshot = Snapshot {
             last_index: part.last_index,
-            last_ballot: part.last_ballot,
+            last_raft_term: part.last_raft_term,
             configuration: part.configuration,
             config_index: part.config_index,
             state: arriving.bytes,

@@ -1,20 +1,20 @@
 //! Commands: from a local client or a peer, to the leader, into one ledger entry, and back.
 //!
-//! The leader checks a command against its docket first, so that a refusal tells what stands
-//! against it. The docket checks again when the entry is applied: what was true may have changed,
+//! The leader checks a command against its registry first, so that a refusal tells what stands
+//! against it. The registry checks again when the entry is applied: what was true may have changed,
 //! and then the command is refused although it was appended. A client hears `Done` only when its
-//! own member's docket shows it.
+//! own member's registry shows it.
 
 use std::collections::BTreeMap;
 
 use super::join::Admission;
 use super::{Effect, Member};
 use crate::command::{Command, Outcome, Refusal, RefusalCode};
-use crate::docket::Event;
 use crate::entry::{Entry, Op};
-use crate::ids::{Ballot, LogIndex, MemberName, RequestId};
+use crate::ids::{LogIndex, MemberName, RaftTerm, RequestId};
 use crate::limits;
 use crate::message::{Lane, Message};
+use crate::registry::Event;
 use crate::time::{Now, VoterTime, earlier};
 
 /// Who waits for the outcome.
@@ -24,14 +24,14 @@ pub(super) enum Origin {
     Local(RequestId),
     /// Another member.
     Peer(MemberName, RequestId),
-    /// The holder of this member: it looks at the docket and asks again.
+    /// The holder of this member: it looks at the registry and asks again.
     Holder,
 }
 
 #[derive(Debug)]
 struct Appended {
     index: LogIndex,
-    ballot: Ballot,
+    raft_term: RaftTerm,
     origin: Origin,
     until: VoterTime,
 }
@@ -197,7 +197,7 @@ impl Member {
         }
         self.run_parked(now);
         self.expire_appended(now);
-        let applied = self.docket().map(crate::docket::Docket::applied).unwrap_or_default();
+        let applied = self.registry().map(crate::registry::Registry::applied).unwrap_or_default();
         let (done, rest) = std::mem::take(&mut self.commands.decided)
             .into_iter()
             .partition(|(_, i, _)| *i <= applied);
@@ -306,9 +306,9 @@ impl Member {
     fn awaits_report(&self, now: Now, command: &Command) -> bool {
         let (Command::Grant { to, .. } | Command::Move { to, .. }) = command else { return false };
         let Some(f) = &self.formed else { return false };
-        f.docket.session_of(to).is_some_and(|session| {
+        f.registry.session_of(to).is_some_and(|session| {
             f.promises.lives(now.voter, session)
-                && f.steward.readiness_of(to).is_none_or(|r| r.session != session)
+                && f.failover.readiness_of(to).is_none_or(|r| r.session != session)
         })
     }
 
@@ -331,9 +331,9 @@ impl Member {
             let r = refuse(RefusalCode::NoQuorum, "this member leads no more", "ask the leader");
             return self.finish(origin, Outcome::Refused(r));
         };
-        let ballot = f.ledger.ballot();
+        let raft_term = f.ledger.raft_term();
         let until = now.voter + limits::COMMAND_WAIT;
-        self.commands.appended.push(Appended { index, ballot, origin, until });
+        self.commands.appended.push(Appended { index, raft_term, origin, until });
     }
 
     /// An entry was applied: whoever waits for it hears what it did.
@@ -343,7 +343,7 @@ impl Member {
                 self.commands.appended.push(a);
                 continue;
             }
-            let outcome = if a.index < entry.index || a.ballot != entry.ballot {
+            let outcome = if a.index < entry.index || a.raft_term != entry.raft_term {
                 let next = "look at the present state, then ask again";
                 Outcome::Refused(refuse(
                     RefusalCode::NotNow,
@@ -446,9 +446,9 @@ impl Member {
         };
         match f.ledger.propose_configuration(now.voter, now.wall_ms, next) {
             Ok(index) => {
-                let ballot = f.ledger.ballot();
+                let raft_term = f.ledger.raft_term();
                 let until = now.voter + limits::COMMAND_WAIT;
-                self.commands.appended.push(Appended { index, ballot, origin, until });
+                self.commands.appended.push(Appended { index, raft_term, origin, until });
             }
             Err(e) => {
                 let r = refuse(

@@ -118,13 +118,13 @@ impl Member {
     pub fn invariants(&self, now: Now) {
         if let Some(f) = &self.formed {
             f.ledger.invariants();
-            f.docket.invariants();
+            f.registry.invariants();
             if let Some(h) = &f.holder
                 && self.standing == Standing::TakingPart
             {
-                h.invariants(now.holder, &f.docket);
+                h.invariants(now.holder, &f.registry);
             }
-            assert!(f.docket.applied() <= f.ledger.commit(), "applied_is_committed (R7)");
+            assert!(f.registry.applied() <= f.ledger.commit(), "applied_is_committed (R7)");
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::configuration::Role;
 use crate::entry::Proof;
 use crate::ids::{MemberId, MemberName, SessionId};
 use crate::message::Message;
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
 use crate::signature::Statement;
 
 /// What becomes of a message.
@@ -41,7 +41,7 @@ impl Member {
     pub(super) fn was_removed(&self, name: &MemberName) -> bool {
         self.formed.as_ref().is_some_and(|f| {
             f.ledger.configuration().0.id_of(name).is_none()
-                && f.docket.former_members().any(|former| former == name)
+                && f.registry.former_members().any(|former| former == name)
         })
     }
 
@@ -49,7 +49,7 @@ impl Member {
     pub(super) fn may_know_better(&self, from: &MemberName) -> bool {
         self.formed.as_ref().is_some_and(|f| {
             f.ledger.configuration().0.id_of(from).is_some() || self.may_be_new(f, from)
-        }) || is_planted(Bug::RemovedJudges)
+        }) || is_active(Bug::RemovedJudges)
     }
 
     /// Whether `from` can have been admitted without this member's knowledge.
@@ -59,7 +59,7 @@ impl Member {
         let newer = |name| self.peer_hello(name).is_some_and(|hello| hello.config_index > index);
         // A known leader brings the news itself. Without one, `from` may be the only member left.
         let led = f.ledger.leader().is_some_and(|leader| configuration.is_voter(leader));
-        others.any(newer) || !led && !self.was_removed(from) || is_planted(Bug::UnknownIsHeard)
+        others.any(newer) || !led && !self.was_removed(from) || is_active(Bug::UnknownIsHeard)
     }
 }
 
@@ -74,7 +74,7 @@ impl Formed {
             // Numbers only grow: one that is missing below the next is a removed member's.
             let removed = id < committed.next_member;
             return if removed {
-                heard(is_planted(Bug::RemovedIsHeard))
+                heard(is_active(Bug::RemovedIsHeard))
             } else {
                 Passage::Unconfirmed
             };
@@ -83,7 +83,7 @@ impl Formed {
             return Passage::Unheard;
         }
         let site = member.role == Role::Site;
-        let unsigned = !self.docket.enforces_signatures();
+        let unsigned = !self.registry.enforces_signatures();
         match message {
             Message::Renew(renew) => heard(site && self.owns(from, renew.session).unwrap_or(true)),
             Message::Readiness(_) => heard(site),
@@ -91,12 +91,12 @@ impl Formed {
                 heard(vote.is_none_or(|v| unsigned && v.voter == id && v.target == *target))
             }
             Message::FenceRequest { device_proof, .. } => {
-                heard(!device_proof || unsigned || is_planted(Bug::UnsignedRequest))
+                heard(!device_proof || unsigned || is_active(Bug::UnsignedRequest))
             }
             Message::Signed(signed) => heard(match signed.statement {
                 Statement::Vote(vote) => vote.voter == id && signed.by == id,
                 // The leader passes on what a site has signed.
-                Statement::Down { proof: Proof::Fenced, .. } => self.docket.may_attest(signed.by),
+                Statement::Down { proof: Proof::Fenced, .. } => self.registry.may_attest(signed.by),
                 _ => false,
             }),
             Message::Command { command, .. } => {
@@ -114,8 +114,8 @@ impl Formed {
 
     /// Whether this site has opened the session; `None` when nobody has, as far as is known here.
     fn owns(&self, site: &MemberName, session: SessionId) -> Option<bool> {
-        let opened = self.docket.session(session)?;
-        Some(opened.site == *site || is_planted(Bug::SpeaksForOthers))
+        let opened = self.registry.session(session)?;
+        Some(opened.site == *site || is_active(Bug::SpeaksForOthers))
     }
 
     /// An arbitrator wants nothing decided, and an agent speaks for its own site only. A session that

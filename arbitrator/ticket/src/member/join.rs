@@ -9,7 +9,7 @@
 //! on an operator's word, removes the old store's number, adds the new one as a learner, brings it
 //! up to date, and lets it vote: three steps of one change each (R11).
 //!
-//! *Older stores*: `stores.rs`.
+//! *Older stores*: `rollback.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,13 +22,13 @@ use crate::durable::{Durable, Record};
 use crate::entry::{Entry, Payload};
 use crate::generation::GAP;
 use crate::ids::{
-    Ballot, ClusterId, ConfigIndex, Generation, Incarnation, LogIndex, MemberId, MemberName,
+    ClusterId, ConfigIndex, Generation, Incarnation, LogIndex, MemberId, MemberName, RaftTerm,
     StoreId,
 };
 use crate::ledger::{LedgerRecord, Snapshot};
 use crate::limits;
 use crate::message::{Hello, HelloReply, Lane, Message};
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
 use crate::time::{HolderTime, Now, VoterTime};
 
 /// Wall clocks that differ by more are reported.
@@ -164,7 +164,7 @@ impl Member {
                 self.tell_readiness(Some(from));
             }
             Some((boot, _)) if boot != self.settings.boot => {}
-            Some(_) if self.was_removed(from) && !is_planted(Bug::RemovedJudges) => {}
+            Some(_) if self.was_removed(from) && !is_active(Bug::RemovedJudges) => {}
             Some((_, HelloReply::Known)) => self.vouched_by(now, from),
             // For good. Somebody who is no member has no say in it.
             Some((_, HelloReply::Older { seen })) => {
@@ -304,7 +304,7 @@ impl Member {
         let cluster = configuration.cluster;
         let entry = Entry {
             index: LogIndex(1),
-            ballot: Ballot(0),
+            raft_term: RaftTerm(0),
             wall_ms: 0,
             payload: Payload::Configuration(Box::new(configuration.clone())),
         };
@@ -403,10 +403,10 @@ impl Member {
     fn admission_step(&mut self, now: Now, mut a: Admission) -> Option<Admission> {
         let f = self.formed.as_mut()?;
         let newest = f.ledger.configuration().0.clone();
-        let settled = *f.docket.configuration() == newest;
+        let settled = *f.registry.configuration() == newest;
         let present = newest.id_of(&a.name);
         let mut next = newest.clone();
-        let index = f.docket.applied();
+        let index = f.registry.applied();
         match (&a.join, present) {
             (None, None) if settled => {
                 self.finish(a.origin, Outcome::Done { index, term: None });
@@ -458,7 +458,7 @@ impl Member {
             (Some(_), Some(id)) if newest.learners.contains_key(&id) => {
                 let caught_up =
                     f.ledger.follower_progress(id).is_some_and(|(m, _)| m >= f.ledger.commit());
-                let keyless = f.docket.enforces_signatures() && f.docket.key_of(id).is_none();
+                let keyless = f.registry.enforces_signatures() && f.registry.key_of(id).is_none();
                 if !caught_up || keyless {
                     self.bring_up(now, id, &mut a);
                     return Some(a);

@@ -1,11 +1,11 @@
-//! One member of one cluster: ledger, promises, docket, steward and holder put together.
+//! One member of one cluster: ledger, promises, registry, failover controller and holder put together.
 //!
 //! Inputs come in with the clocks as read by the driver; effects go out in order. The driver's duty:
 //! carry out `Persist` and `Checkpoint` in order and report them with `Persisted`; let no `Send`
 //! leave whose `after` is not yet reported; stop the process when a persist fails (R6).
 //!
 //! Where to look: this file has the state and what comes in and goes out; `work.rs` the order of work
-//! in a step; `join.rs` how a member finds its place (founding, admission); `stores.rs` older copies of
+//! in a step; `join.rs` how a member finds its place (founding, admission); `rollback.rs` older copies of
 //! stores; `commands.rs` what operators and agents ask.
 
 mod alarm;
@@ -17,12 +17,12 @@ mod gate;
 mod join;
 mod operations;
 mod receive;
+mod rollback;
 mod signing;
-mod stores;
 mod work;
 
 pub use self::alarm::Alarm;
-use self::stores::Stores;
+use self::rollback::RollbackCheck;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -32,9 +32,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, Outcome};
 use crate::configuration::{Configuration, Role};
-use crate::docket::{Docket, Event};
 use crate::durable::{Age, Durable, Inconsistent, Record};
 use crate::entry::{FenceTarget, Payload};
+use crate::failover::{FailoverController, Scene};
 use crate::holder::{Able, Holder, Order};
 use crate::ids::{
     ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, PersistId, RequestId,
@@ -43,9 +43,9 @@ use crate::ids::{
 use crate::ledger::{Ledger, LedgerSettings};
 use crate::message::{Envelope, Hello, Lane, Message, Readiness};
 use crate::promise::Promises;
+use crate::registry::{Event, Registry};
+use crate::remote_fencing::{self, RemoteFencing, SwitchOff};
 use crate::signature::{PublicKey, Scheme};
-use crate::silence::{self, Silence, SwitchOff};
-use crate::steward::{Scene, Steward};
 use crate::time::{HolderTime, Now, VoterTime, Wake, earlier};
 use crate::timing::Timing;
 
@@ -199,8 +199,8 @@ pub enum Effect {
         /// What it did.
         events: Vec<Event>,
     },
-    /// The docket was replaced as a whole by a snapshot.
-    DocketReplaced,
+    /// The registry was replaced as a whole by a snapshot.
+    RegistryReplaced,
     /// The configuration in force in the log changed: addresses, voters, timing.
     Reconfigured,
     /// Who leads, as far as is known here.
@@ -235,9 +235,9 @@ struct Formed {
     cluster: ClusterId,
     me: MemberId,
     ledger: Ledger,
-    docket: Docket,
+    registry: Registry,
     promises: Promises,
-    steward: Steward,
+    failover: FailoverController,
     holder: Option<Holder>,
     own_durable: BTreeSet<FenceTarget>,
     /// What was on the disk when this member began: applied anew, and no news.
@@ -291,7 +291,7 @@ pub struct Member {
     formed: Option<Formed>,
     peers: BTreeMap<MemberName, Peer>,
     names: BTreeMap<MemberId, MemberName>,
-    stores: Stores,
+    stores: RollbackCheck,
     commands: commands::Pending,
     /// The state that an admitted store is being given.
     arriving: Option<bring_up::Arriving>,
@@ -324,7 +324,7 @@ pub struct Member {
     next_report: VoterTime,
     /// Not before then it hands the lead over by itself once more.
     next_hand_over: VoterTime,
-    silence: Silence,
+    remote_fencing: RemoteFencing,
     signing: signing::Signing,
 }
 
@@ -341,7 +341,7 @@ impl Member {
             formed: None,
             peers: BTreeMap::new(),
             names: BTreeMap::new(),
-            stores: Stores::new(&durable, now.voter),
+            stores: RollbackCheck::new(&durable, now.voter),
             commands: commands::Pending::default(),
             arriving: None,
             readiness: None,
@@ -367,7 +367,7 @@ impl Member {
             until: None,
             next_report: now.voter,
             next_hand_over: now.voter,
-            silence: Silence::default(),
+            remote_fencing: RemoteFencing::default(),
             signing: signing::Signing::new(scheme),
             settings,
         };
@@ -405,9 +405,9 @@ impl Member {
     pub fn standing(&self) -> &Standing {
         &self.standing
     }
-    /// The docket, once there is a cluster.
-    pub fn docket(&self) -> Option<&Docket> {
-        self.formed.as_ref().map(|f| &f.docket)
+    /// The registry, once there is a cluster.
+    pub fn registry(&self) -> Option<&Registry> {
+        self.formed.as_ref().map(|f| &f.registry)
     }
     /// The ledger, once there is a cluster.
     pub fn ledger(&self) -> Option<&Ledger> {
@@ -421,9 +421,9 @@ impl Member {
     pub fn promises(&self) -> Option<&Promises> {
         self.formed.as_ref().map(|f| &f.promises)
     }
-    /// The steward (active only at the leader).
-    pub fn steward(&self) -> Option<&Steward> {
-        self.formed.as_ref().map(|f| &f.steward)
+    /// The failover controller (active only at the leader).
+    pub fn failover(&self) -> Option<&FailoverController> {
+        self.formed.as_ref().map(|f| &f.failover)
     }
     /// Cluster and own number.
     pub fn identity(&self) -> Option<(ClusterId, MemberId)> {
@@ -433,7 +433,7 @@ impl Member {
     pub fn leader(&self) -> Option<&MemberName> {
         self.leader.as_ref()
     }
-    /// Whether this member leads and its docket is as new as its ballot.
+    /// Whether this member leads and its registry is as new as its Raft term.
     pub fn leads(&self) -> bool {
         self.formed.as_ref().is_some_and(Formed::in_charge)
     }
@@ -446,7 +446,7 @@ impl Member {
     pub fn wants_proof(&self, now: Now, session: SessionId) -> bool {
         let Some(f) = &self.formed else { return false };
         let voters = f.ledger.configuration().0.voter_ids();
-        silence::wants_proof(&f.scene(now, &voters), session)
+        remote_fencing::wants_proof(&f.scene(now, &voters), session)
     }
     /// Why a site may not be granted a ticket now, as this member sees it; `Ok` if it may.
     pub fn eligibility(
@@ -456,10 +456,10 @@ impl Member {
         site: &MemberName,
     ) -> Result<SessionId, String> {
         let f = self.formed.as_ref().ok_or("there is no cluster yet")?;
-        let t = f.docket.ticket(ticket).ok_or("there is no such ticket")?;
+        let t = f.registry.ticket(ticket).ok_or("there is no such ticket")?;
         let voters = f.ledger.configuration().0.voter_ids();
         let scene = f.scene(now, &voters);
-        f.steward.eligible(&scene, &f.docket, t, site).map_err(|n| n.why)
+        f.failover.eligible(&scene, &f.registry, t, site).map_err(|n| n.why)
     }
 
     // ----- step --------------------------------------------------------------------------
@@ -496,14 +496,14 @@ impl Member {
                 }
             }
             Input::DeviceProof(session) => {
-                self.silence.proven(session);
+                self.remote_fencing.proven(session);
                 self.own_device_proof(session);
             }
             Input::Upgraded => self.signing.upgraded = true,
             Input::Digest(digest) => self.file_changed(digest),
             Input::Until(until) => self.may_answer_until(now, until),
             Input::Revoked => self.out(Alarm::Revoked),
-            Input::Switches(switches) => self.silence.switches(switches),
+            Input::Switches(switches) => self.remote_fencing.switches(switches),
             Input::Greet => self.greet_all(),
             Input::HandOver => self.hand_the_lead_over(now),
             Input::Leave => {
@@ -539,9 +539,9 @@ impl Member {
             wake.voter = earlier(wake.voter, self.signing.deadline());
             let voters = f.ledger.configuration().0.voter_ids();
             let scene = f.scene(now, &voters);
-            wake.voter = earlier(wake.voter, self.silence.deadline(&scene));
+            wake.voter = earlier(wake.voter, self.remote_fencing.deadline(&scene));
             if f.in_charge() {
-                wake.voter = earlier(wake.voter, f.steward.deadline(&scene));
+                wake.voter = earlier(wake.voter, f.failover.deadline(&scene));
             }
             wake.holder = f.holder.as_ref().and_then(Holder::deadline);
         }
@@ -566,20 +566,20 @@ impl Member {
     fn form(&mut self, durable: Durable, now: Now) -> Result<(), Inconsistent> {
         let bad = |what: &str| Inconsistent(what.to_owned());
         let (cluster, me) = durable.identity.ok_or_else(|| bad("no identity"))?;
-        let docket = match &durable.ledger.snapshot {
+        let registry = match &durable.ledger.snapshot {
             Some(s) => {
-                Docket::from_bytes(&s.state).map_err(|_| bad("the snapshot is unreadable"))?
+                Registry::from_bytes(&s.state).map_err(|_| bad("the snapshot is unreadable"))?
             }
             None => match durable.ledger.entries.first().map(|e| &e.payload) {
-                Some(Payload::Configuration(c)) => Docket::new((**c).clone()),
+                Some(Payload::Configuration(c)) => Registry::new((**c).clone()),
                 _ => return Err(bad("the ledger does not begin with a configuration")),
             },
         };
-        let timing = docket.configuration().timing;
+        let timing = registry.configuration().timing;
         let settings = self.ledger_settings(me, &timing);
         let own_durable = durable.fences.keys().copied().collect();
         let promises = Promises::new(me, now.voter, durable.max_promise, durable.fences);
-        let snapshot_at = docket.applied();
+        let snapshot_at = registry.applied();
         let ledger = Ledger::new(settings, durable.ledger, now.voter);
         let (configuration, index) = ledger.configuration();
         let configuration = configuration.clone();
@@ -595,9 +595,9 @@ impl Member {
             me,
             known: ledger.last_index(),
             ledger,
-            docket,
+            registry,
             promises,
-            steward: Steward::default(),
+            failover: FailoverController::default(),
             holder,
             own_durable,
             led_from: None,
@@ -661,7 +661,7 @@ impl Member {
 
 impl Formed {
     fn in_charge(&self) -> bool {
-        self.led_from.is_some_and(|i| self.docket.applied() >= i)
+        self.led_from.is_some_and(|i| self.registry.applied() >= i)
     }
 
     fn scene<'a>(&'a self, now: Now, voters: &'a BTreeSet<MemberId>) -> Scene<'a> {
@@ -671,7 +671,7 @@ impl Formed {
             wall_ms: now.wall_ms,
             voters,
             timing: &self.config_seen.timing,
-            docket: &self.docket,
+            registry: &self.registry,
             promises: &self.promises,
             own_durable: &self.own_durable,
         }

@@ -1,4 +1,4 @@
-//! From a command to the operations of one entry, checked against the leader's docket: what stands
+//! From a command to the operations of one entry, checked against the leader's registry: what stands
 //! against it is told before anything is appended.
 
 use std::collections::BTreeSet;
@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use super::Member;
 use super::commands::refuse;
 use crate::command::{Command, Refusal, RefusalCode};
-use crate::docket::{Docket, FreeBecause, Holding, Ticket};
 use crate::entry::{LossPolicy, Mode, Op, Policy, Proof};
 use crate::ids::{MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
+use crate::registry::{FreeBecause, Holding, Registry, Ticket};
 use crate::time::Now;
 
 impl Member {
@@ -45,8 +45,8 @@ impl Member {
             }
             Command::Resume { name } => Ok(vec![Op::Resume { ticket: self.ticket(&name)?.id }]),
             Command::SetAttribute { scope, name, value } => {
-                let docket = self.docket();
-                let id = |t: &TicketName| docket.and_then(|d| d.ticket_named(t)).map(|t| t.id);
+                let registry = self.registry();
+                let id = |t: &TicketName| registry.and_then(|d| d.ticket_named(t)).map(|t| t.id);
                 let scope = scope.resolve(id).ok_or_else(|| {
                     refuse(RefusalCode::NoSuch, "there is no such ticket", "tierce tickets list")
                 })?;
@@ -81,7 +81,7 @@ impl Member {
     /// R10 for one ticket: the grant to the named successor goes into the same batch as the release;
     /// after a handover that was called off too late, that is the site itself, under a new term.
     pub(super) fn successor(&self, now: Now, ticket: TicketId, term: Term) -> Option<Op> {
-        let t = self.docket()?.ticket(ticket)?;
+        let t = self.registry()?.ticket(ticket)?;
         let Holding::Held { term: held, handover, site, taking_back, .. } = &t.holding else {
             return None;
         };
@@ -97,7 +97,7 @@ impl Member {
     }
 
     fn ticket(&self, name: &TicketName) -> Result<&Ticket, Refusal> {
-        self.docket().and_then(|d| d.ticket_named(name)).ok_or_else(|| {
+        self.registry().and_then(|d| d.ticket_named(name)).ok_or_else(|| {
             refuse(RefusalCode::NoSuch, format!("there is no ticket {name}"), "tierce tickets list")
         })
     }
@@ -114,7 +114,7 @@ impl Member {
     }
 
     fn check_site(&self, site: &MemberName) -> Result<(), Refusal> {
-        let sites = self.docket().map(Docket::site_names).unwrap_or_default();
+        let sites = self.registry().map(Registry::site_names).unwrap_or_default();
         if sites.contains(site) {
             return Ok(());
         }
@@ -156,7 +156,7 @@ impl Member {
             );
         }
         let budget =
-            self.docket().map(|d| d.configuration().timing.stop_budget).unwrap_or_default();
+            self.registry().map(|d| d.configuration().timing.stop_budget).unwrap_or_default();
         if policy.stop_budget > budget || policy.stop_budget.is_zero() {
             let what = format!(
                 "stop budget {} is not within (0, {}]",
@@ -171,7 +171,7 @@ impl Member {
     fn grant_ops(&self, now: Now, name: &TicketName, to: &MemberName) -> Result<Vec<Op>, Refusal> {
         self.check_site(to)?;
         let t = self.ticket(name)?;
-        if let Some(why) = self.docket().and_then(|d| d.second_copy(t, to)) {
+        if let Some(why) = self.registry().and_then(|d| d.second_copy(t, to)) {
             return Err(refuse(RefusalCode::Unsafe, format!("{name} could run at two sites"), why));
         }
         if let Some((_, site, _)) = t.holder() {
@@ -238,7 +238,7 @@ impl Member {
     /// Sessions of a site whose lost tickets are still free.
     pub(super) fn lost_sessions(&self, site: &MemberName) -> BTreeSet<SessionId> {
         let mut sessions = BTreeSet::new();
-        for t in self.docket().into_iter().flat_map(Docket::tickets) {
+        for t in self.registry().into_iter().flat_map(Registry::tickets) {
             if let Holding::Free { because: FreeBecause::Lost { session, site: lost, .. }, .. } =
                 &t.holding
                 && lost == site

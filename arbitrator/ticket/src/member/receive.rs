@@ -13,14 +13,14 @@ use crate::ids::{ClusterId, MemberId, MemberName};
 use crate::ledger::LedgerMessage;
 use crate::limits;
 use crate::message::{Answer, Envelope, Lane, Message, Refused, Renew, Verdict};
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
 use crate::time::Now;
 
 impl Member {
     pub(super) fn receive(&mut self, now: Now, from: &MemberName, envelope: Envelope) {
         // Another node may have this member by now: what that one says counts (R19).
         let elsewhere = self.until.is_some_and(|until| now.holder >= until);
-        if elsewhere && !is_planted(Bug::AnswersTwice) {
+        if elsewhere && !is_active(Bug::AnswersTwice) {
             return;
         }
         let Envelope { cluster, from: id, age, message } = envelope;
@@ -60,7 +60,7 @@ impl Member {
                     if cluster == f.cluster && self.standing == Standing::Confirming =>
                 {
                     if let Some(f) = &mut self.formed {
-                        f.steward.readiness(from.clone(), report);
+                        f.failover.readiness(from.clone(), report);
                     }
                 }
                 _ => {}
@@ -74,7 +74,7 @@ impl Member {
             Passage::Heard | Passage::Refused(_) => {}
         }
         // What comes over a connection before any hello is no better (R5).
-        if self.unheard(from) && !is_planted(Bug::HeardWithoutHello) {
+        if self.unheard(from) && !is_active(Bug::HeardWithoutHello) {
             return self.ask_for_hello(now, from);
         }
         if let (Passage::Refused(r), Message::Command { request, .. }) = (passage, &message) {
@@ -113,7 +113,7 @@ impl Member {
             Message::Signed(signed) => self.signed_message(now, from, id, signed),
             Message::Command { request, command } => self.peer_command(now, from, request, command),
             Message::CommandDone { request, outcome } => self.command_done(now, request, outcome),
-            Message::Readiness(report) => f.steward.readiness(from.clone(), report),
+            Message::Readiness(report) => f.failover.readiness(from.clone(), report),
             Message::Hello(_) | Message::Founding(_) | Message::Admitted { .. } => {}
         }
     }
@@ -129,9 +129,9 @@ impl Member {
         let Some(f) = &mut self.formed else { return };
         let timing = &f.config_seen.timing;
         let left = if vote.is_some() { None } else { wait };
-        self.silence.reply(now.voter, id, target, left.unwrap_or_default(), timing);
+        self.remote_fencing.reply(now.voter, id, target, left.unwrap_or_default(), timing);
         if let Some(vote) = vote {
-            f.steward.reply(id, vote);
+            f.failover.reply(id, vote);
         }
     }
 
@@ -150,7 +150,7 @@ impl Member {
         }
         let (configuration, index) = f.ledger.configuration();
         let promise = configuration.timing.promise;
-        f.promises.renew(now.voter, renew, &f.docket, index, promise)
+        f.promises.renew(now.voter, renew, &f.registry, index, promise)
     }
 
     pub(super) fn refuse(&mut self, now: Now, from: &MemberName, renew: Renew) {
@@ -176,12 +176,12 @@ impl Member {
         if let FenceTarget::Session(session) = target
             && device_proof
         {
-            f.steward.device_proof(session);
+            f.failover.device_proof(session);
         }
         let vote = match f.promises.vote_on(target) {
             Some(vote) => Some(vote),
-            None if f.promises.may_fence(now.voter, target, device_proof, &f.docket) => {
-                let vote = f.promises.fence(now.voter, target, device_proof, &f.docket);
+            None if f.promises.may_fence(now.voter, target, device_proof, &f.registry) => {
+                let vote = f.promises.fence(now.voter, target, device_proof, &f.registry);
                 self.write_vote(now, vote);
                 Some(vote)
             }
@@ -192,18 +192,18 @@ impl Member {
         };
         let free_at = self.promises().map(|p| p.free_at(target));
         let wait = free_at.filter(|_| vote.is_none()).map(|t| t.since(now.voter));
-        let sworn = !is_planted(Bug::VoteHeardFirst);
+        let sworn = !is_active(Bug::VoteHeardFirst);
         let reply =
             vote.map_or(Message::FenceReply { target, vote, wait }, |v| self.vote_message(v));
         self.send(from, Lane::Stream, reply, sworn);
     }
 
-    /// Writes a vote down together with how far the docket had come under which it was given. Else
+    /// Writes a vote down together with how far the registry had come under which it was given. Else
     /// this member might stand before that after a restart, see a session open again that the
     /// fenced one had superseded, and promise it (R3; found by `tests/model`, scope
     /// restart-on-ledger).
     pub(super) fn write_vote(&mut self, now: Now, vote: FenceVote) {
-        if !is_planted(Bug::VoteWithoutDocket) {
+        if !is_active(Bug::VoteWithoutRegistry) {
             if let Some(f) = &mut self.formed {
                 f.ledger.note_commit(now.voter);
             }
@@ -233,7 +233,7 @@ impl Member {
     pub(super) fn tell_readiness(&mut self, only: Option<&MemberName>) {
         let Some(report) = self.readiness.clone() else { return };
         let Some(f) = &mut self.formed else { return };
-        f.steward.readiness(self.settings.name.clone(), report.clone());
+        f.failover.readiness(self.settings.name.clone(), report.clone());
         let others: Vec<MemberName> = f
             .ledger
             .configuration()

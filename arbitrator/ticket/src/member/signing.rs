@@ -1,5 +1,5 @@
 //! A member's part in R21: it gets its key into the ledger, signs what it says, and checks what it
-//! receives. `docket/keys.rs` checks the entries.
+//! receives. `registry/keys.rs` checks the entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use super::commands::refuse;
 use super::{Alarm, Member, Standing};
 use crate::command::{Command, Refusal, RefusalCode};
 use crate::configuration::MemberInfo;
-use crate::docket::{Denied, Docket, SessionState};
 use crate::durable::Record;
 use crate::entry::{FenceTarget, FenceVote, Op, Proof};
 use crate::ids::{MemberId, MemberName, PersistId, SessionId, Term, TicketId};
 use crate::limits;
 use crate::message::{Lane, Message};
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
+use crate::registry::{Denied, Registry, SessionState};
 use crate::signature::{MemberKey, PublicKey, Scheme, Signed, Statement};
 use crate::time::{Now, VoterTime};
 
@@ -60,7 +60,7 @@ impl Member {
     }
 
     pub(super) fn signs(&self) -> bool {
-        self.docket().is_some_and(Docket::enforces_signatures)
+        self.registry().is_some_and(Registry::enforces_signatures)
     }
 
     /// `None` while signatures are not enforced: a peer may not be able to read them.
@@ -78,8 +78,8 @@ impl Member {
             return;
         }
         let key = self.signing.scheme.public_key();
-        if let Some(known) = f.docket.key_of(f.me) {
-            if known.key != key && !is_planted(Bug::WrongKeyIgnored) {
+        if let Some(known) = f.registry.key_of(f.me) {
+            if known.key != key && !is_active(Bug::WrongKeyIgnored) {
                 self.out(Alarm::WrongKey);
             }
             return;
@@ -94,7 +94,7 @@ impl Member {
         if now.voter >= self.signing.next_offer {
             self.signing.next_offer = now.voter + f.config_seen.timing.promise / 4;
             // The leader collects the first keys. A site vouches for each later one.
-            let sites = self.signs().then(|| f.docket.site_names());
+            let sites = self.signs().then(|| f.registry.site_names());
             for to in sites.unwrap_or_else(|| self.leader.iter().cloned().collect()) {
                 if to != self.settings.name {
                     self.send(&to, Lane::Stream, Message::Key(key), false);
@@ -120,7 +120,7 @@ impl Member {
         if let Ok(index) = f.ledger.propose(now.voter, now.wall_ms, ops) {
             // Nothing unsigned may follow: decide nothing until it is applied, then ask anew.
             f.led_from = Some(index);
-            f.steward.lead(now.voter, Some(f.ledger.ballot()));
+            f.failover.lead(now.voter, Some(f.ledger.raft_term()));
         }
     }
 
@@ -134,8 +134,8 @@ impl Member {
         let (Some(f), Some(peer)) = (&self.formed, self.peers.get_mut(from)) else { return };
         peer.key = Some((id, key));
         let role = peer.hello.as_ref().map(|h| h.role);
-        if f.docket.may_attest(f.me)
-            && f.docket.key_of(id).is_none()
+        if f.registry.may_attest(f.me)
+            && f.registry.key_of(id).is_none()
             && let Some(role) = role
         {
             let key = MemberKey { member: id, name: from.clone(), role, key };
@@ -184,11 +184,11 @@ impl Member {
     pub(super) fn signed_command(&self, command: Command) -> Command {
         let Command::ConfirmDown { site, proof, note } = &command else { return command };
         let open =
-            |s: &SessionId| self.docket().is_some_and(|d| d.open_sessions().any(|o| o.0 == *s));
+            |s: &SessionId| self.registry().is_some_and(|d| d.open_sessions().any(|o| o.0 == *s));
         let ended = self.lost_sessions(site).into_iter().filter(|s| !open(s));
         // Sessions that still wait come first, in case there are more than one command takes.
         let mut ended: Vec<SessionId> = ended.collect();
-        let state = |s: &SessionId| Some(self.docket()?.session(*s)?.state);
+        let state = |s: &SessionId| Some(self.registry()?.session(*s)?.state);
         ended.sort_by_key(|s| state(s) == Some(SessionState::Expired(*proof)));
         ended.truncate(limits::MAX_STATEMENTS);
         let down = |session| self.sign(Statement::Down { session, proof: *proof });
@@ -204,13 +204,13 @@ impl Member {
         self.sign(Statement::Vote(vote)).map_or(plain, Message::Signed)
     }
 
-    /// Signs what a fence device of this site has confirmed, and gives it to the steward.
+    /// Signs what a fence device of this site has confirmed, and gives it to the failover controller.
     pub(super) fn own_device_proof(&mut self, session: SessionId) {
         let signed = self.sign(Statement::Down { session, proof: Proof::Fenced });
         if let Some(f) = &mut self.formed {
-            f.steward.device_proof(session);
+            f.failover.device_proof(session);
             if let Some(signed) = signed {
-                f.steward.keep(signed, &f.docket);
+                f.failover.keep(signed, &f.registry);
             }
         }
     }
@@ -223,7 +223,7 @@ impl Member {
         device_proof: bool,
     ) {
         let Some(name) = self.name_of(voter) else { return };
-        let signed = self.steward().filter(|_| device_proof).and_then(|s| s.signed_proof(target));
+        let signed = self.failover().filter(|_| device_proof).and_then(|s| s.signed_proof(target));
         let plain = Message::FenceRequest { target, device_proof };
         self.send(&name, Lane::Stream, signed.cloned().map_or(plain, Message::Signed), false);
     }
@@ -239,23 +239,23 @@ impl Member {
         signed: Signed,
     ) {
         let Some(f) = &mut self.formed else { return };
-        if !f.docket.verifies(&*self.signing.scheme, &signed) {
+        if !f.registry.verifies(&*self.signing.scheme, &signed) {
             return;
         }
         match signed.statement {
             Statement::Vote(vote) => {
-                f.steward.keep(signed, &f.docket);
+                f.failover.keep(signed, &f.registry);
                 self.fence_reply(now, id, vote.target, Some(vote), None);
             }
             Statement::Down { session, .. } => {
-                f.steward.keep(signed, &f.docket);
+                f.failover.keep(signed, &f.registry);
                 self.fence_request(now, from, id, FenceTarget::Session(session), true);
             }
             _ => {}
         }
     }
 
-    /// At the leader: adds the signatures that the steward's operations rest on.
+    /// At the leader: adds the signatures that the failover controller's operations rest on.
     pub(super) fn with_signatures(&self, mut ops: Vec<Op>) -> Vec<Op> {
         let Some(f) = &self.formed else { return ops };
         let mut signed = Vec::new();
@@ -266,12 +266,12 @@ impl Member {
                         if vote.voter == f.me {
                             self.sign(Statement::Vote(*vote))
                         } else {
-                            f.steward.signed_vote(vote).cloned()
+                            f.failover.signed_vote(vote).cloned()
                         }
                     }));
                 }
                 Op::ConfirmDown { session, .. } => {
-                    signed.extend(f.steward.signed_proof(FenceTarget::Session(*session)).cloned());
+                    signed.extend(f.failover.signed_proof(FenceTarget::Session(*session)).cloned());
                 }
                 _ => {}
             }
@@ -289,8 +289,8 @@ impl Member {
     ) -> Result<Vec<Op>, Refusal> {
         let mut ops = Vec::new();
         for signed in &statements {
-            let docket = self.docket().filter(|d| d.verifies(&*self.signing.scheme, signed));
-            let Some(signer) = docket.and_then(|d| d.key_of(signed.by)) else {
+            let registry = self.registry().filter(|d| d.verifies(&*self.signing.scheme, signed));
+            let Some(signer) = registry.and_then(|d| d.key_of(signed.by)) else {
                 let next = "tierce status at that site shows its alarms";
                 return Err(refuse(RefusalCode::Invalid, "the signature is not valid", next));
             };
@@ -324,7 +324,7 @@ impl Member {
     /// leader look like a forger. `signed_ops` has verified the statements.
     pub(super) fn authorized(&self, ops: Vec<Op>) -> Result<Vec<Op>, Refusal> {
         let signed: Vec<&Signed> = ops.iter().filter_map(Op::signed).collect();
-        let what = match ops.iter().find_map(|op| self.docket()?.authorize(op, &signed).err()) {
+        let what = match ops.iter().find_map(|op| self.registry()?.authorize(op, &signed).err()) {
             None => return Ok(ops),
             Some(Denied::Stale(why)) => why.to_owned(),
             Some(Denied::Forged(what)) => format!("{what} needs a site's signature"),

@@ -1,22 +1,22 @@
-//! The order of work in one step: ledger, committed entries, promises, steward, holder.
+//! The order of work in one step: ledger, committed entries, promises, failover controller, holder.
 
 use std::collections::BTreeMap;
 
 use super::{Alarm, Effect, Member, Standing};
 use crate::audit::Finding;
 use crate::command::Command;
-use crate::docket::{Docket, Event, Touched};
 use crate::durable::Record;
 use crate::entry::{Entry, FenceTarget, FenceVote, Payload};
+use crate::failover::Wish;
 use crate::holder::{Holder, Request};
 use crate::ids::{LogIndex, MemberId, MemberName, Term, TicketId};
 use crate::ledger::{LedgerEffect, Snapshot};
 use crate::limits;
 use crate::message::{Lane, Message, Renew};
-use crate::planted::{Bug, is_planted};
+use crate::mutants::{Bug, is_active};
+use crate::registry::{Event, Registry, Touched};
+use crate::remote_fencing;
 use crate::signature::Statement;
-use crate::silence;
-use crate::steward::Wish;
 use crate::time::{Now, VoterTime};
 
 /// Rounds of work that one input may cause before the rest waits for the next: a bound, not a
@@ -27,7 +27,7 @@ impl Member {
     /// Whether the entries that are not applied yet hold more signatures than this.
     pub fn has_unchecked_signatures(&self, more_than: usize) -> bool {
         let Some(f) = &self.formed else { return false };
-        let waiting = f.docket.applied().0 + 1..=f.ledger.last_index().0;
+        let waiting = f.registry.applied().0 + 1..=f.ledger.last_index().0;
         let entries = waiting.map_while(|index| f.ledger.entry(LogIndex(index)));
         let ops = entries.flat_map(|entry| match &entry.payload {
             Payload::Batch(ops) => ops.as_slice(),
@@ -49,8 +49,8 @@ impl Member {
                 if self.standing == Standing::TakingPart {
                     self.run_promises(now);
                     self.run_reports(now);
-                    busy |= self.run_steward(now);
-                    self.run_silence(now);
+                    busy |= self.run_failover(now);
+                    self.run_remote_fencing(now);
                     busy |= self.run_holder(now);
                     busy |= self.run_admission(now);
                     self.reunite(now);
@@ -118,10 +118,10 @@ impl Member {
             }
             LedgerEffect::Commit { .. } => {}
             LedgerEffect::InstallSnapshot(snapshot) => self.install(now, &snapshot),
-            LedgerEffect::Led { ballot } => {
+            LedgerEffect::Led { raft_term } => {
                 if let Some(f) = &mut self.formed {
                     f.led_from = Some(f.ledger.last_index());
-                    f.steward.lead(now.voter, Some(ballot));
+                    f.failover.lead(now.voter, Some(raft_term));
                 }
                 self.set_leader(Some(self.settings.name.clone()));
             }
@@ -129,7 +129,7 @@ impl Member {
                 if let Some(f) = &mut self.formed
                     && f.led_from.take().is_some()
                 {
-                    f.steward.lead(now.voter, None);
+                    f.failover.lead(now.voter, None);
                 }
                 let name = leader.and_then(|id| self.name_of(id));
                 self.set_leader(name);
@@ -171,18 +171,18 @@ impl Member {
 
     pub(super) fn install(&mut self, now: Now, snapshot: &Snapshot) {
         let Some(f) = &mut self.formed else { return };
-        match Docket::from_bytes(&snapshot.state) {
-            Ok(docket) if !docket.keeps_keys_of(&f.docket) => self.out(Alarm::KeysDropped),
-            Ok(docket) => {
-                f.diverged.extend(f.docket.overruled_by(&docket, f.me));
-                f.docket = docket;
-                (f.snapshot_at, f.since_snapshot) = (f.docket.applied(), 0);
+        match Registry::from_bytes(&snapshot.state) {
+            Ok(registry) if !registry.keeps_keys_of(&f.registry) => self.out(Alarm::KeysDropped),
+            Ok(registry) => {
+                f.diverged.extend(f.registry.overruled_by(&registry, f.me));
+                f.registry = registry;
+                (f.snapshot_at, f.since_snapshot) = (f.registry.applied(), 0);
                 let promise = f.config_seen.timing.promise;
-                f.promises.docket_replaced(now.voter, &f.docket, promise);
+                f.promises.registry_replaced(now.voter, &f.registry, promise);
                 if let Some(h) = &mut f.holder {
-                    h.docket_changed(now.holder, &f.docket, &Touched::everything());
+                    h.registry_changed(now.holder, &f.registry, &Touched::everything());
                 }
-                self.effects.push_back(Effect::DocketReplaced);
+                self.effects.push_back(Effect::RegistryReplaced);
             }
             Err(e) => self.out(Alarm::Ledger(format!("the leader's snapshot is unreadable: {e}"))),
         }
@@ -193,14 +193,14 @@ impl Member {
         let mut touched = Touched::default();
         loop {
             let Some(f) = &mut self.formed else { return any };
-            let next = f.docket.applied().next();
+            let next = f.registry.applied().next();
             if next > f.ledger.commit() {
                 break;
             }
             let Some(entry) = f.ledger.entry(next).cloned() else { break };
             f.since_snapshot += entry.weight();
-            let events = f.docket.apply_signed(&entry, &*self.signing.scheme);
-            f.diverged.retain(|id| f.docket.ticket(*id).is_some_and(|t| t.diverged().is_none()));
+            let events = f.registry.apply_signed(&entry, &*self.signing.scheme);
+            f.diverged.retain(|id| f.registry.ticket(*id).is_some_and(|t| t.diverged().is_none()));
             if let Some(Event::Forged { what, .. }) =
                 events.iter().find(|e| matches!(e, Event::Forged { .. }))
             {
@@ -230,14 +230,14 @@ impl Member {
         if any {
             if let Some(f) = &mut self.formed {
                 if let Some(h) = &mut f.holder {
-                    h.docket_changed(now.holder, &f.docket, &touched);
+                    h.registry_changed(now.holder, &f.registry, &touched);
                 }
-                if f.docket.applied().0 - f.snapshot_at.0 >= limits::SNAPSHOT_EVERY_ENTRIES
+                if f.registry.applied().0 - f.snapshot_at.0 >= limits::SNAPSHOT_EVERY_ENTRIES
                     || f.since_snapshot >= limits::SNAPSHOT_EVERY_OPS
                 {
-                    (f.snapshot_at, f.since_snapshot) = (f.docket.applied(), 0);
-                    f.promises.prune(&f.docket);
-                    f.ledger.compact(f.docket.applied(), f.docket.to_bytes());
+                    (f.snapshot_at, f.since_snapshot) = (f.registry.applied(), 0);
+                    f.promises.prune(&f.registry);
+                    f.ledger.compact(f.registry.applied(), f.registry.to_bytes());
                     self.checkpoint = true;
                 }
             }
@@ -256,7 +256,7 @@ impl Member {
         }
         for (to, (term, ids)) in moved {
             let name = |id: &TicketId| {
-                let ticket = self.docket().and_then(|d| d.ticket(*id));
+                let ticket = self.registry().and_then(|d| d.ticket(*id));
                 ticket.map_or_else(|| id.to_string(), |t| t.name.to_string())
             };
             let tickets: Vec<String> =
@@ -271,7 +271,8 @@ impl Member {
     /// A member that the committed configuration does not contain takes no part.
     pub(super) fn check_membership(&mut self) {
         let removed = self.formed.as_ref().is_some_and(|f| {
-            f.docket.configuration().member(f.me).is_none() && f.config_seen.member(f.me).is_none()
+            f.registry.configuration().member(f.me).is_none()
+                && f.config_seen.member(f.me).is_none()
         });
         if removed && self.standing == Standing::TakingPart {
             self.out(Alarm::Removed);
@@ -280,7 +281,7 @@ impl Member {
 
     pub(super) fn run_promises(&mut self, now: Now) {
         let Some(f) = &mut self.formed else { return };
-        let due = f.promises.due(now.voter, &f.docket);
+        let due = f.promises.due(now.voter, &f.registry);
         let new = due.iter().map(|(_, vote)| *vote).filter(|v| !f.own_durable.contains(&v.target));
         let new: Vec<FenceVote> = new.collect();
         for vote in new {
@@ -289,24 +290,24 @@ impl Member {
         for (asked_by, vote) in due {
             if let Some(name) = self.name_of(asked_by) {
                 let reply = self.vote_message(vote);
-                self.send(&name, Lane::Stream, reply, !is_planted(Bug::VoteHeardFirst));
+                self.send(&name, Lane::Stream, reply, !is_active(Bug::VoteHeardFirst));
             }
         }
     }
 
-    pub(super) fn run_steward(&mut self, now: Now) -> bool {
+    pub(super) fn run_failover(&mut self, now: Now) -> bool {
         let Some(f) = &mut self.formed else { return false };
         if !f.in_charge() {
             return false;
         }
         let voters = f.ledger.configuration().0.voter_ids();
-        let mut steward = std::mem::take(&mut f.steward);
-        steward.tick(&f.scene(now, &voters));
+        let mut failover = std::mem::take(&mut f.failover);
+        failover.tick(&f.scene(now, &voters));
         let mut wishes = Vec::new();
-        while let Some(w) = steward.poll() {
+        while let Some(w) = failover.poll() {
             wishes.push(w);
         }
-        f.steward = steward;
+        f.failover = failover;
         let mut busy = false;
         for wish in wishes {
             match wish {
@@ -315,7 +316,7 @@ impl Member {
                 }
                 Wish::VoteHere { target, device_proof } => {
                     if let Some(f) = &mut self.formed {
-                        let vote = f.promises.fence(now.voter, target, device_proof, &f.docket);
+                        let vote = f.promises.fence(now.voter, target, device_proof, &f.registry);
                         self.write_vote(now, vote);
                     }
                 }
@@ -324,7 +325,7 @@ impl Member {
                     if let Some(f) = &mut self.formed
                         && let Ok(index) = f.ledger.propose(now.voter, now.wall_ms, ops)
                     {
-                        f.steward.decided(index);
+                        f.failover.decided(index);
                         busy = true;
                     }
                 }
@@ -333,30 +334,30 @@ impl Member {
         busy
     }
 
-    pub(super) fn run_silence(&mut self, now: Now) {
+    pub(super) fn run_remote_fencing(&mut self, now: Now) {
         let Some(f) = &self.formed else { return };
         let voters = f.ledger.configuration().0.voter_ids();
-        for wish in self.silence.tick(&f.scene(now, &voters)) {
+        for wish in self.remote_fencing.tick(&f.scene(now, &voters)) {
             match wish {
-                silence::Wish::Ask { voter, session, device_proof } => {
+                remote_fencing::Wish::Ask { voter, session, device_proof } => {
                     if device_proof {
                         self.own_device_proof(session); // signatures may have begun since
                     }
                     self.ask_for_vote(voter, FenceTarget::Session(session), device_proof);
                 }
-                silence::Wish::SwitchOff { site, sessions } => {
+                remote_fencing::Wish::SwitchOff { site, sessions } => {
                     self.effects.push_back(Effect::SwitchOff { site, sessions });
                 }
             }
         }
     }
 
-    /// Whether this member's docket has all that the present leader had made final when it was last
+    /// Whether this member's registry has all that the present leader had made final when it was last
     /// heard.
     fn knows_the_present(&self) -> bool {
         self.formed.as_ref().is_some_and(|f| {
             let told = self.leader_told.filter(|(leader, _)| f.ledger.leader() == Some(*leader));
-            f.in_charge() || told.is_some_and(|(_, commit)| f.docket.applied() >= commit)
+            f.in_charge() || told.is_some_and(|(_, commit)| f.registry.applied() >= commit)
         })
     }
 
@@ -368,7 +369,7 @@ impl Member {
         if knows && !before {
             h.open_at_once();
         }
-        h.tick(now.holder, &f.docket);
+        h.tick(now.holder, &f.registry);
         let (mut requests, mut findings) = (Vec::new(), Vec::new());
         while let Some(order) = h.poll_order() {
             self.effects.push_back(Effect::Order(order));
@@ -406,7 +407,7 @@ impl Member {
             // only be lost with it.
             Request::Open(_) if !self.knew_the_present => {}
             Request::Open(supersedes) if self.signs() => {
-                let after = self.formed.as_ref().and_then(|f| f.docket.last_opened_by(f.me));
+                let after = self.formed.as_ref().and_then(|f| f.registry.last_opened_by(f.me));
                 let incarnation = self.settings.boot;
                 self.submit(now, Statement::Open { incarnation, supersedes, after });
             }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::configuration::{Configuration, MemberInfo, Role};
 use crate::entry::{Entry, LossPolicy, Mode, Op, Payload, Policy, Regrant};
-use crate::ids::{Ballot, ClusterId, Generation, Incarnation, LogIndex, RenewalSeq, StoreId};
+use crate::ids::{ClusterId, Generation, Incarnation, LogIndex, RaftTerm, RenewalSeq, StoreId};
 use crate::timing::Profile;
 
 /// The largest T of these tests.
@@ -50,28 +50,30 @@ fn policy() -> Policy {
     }
 }
 
-/// A voter, and the docket that it knows.
-struct Desk {
+/// A voter, and the registry that it knows.
+struct Fixture {
     voter: Promises,
-    docket: Docket,
+    registry: Registry,
 }
 
-impl Desk {
+impl Fixture {
     /// The voter started at 0: its quarantine ends at 10 s.
     fn new() -> Self {
         Self {
             voter: Promises::new(ME, at(0), T, BTreeMap::new()),
-            docket: Docket::new(configuration()),
+            registry: Registry::new(configuration()),
         }
     }
 
     fn apply(&mut self, op: Op) -> LogIndex {
-        let index = self.docket.applied().next();
+        let index = self.registry.applied().next();
         let payload = Payload::Batch(vec![op]);
-        let events = self.docket.apply(&Entry { index, ballot: Ballot(1), wall_ms: 0, payload });
-        let skipped = |e: &crate::docket::Event| matches!(e, crate::docket::Event::Skipped { .. });
+        let events =
+            self.registry.apply(&Entry { index, raft_term: RaftTerm(1), wall_ms: 0, payload });
+        let skipped =
+            |e: &crate::registry::Event| matches!(e, crate::registry::Event::Skipped { .. });
         assert!(!events.iter().any(skipped), "{events:?}");
-        self.docket.invariants();
+        self.registry.invariants();
         index
     }
 
@@ -84,7 +86,7 @@ impl Desk {
     fn grant(&mut self, to: SessionId) -> (TicketId, Term) {
         let name = format!("t{}", to.0).parse().unwrap();
         self.apply(Op::SetTicket { name, policy: policy() });
-        let ticket = self.docket.tickets().last().unwrap().id;
+        let ticket = self.registry.tickets().last().unwrap().id;
         let index = self.apply(Op::Grant { ticket, to, automatic: false });
         (ticket, Term::new(Generation(0), index))
     }
@@ -93,7 +95,7 @@ impl Desk {
         self.apply(Op::TakeBack { ticket, term, note: "a test".to_owned() });
     }
 
-    /// The session's votes of both voters: it ends in the docket.
+    /// The session's votes of both voters: it ends in the registry.
     fn expire(&mut self, session: SessionId) {
         let target = FenceTarget::Session(session);
         let vote = |voter| FenceVote { voter, target, basis: Proof::Lapsed };
@@ -102,17 +104,17 @@ impl Desk {
 
     fn renew(&mut self, now: VoterTime, session: SessionId, promise: Duration) -> Verdict {
         let renew = Renew { session, seq: RenewalSeq(7) };
-        let answer = self.voter.renew(now, renew, &self.docket, ConfigIndex(1), promise);
+        let answer = self.voter.renew(now, renew, &self.registry, ConfigIndex(1), promise);
         assert_eq!((answer.session, answer.seq, answer.clock), (session, RenewalSeq(7), now));
         answer.verdict
     }
 
     fn may_fence(&self, now: VoterTime, target: FenceTarget) -> bool {
-        self.voter.may_fence(now, target, false, &self.docket)
+        self.voter.may_fence(now, target, false, &self.registry)
     }
 
     fn fence(&mut self, now: VoterTime, target: FenceTarget) -> FenceVote {
-        self.voter.fence(now, target, false, &self.docket)
+        self.voter.fence(now, target, false, &self.registry)
     }
 }
 
@@ -127,7 +129,7 @@ const LONG_AFTER: u64 = 100;
 
 #[test]
 fn a_renewal_sets_the_timer_and_a_vote_waits_until_it_has_run_out() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let session = d.open("paris");
     let target = FenceTarget::Session(session);
     let verdict = d.renew(at(LONG_AFTER), session, seconds(8));
@@ -150,7 +152,7 @@ fn a_renewal_sets_the_timer_and_a_vote_waits_until_it_has_run_out() {
 
 #[test]
 fn a_larger_promise_is_given_only_once_it_is_durable() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let session = d.open("paris");
     assert_eq!(d.renew(at(1), session, seconds(11)), Verdict::Refused(Refused::NotReady));
     assert_eq!(promised(&d.renew(at(1), session, T)), [], "the largest itself is durable");
@@ -163,14 +165,14 @@ fn a_larger_promise_is_given_only_once_it_is_durable() {
 
 #[test]
 fn who_has_no_open_session_is_told_whether_it_ended_or_is_news() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let (ended, open) = (d.open("paris"), d.open("rome"));
-    // A ticket lost with it keeps the session in the docket, as ended.
+    // A ticket lost with it keeps the session in the registry, as ended.
     d.grant(ended);
     d.expire(ended);
-    assert_ne!(d.docket.session(ended).unwrap().state, SessionState::Open);
+    assert_ne!(d.registry.session(ended).unwrap().state, SessionState::Open);
     assert_eq!(d.renew(at(1), ended, T), Verdict::Refused(Refused::Ended));
-    let applied = d.docket.applied();
+    let applied = d.registry.applied();
     assert_eq!(d.renew(at(1), SessionId(applied.0), T), Verdict::Refused(Refused::Ended));
     assert_eq!(d.renew(at(1), SessionId(1), T), Verdict::Refused(Refused::Ended));
     let news = SessionId(applied.next().0);
@@ -180,7 +182,7 @@ fn who_has_no_open_session_is_told_whether_it_ended_or_is_news() {
 
 #[test]
 fn after_a_restart_every_session_counts_as_promised_for_the_largest_t() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let session = d.open("paris");
     let target = FenceTarget::Session(session);
     d.voter = Promises::new(ME, at(50), T, BTreeMap::new());
@@ -194,7 +196,7 @@ fn after_a_restart_every_session_counts_as_promised_for_the_largest_t() {
 
 #[test]
 fn a_vote_is_given_once_and_for_good_and_its_session_is_never_promised_again() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let (session, other) = (d.open("paris"), d.open("rome"));
     let target = FenceTarget::Session(session);
     assert_eq!(d.voter.vote_on(target), None);
@@ -216,7 +218,7 @@ fn a_vote_is_given_once_and_for_good_and_its_session_is_never_promised_again() {
 #[test]
 #[should_panic(expected = "fence_only_after_timer (R2)")]
 fn a_vote_before_its_time_ends_the_member() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let session = d.open("paris");
     d.renew(at(20), session, T);
     d.fence(at(29), FenceTarget::Session(session));
@@ -224,27 +226,27 @@ fn a_vote_before_its_time_ends_the_member() {
 
 #[test]
 fn a_devices_proof_makes_waiting_needless_and_is_written_into_the_vote() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let (session, other) = (d.open("paris"), d.open("rome"));
     let target = FenceTarget::Session(session);
     d.renew(at(20), session, T);
     assert!(!d.may_fence(at(21), target));
-    assert!(d.voter.may_fence(at(21), target, true, &d.docket));
-    let vote = d.voter.fence(at(21), target, true, &d.docket);
+    assert!(d.voter.may_fence(at(21), target, true, &d.registry));
+    let vote = d.voter.fence(at(21), target, true, &d.registry);
     assert_eq!(vote.basis, Proof::Fenced);
     // Where the timer has run out it is a lapse, whatever else is known.
     let target = FenceTarget::Session(other);
-    assert_eq!(d.voter.fence(at(21), target, true, &d.docket).basis, Proof::Lapsed);
+    assert_eq!(d.voter.fence(at(21), target, true, &d.registry).basis, Proof::Lapsed);
     // No proof makes a vote on a session that is not open, or unknown.
     d.expire(other);
     for session in [other, SessionId(99)] {
-        assert!(!d.voter.may_fence(at(99), FenceTarget::Session(session), true, &d.docket));
+        assert!(!d.voter.may_fence(at(99), FenceTarget::Session(session), true, &d.registry));
     }
 }
 
 #[test]
 fn a_session_counts_as_promised_from_its_opening() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let session = d.open("paris");
     d.voter.session_opened(at(30), session, seconds(2));
     assert!(d.voter.lives(at(39), session));
@@ -255,7 +257,7 @@ fn a_session_counts_as_promised_from_its_opening() {
 
 #[test]
 fn a_ticket_is_fenced_only_while_it_is_taken_back_and_t_after_it_was_first_named() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let session = d.open("paris");
     let (ticket, term) = d.grant(session);
     let target = FenceTarget::Ticket(ticket, term);
@@ -274,7 +276,7 @@ fn a_ticket_is_fenced_only_while_it_is_taken_back_and_t_after_it_was_first_named
     assert!(!d.may_fence(at(99), FenceTarget::Ticket(TicketId(9), term)));
 
     // The proof of a device is a session's; a ticket's timer is waited for.
-    assert!(!d.voter.may_fence(at(39), target, true, &d.docket));
+    assert!(!d.voter.may_fence(at(39), target, true, &d.registry));
     let vote = d.fence(at(40), target);
     assert_eq!((vote.target, vote.basis), (target, Proof::Lapsed));
     assert_eq!(promised(&d.renew(at(41), session, T)), [(ticket, term)], "the session goes on");
@@ -282,7 +284,7 @@ fn a_ticket_is_fenced_only_while_it_is_taken_back_and_t_after_it_was_first_named
 
 #[test]
 fn what_was_never_named_here_counts_from_this_voters_start() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let session = d.open("paris");
     let (ticket, term) = d.grant(session);
     d.take_back((ticket, term));
@@ -292,7 +294,7 @@ fn what_was_never_named_here_counts_from_this_voters_start() {
 
 #[test]
 fn requests_wait_for_the_timer_and_a_renewal_in_between_drops_them() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let (session, other) = (d.open("paris"), d.open("rome"));
     d.renew(at(20), session, T);
     d.renew(at(25), other, T);
@@ -302,35 +304,35 @@ fn requests_wait_for_the_timer_and_a_renewal_in_between_drops_them() {
         d.voter.remember_request(target, LEADER, false);
     }
     assert_eq!(d.voter.deadline(), Some(at(30)));
-    assert_eq!(d.voter.due(at(29), &d.docket), []);
+    assert_eq!(d.voter.due(at(29), &d.registry), []);
     assert_eq!(d.voter.deadline(), Some(at(30)), "it still waits");
     // One renews and lives, the other does not.
     d.renew(at(29), session, T);
     assert_eq!(d.voter.deadline(), Some(at(35)), "one request is left");
-    let due = d.voter.due(at(35), &d.docket);
+    let due = d.voter.due(at(35), &d.registry);
     let target = FenceTarget::Session(other);
     assert_eq!(due, [(LEADER, FenceVote { voter: ME, target, basis: Proof::Lapsed })]);
     assert_eq!(d.voter.deadline(), None, "asked twice and answered once");
     // Asked again, it says again what it has said.
     d.voter.remember_request(target, ME, false);
-    let again = d.voter.due(at(36), &d.docket);
+    let again = d.voter.due(at(36), &d.registry);
     assert_eq!(again, [(ME, due[0].1)]);
 }
 
 #[test]
 fn a_request_with_nothing_to_wait_for_is_dropped() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let session = d.open("paris");
     d.renew(at(20), session, T);
     d.voter.remember_request(FenceTarget::Session(session), LEADER, false);
     d.expire(session);
-    assert_eq!(d.voter.due(at(30), &d.docket), [], "it has ended meanwhile");
+    assert_eq!(d.voter.due(at(30), &d.registry), [], "it has ended meanwhile");
     assert_eq!(d.voter.deadline(), None, "and nobody looks for it again");
 }
 
 #[test]
 fn no_more_requests_are_kept_than_the_bound() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     for n in 0..=limits::MAX_PENDING_FENCES as u64 {
         d.voter.remember_request(FenceTarget::Session(SessionId(n)), LEADER, true);
     }
@@ -339,29 +341,29 @@ fn no_more_requests_are_kept_than_the_bound() {
 
 #[test]
 fn what_a_snapshot_brings_counts_as_seen_from_now_on() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let (known, news) = (d.open("paris"), d.open("rome"));
     let (ticket, term) = d.grant(known);
     d.take_back((ticket, term));
     d.renew(at(20), known, seconds(3));
-    d.voter.docket_replaced(at(30), &d.docket, seconds(2));
-    let free = |d: &Desk, s| d.voter.free_at(FenceTarget::Session(s));
+    d.voter.registry_replaced(at(30), &d.registry, seconds(2));
+    let free = |d: &Fixture, s| d.voter.free_at(FenceTarget::Session(s));
     assert_eq!((free(&d, known), free(&d, news)), (at(23), at(40)), "as if opened now");
     assert_eq!(d.voter.free_at(FenceTarget::Ticket(ticket, term)), at(40), "as if named now");
     // A larger T in the snapshot's configuration is what others may have promised.
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let session = d.open("paris");
-    d.voter.docket_replaced(at(30), &d.docket, seconds(15));
+    d.voter.registry_replaced(at(30), &d.registry, seconds(15));
     assert_eq!(free(&d, session), at(45));
 }
 
 #[test]
 fn a_snapshot_leaves_behind_only_what_has_ended_in_it() {
-    let mut d = Desk::new();
+    let mut d = Fixture::new();
     let (ended, open) = (d.open("paris"), d.open("rome"));
     let (ticket, term) = d.grant(open);
     let (free, free_term) = d.grant(ended);
-    let later = SessionId(d.docket.applied().0 + 10);
+    let later = SessionId(d.registry.applied().0 + 10);
     let later_term = Term::new(Generation(0), LogIndex(later.0));
     let old_term = Term::new(Generation(0), LogIndex(2));
     for session in [ended, open, later] {
@@ -378,7 +380,7 @@ fn a_snapshot_leaves_behind_only_what_has_ended_in_it() {
     d.voter.fences.insert(target, FenceVote { voter: ME, target, basis: Proof::Lapsed });
 
     d.expire(ended);
-    d.voter.prune(&d.docket);
+    d.voter.prune(&d.registry);
     let votes: Vec<FenceTarget> = d.voter.votes().map(|v| v.target).collect();
     let kept = [
         FenceTarget::Session(open),

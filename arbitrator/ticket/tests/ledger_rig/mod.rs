@@ -2,7 +2,7 @@
 //! network that loses, doubles and reorders; and the oracle that watches all of them.
 //!
 //! After every event the oracle checks, over the members together:
-//! election safety (one leader per ballot), one vote per ballot, log matching, leader completeness,
+//! election safety (one leader per Raft term), one vote per Raft term, log matching, leader completeness,
 //! state machine safety (all apply the same entries), commit never back, reads never stale, no
 //! alarm between working members. A broken one panics with the invariant's name.
 
@@ -67,7 +67,7 @@ pub(crate) struct Cluster {
     pub(crate) trace: Vec<String>,
     seed: u64,
     proposals: u64,
-    /// A planted bug of the driver: messages do not wait for the journal.
+    /// A mutant of the driver: messages do not wait for the journal.
     pub(crate) sends_before_it_writes: bool,
 }
 
@@ -180,7 +180,7 @@ impl Cluster {
     pub(crate) fn leader(&self) -> Option<MemberId> {
         let leads = |l: &&Ledger| l.role() == LedgerRole::Leader;
         let ledgers = self.nodes.iter().filter_map(|(id, n)| Some((*id, n.ledger.as_ref()?)));
-        ledgers.filter(|(_, l)| leads(l)).max_by_key(|(_, l)| l.ballot()).map(|(id, _)| id)
+        ledgers.filter(|(_, l)| leads(l)).max_by_key(|(_, l)| l.raft_term()).map(|(id, _)| id)
     }
 
     /// Lets a member do something, if it is up, and looks at what came of it.
@@ -247,13 +247,13 @@ impl Cluster {
                     self.trace.push(format!("{id}: install snapshot {}", s.last_index));
                     self.oracle.applied(id, &node.applied);
                 }
-                LedgerEffect::Led { ballot } => {
-                    self.trace.push(format!("{id}: LEADS ballot {ballot}"));
+                LedgerEffect::Led { raft_term } => {
+                    self.trace.push(format!("{id}: LEADS Raft term {raft_term}"));
                     self.oracle.led(id, node.ledger.as_ref().unwrap());
                 }
-                LedgerEffect::Followed { leader, ballot } => {
+                LedgerEffect::Followed { leader, raft_term } => {
                     let whom = leader.map_or("nobody".to_owned(), |l| l.to_string());
-                    self.trace.push(format!("{id}: follows {whom} ballot {ballot}"));
+                    self.trace.push(format!("{id}: follows {whom} Raft term {raft_term}"));
                 }
                 LedgerEffect::ReadReady { context, index } => {
                     self.trace.push(format!("{id}: read {context} at {index}"));

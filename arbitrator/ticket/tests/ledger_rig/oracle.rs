@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tierce_ticket::entry::{Entry, Payload};
-use tierce_ticket::ids::{Ballot, LogIndex, MemberId};
+use tierce_ticket::ids::{LogIndex, MemberId, RaftTerm};
 use tierce_ticket::ledger::{Ledger, LedgerMessage, LedgerRecord};
 
 use super::{Envelope, Node};
 
-/// The state machine of the rig: all entries applied, each as ballot and fingerprint.
+/// The state machine of the rig: all entries applied, each as Raft term and fingerprint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Applied(Vec<(u64, u64)>);
 
@@ -29,7 +29,7 @@ fn fingerprint(e: &Entry) -> (u64, u64) {
     let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h: u64, b| {
         (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3)
     });
-    (e.ballot.0, hash)
+    (e.raft_term.0, hash)
 }
 
 /// What was ever true of the whole.
@@ -37,8 +37,8 @@ fn fingerprint(e: &Entry) -> (u64, u64) {
 pub(crate) struct Oracle {
     /// Every entry that was ever final, anywhere.
     finals: Vec<(u64, u64)>,
-    leaders: BTreeMap<Ballot, MemberId>,
-    votes: BTreeMap<(MemberId, Ballot), MemberId>,
+    leaders: BTreeMap<RaftTerm, MemberId>,
+    votes: BTreeMap<(MemberId, RaftTerm), MemberId>,
     commits: BTreeMap<MemberId, LogIndex>,
     /// Snapshots that came from a leader, and times that a log's end was replaced.
     pub(crate) installed: usize,
@@ -58,18 +58,18 @@ impl Oracle {
         self.commits.remove(&id);
     }
 
-    /// One vote per ballot, counted when the vote leaves.
+    /// One vote per Raft term, counted when the vote leaves.
     pub(crate) fn leaves(&mut self, e: &Envelope) {
-        if let LedgerMessage::VoteReply { ballot, granted: true } = e.message {
-            let to = *self.votes.entry((e.from, ballot)).or_insert(e.to);
-            assert_eq!(to, e.to, "one vote: {} voted twice in ballot {ballot}", e.from);
+        if let LedgerMessage::VoteReply { raft_term, granted: true } = e.message {
+            let to = *self.votes.entry((e.from, raft_term)).or_insert(e.to);
+            assert_eq!(to, e.to, "one vote: {} voted twice in Raft term {raft_term}", e.from);
         }
     }
 
     /// Election safety and leader completeness.
     pub(crate) fn led(&mut self, id: MemberId, l: &Ledger) {
-        let first = *self.leaders.entry(l.ballot()).or_insert(id);
-        assert_eq!(first, id, "election safety: two leaders in ballot {}", l.ballot());
+        let first = *self.leaders.entry(l.raft_term()).or_insert(id);
+        assert_eq!(first, id, "election safety: two leaders in Raft term {}", l.raft_term());
         let covered = l.snapshot().map_or(0, |s| s.last_index.0);
         for (index, of) in (1..).map(LogIndex).zip(&self.finals) {
             let here = l.entry(index).map(fingerprint);
@@ -109,12 +109,12 @@ impl Oracle {
     }
 }
 
-/// Two logs that agree on ballot at one index are equal in everything before.
+/// Two logs that agree on Raft term at one index are equal in everything before.
 fn log_matching(a: (MemberId, &Ledger), b: (MemberId, &Ledger)) {
     let mut index = a.1.last_index().min(b.1.last_index());
     let mut met = false;
     while let (Some(x), Some(y)) = (a.1.entry(index), b.1.entry(index)) {
-        met |= x.ballot == y.ballot;
+        met |= x.raft_term == y.raft_term;
         assert!(!met || x == y, "log matching: {} and {} differ at {index}", a.0, b.0);
         index = index.prev();
     }
@@ -124,7 +124,7 @@ pub(crate) fn show_record(r: &LedgerRecord) -> String {
     match r {
         LedgerRecord::HardState(h) => {
             let vote = h.voted_for.map_or("nobody".to_owned(), |v| v.to_string());
-            format!("write ballot {} vote {vote}", h.ballot)
+            format!("write Raft term {} vote {vote}", h.raft_term)
         }
         LedgerRecord::Entries(e) => {
             let show = |e: &Entry| {
@@ -142,10 +142,12 @@ pub(crate) fn show_record(r: &LedgerRecord) -> String {
                         format!("voters {}{learners}", list(c.voters.keys().collect()))
                     }
                 };
-                format!("[{}@{} {what}]", e.index, e.ballot)
+                format!("[{}@{} {what}]", e.index, e.raft_term)
             };
             format!("write {}", e.iter().map(show).collect::<Vec<_>>().join(" "))
         }
-        LedgerRecord::Snapshot(s) => format!("write snapshot {}@{}", s.last_index, s.last_ballot),
+        LedgerRecord::Snapshot(s) => {
+            format!("write snapshot {}@{}", s.last_index, s.last_raft_term)
+        }
     }
 }

@@ -50,7 +50,7 @@ pub(crate) fn samples() -> Vec<Message> {
         Message::FenceRequest { target, device_proof: true },
         Message::FenceReply { target, vote: Some(vote), wait: None },
         Message::FenceReply { target, vote: None, wait: Some(Duration::from_millis(300)) },
-        Message::Ledger(LedgerMessage::TimeoutNow { ballot: tierce_ticket::ids::Ballot(5) }),
+        Message::Ledger(LedgerMessage::TimeoutNow { raft_term: tierce_ticket::ids::RaftTerm(5) }),
         Message::Command {
             request: RequestId(4),
             command: Command::Resume { name: "web".parse().expect("a name") },

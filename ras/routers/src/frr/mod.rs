@@ -14,9 +14,9 @@
 //! What is typed is in the running configuration only. An operator's `write memory` would save a term
 //! with it; after the next restart it is an old one, which newer terms overrule.
 
+pub mod commands;
 pub mod view;
 pub mod vty;
-pub mod words;
 
 use ipnet::IpNet;
 use tokio::time::Instant;
@@ -26,9 +26,9 @@ use crate::error::RouterError;
 use crate::limits::{MAX_PEERS, OSPF_METRICS};
 use crate::link::{Link, Speech};
 use crate::route::{Check, Finding, Peer, Proof, Route};
+use commands::{Redistribution, family};
 use view::Neighbour;
 use vty::Answer;
-use words::{Redistribution, family};
 
 pub(crate) const NAME: &str = "FRR";
 static SPEECH: Speech = Speech { daemon: NAME, end: 0, whole: vty::whole };
@@ -109,7 +109,7 @@ impl Session {
     ) -> Result<(), RouterError> {
         can_carry(route, self.settings.speaks)?;
         let lines = match self.settings.speaks {
-            Speaks::Bgp => words::announce_bgp(route),
+            Speaks::Bgp => commands::announce_bgp(route),
             Speaks::Ospf => {
                 let map = self.settings.route_map.clone();
                 let found = self.redistribution(until).await?;
@@ -128,7 +128,7 @@ impl Session {
         until: Instant,
     ) -> Result<(), RouterError> {
         let lines = match self.settings.speaks {
-            Speaks::Bgp => Some(words::withdraw_bgp(prefix)),
+            Speaks::Bgp => Some(commands::withdraw_bgp(prefix)),
             Speaks::Ospf => {
                 let map = self.settings.route_map.clone();
                 self.redistribution(until).await?.withdraw(&map, prefix)

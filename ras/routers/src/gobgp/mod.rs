@@ -29,7 +29,7 @@ pub(crate) struct Session {
 pub(crate) fn needed_config(prefix: IpNet) -> String {
     let family = if prefix.addr().is_ipv4() { "ipv4-unicast" } else { "ipv6-unicast" };
     format!(
-        "# gobgpd --api-hosts=127.0.0.1:50051 (it has no other lock on its door)\n\
+        "# gobgpd --api-hosts=127.0.0.1:50051 (the API has no authentication)\n\
          # For each neighbour, without graceful-restart and without a policy that sets the MED:\n\
          [[neighbors]]\n  [neighbors.config]\n    neighbor-address = \"UPSTREAM\"\n    \
          peer-as = 65000\n  [[neighbors.afi-safis]]\n    [neighbors.afi-safis.config]\n      \

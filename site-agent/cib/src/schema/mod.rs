@@ -11,7 +11,7 @@ mod grammar;
 mod pattern;
 mod types;
 
-use crate::words;
+use crate::format;
 use crate::xml::{Document, Element};
 use grammar::Grammar;
 use pattern::{ANYTHING, Id, NEVER, Pattern};
@@ -94,7 +94,7 @@ impl Problem {
     ) -> Problem {
         Problem {
             line: element.line(),
-            element: words::name_of(element),
+            element: format::name_of(element),
             what: what.into(),
             allowed: allowed.into(),
             severity: Severity::Error,
@@ -272,8 +272,8 @@ impl<'a> Check<'a> {
                 known.push(arena.text(name));
             }
         }
-        let allowed = words::suggest(name, &known)
-            .unwrap_or_else(|| format!("known here: {}", words::list(&known)));
+        let allowed = format::suggest(name, &known)
+            .unwrap_or_else(|| format!("known here: {}", format::list(&known)));
         self.problem(element, format!("unknown attribute {name}"), allowed);
     }
 
@@ -306,7 +306,7 @@ impl<'a> Check<'a> {
         if is_reference {
             self.references.push((element, number, value.trim()));
         } else if is_id && let Some(other) = self.ids.insert(value.trim(), element) {
-            let (other, line) = (words::name_of(other), other.line());
+            let (other, line) = (format::name_of(other), other.line());
             let what = format!("id {value:?} is taken by {other} on line {line}");
             self.problem(element, what, "give it another id");
         }
@@ -318,7 +318,7 @@ impl<'a> Check<'a> {
             if self.ids.contains_key(value) {
                 continue;
             }
-            let near = words::nearest(value, self.ids.keys().copied());
+            let near = format::nearest(value, self.ids.keys().copied());
             let allowed = near.map_or_else(
                 || "no element has that id".to_owned(),
                 |near| format!("did you mean {near}?"),
@@ -378,19 +378,19 @@ impl<'a> Check<'a> {
             names
         };
         let (ever, now) = (children(whole), children(left));
-        let place = words::name_of(parent);
+        let place = format::name_of(parent);
         let name = child.name();
         let (what, allowed) = if now.contains(&name) {
             (format!("it stands too late or too early in {place}"), "check the order".to_owned())
         } else if ever.contains(&name) {
-            let rest = if now.is_empty() { "nothing more".to_owned() } else { words::list(&now) };
+            let rest = if now.is_empty() { "nothing more".to_owned() } else { format::list(&now) };
             (format!("one <{name}> too many in {place}"), format!("allowed yet: {rest}"))
         } else {
-            let allowed = words::suggest(name, &ever).unwrap_or_else(|| {
+            let allowed = format::suggest(name, &ever).unwrap_or_else(|| {
                 if ever.is_empty() {
                     "nothing may be in it".to_owned()
                 } else {
-                    format!("allowed in it: {}", words::list(&ever))
+                    format!("allowed in it: {}", format::list(&ever))
                 }
             });
             (format!("<{name}> is not allowed in {place}"), allowed)

@@ -17,8 +17,8 @@ use super::lanes::{Bar, bars, stamp_ms};
 use super::limits::STALE;
 use super::names::NameRow;
 use super::overlap::Overlap;
+use crate::format::span;
 use crate::table::Paint;
-use crate::words::span;
 
 /// Everything that was heard at one moment.
 #[derive(Clone, Debug, Default)]

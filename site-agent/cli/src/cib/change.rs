@@ -16,7 +16,7 @@ use crate::Ctx;
 use crate::approve;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::words::plain;
+use crate::format::plain;
 
 /// Two CIBs.
 #[derive(Clone, Debug, Args)]

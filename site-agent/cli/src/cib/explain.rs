@@ -14,7 +14,7 @@ use super::Source;
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::words::plain;
+use crate::format::plain;
 
 /// What is explained.
 #[derive(Clone, Debug, Args)]

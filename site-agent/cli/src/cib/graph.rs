@@ -59,7 +59,7 @@ fn quoted(text: &str) -> String {
 }
 
 fn escaped(text: &str) -> String {
-    crate::words::plain(text).replace('\\', "\\\\").replace('"', "\\\"")
+    crate::format::plain(text).replace('\\', "\\\\").replace('"', "\\\"")
 }
 
 impl<'a> Graph<'_, 'a> {

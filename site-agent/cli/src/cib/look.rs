@@ -14,7 +14,7 @@ use super::{Source, agents, of_today};
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::words::plain;
+use crate::format::plain;
 
 /// What is checked.
 #[derive(Clone, Debug, Args)]

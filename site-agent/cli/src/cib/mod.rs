@@ -23,7 +23,7 @@ use tierce_cib::xml::Document;
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::words::plain;
+use crate::format::plain;
 
 /// Commands on configurations.
 #[derive(Clone, Debug, Subcommand)]

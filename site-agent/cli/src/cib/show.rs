@@ -113,7 +113,7 @@ fn show_all(ctx: &Ctx, found: &[Found<'_>]) -> Result<Exit, Failure> {
     for found in found {
         match found {
             Found::Element(element) => text.push_str(&element.write()),
-            Found::Value(value) => text.push_str(&crate::words::plain(value)),
+            Found::Value(value) => text.push_str(&crate::format::plain(value)),
         }
         text.push('\n');
     }

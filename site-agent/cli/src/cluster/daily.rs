@@ -14,9 +14,9 @@ use tierce_site::control::{Question, ask, membership, try_devices};
 use super::{ROLE, done, failed, refused};
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::format::plain;
 use crate::local::usual_config;
 use crate::table::{Cell, Paint, Table};
-use crate::words::plain;
 use crate::{Ctx, approve};
 
 /// Pause between two looks at a resource.

@@ -17,8 +17,8 @@ use crate::cib::change::{changes, check, text_of};
 use crate::cib::load;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
+use crate::format::plain;
 use crate::table::Paint;
-use crate::words::plain;
 
 pub(super) fn push(
     ctx: &Ctx,

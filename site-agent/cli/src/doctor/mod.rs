@@ -23,11 +23,11 @@ use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::config::load;
 use crate::failure::Failure;
+use crate::format::ms;
 use crate::limits::CERTIFICATE_WARN;
 use crate::local;
 use crate::local::usual_config;
 use crate::table::{Cell, Paint, Table};
-use crate::words::ms;
 
 /// What is looked at.
 #[derive(Clone, Debug, Args)]

@@ -1,5 +1,5 @@
 //! A drill as one typed value, and the file that it comes from. What is told on the command line
-//! becomes the same value (`words`), so there is one way in which a drill is run.
+//! becomes the same value (`args`), so there is one way in which a drill is run.
 //!
 //! A key that does nothing at the file's level is an error, like one that is not known: whoever
 //! wrote it expects something of it.
@@ -20,10 +20,10 @@ use super::probe::Target;
 use super::schedule::{self, Blocked, Schedule};
 use crate::codes;
 use crate::config::line_of;
-use crate::evidence::aim::Aim;
+use crate::evidence::expectations::Expectations;
 use crate::failure::Failure;
+use crate::format::span;
 use crate::limits::WAIT;
-use crate::words::span;
 use tierce_console::program::Fault;
 
 /// A drill.
@@ -245,9 +245,9 @@ impl Drill {
     }
 
     /// What the report is held to.
-    pub(super) fn aim(&self) -> Aim {
+    pub(super) fn aim(&self) -> Expectations {
         let again = self.path.as_ref().map(|path| format!("tierce drill run {}", path.display()));
-        Aim {
+        Expectations {
             name: self.path.as_ref().map(|_| self.name.clone()).unwrap_or_default(),
             hypothesis: self.hypothesis.clone(),
             outage: self.expect.outage.map(Duration::from),

@@ -13,35 +13,35 @@
 //! | module | what it does |
 //! |---|---|
 //! | `file` | a drill as one value, and the file that it comes from |
-//! | `words` | the same value from a command line |
+//! | `args` | the same value from a command line |
 //! | `level` | how far drills go |
 //! | `schedule` | when a drill is due, and what is in the way: pure |
-//! | `shelf` | the files of a folder: listed, and run when they are due |
-//! | `kept` | reports of earlier runs |
+//! | `library` | the files of a folder: listed, and run when they are due |
+//! | `reports` | reports of earlier runs |
 //! | `plan` | L0: what a loss would do |
 //! | `preflight` | whether the day is good: pure |
 //! | `switch` | L2 to L4: looked at only, or there and back again |
-//! | `course` | the steps of a switch-over, and what ends it |
+//! | `switchover` | the steps of a switch-over, and what ends it |
 //! | `watch`, `probe` | what is seen meanwhile |
-//! | `back` | the way home after an abort |
+//! | `rollback` | the way home after an abort |
 //! | `limits` | every bound |
 //!
 //! L1 is the demo's lab with chosen faults (`tierce_console::program`).
 
-mod back;
-mod course;
+mod args;
 mod file;
-mod kept;
 mod level;
+mod library;
 mod limits;
 mod plan;
 mod preflight;
 mod probe;
+mod reports;
+mod rollback;
 mod schedule;
-mod shelf;
 mod switch;
+mod switchover;
 mod watch;
-mod words;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -84,18 +84,18 @@ Every key of a file: /usr/share/doc/tierce/drills.md.";
 #[command(after_help = EXAMPLES)]
 pub(crate) enum DrillCommand {
     /// The drill files with their last and next runs, and the levels that there are.
-    List(shelf::Place),
+    List(library::Place),
     /// Whether a drill could be run now; changes nothing.
-    Check(words::CheckArgs),
+    Check(args::CheckArgs),
     /// Runs a drill: one of these, or a file.
     Run(Box<RunArgs>),
     /// What is due next, and why not sooner.
-    Schedule(shelf::Place),
+    Schedule(library::Place),
     /// What is due now.
-    Due(shelf::DueArgs),
+    Due(library::DueArgs),
     /// Shows the last report of a drill and how its runs went, or any report: -o table (text), json,
     /// junit, html.
-    Report(shelf::ReportArgs),
+    Report(library::ReportArgs),
 }
 
 /// Which drill.
@@ -104,7 +104,7 @@ pub(crate) enum DrillCommand {
 pub(crate) struct RunArgs {
     /// One that needs no file.
     #[command(subcommand)]
-    kind: Option<words::Kind>,
+    kind: Option<args::Kind>,
     /// A drill file, or the name of one in /etc/tierce/drills.
     #[arg(value_name = "FILE", required = true)]
     file: Option<PathBuf>,
@@ -128,14 +128,14 @@ struct Way {
 /// Does what was asked.
 pub(crate) fn run(ctx: &Ctx, command: DrillCommand) -> Result<Exit, Failure> {
     match command {
-        DrillCommand::List(place) => shelf::list(ctx, &place),
+        DrillCommand::List(place) => library::list(ctx, &place),
         DrillCommand::Check(args) => match &args.file {
-            Some(file) => shelf::check(ctx, file),
+            Some(file) => library::check(ctx, file),
             None => perform_check(ctx, &args.drill()),
         },
         DrillCommand::Run(args) => match (args.kind, args.file) {
             (None, Some(file)) => {
-                shelf::run(ctx, &file, &shelf::kept(args.kept), args.even_blocked)
+                library::run(ctx, &file, &library::kept(args.kept), args.even_blocked)
             }
             (Some(kind), None) if args.kept.is_none() && !args.even_blocked => {
                 let (drill, way) = kind.drill();
@@ -149,9 +149,9 @@ pub(crate) fn run(ctx: &Ctx, command: DrillCommand) -> Result<Exit, Failure> {
                 "tierce drill run FILE",
             )),
         },
-        DrillCommand::Schedule(place) => shelf::schedule(ctx, &place),
-        DrillCommand::Due(args) => shelf::due(ctx, &args),
-        DrillCommand::Report(args) => shelf::report(ctx, args),
+        DrillCommand::Schedule(place) => library::schedule(ctx, &place),
+        DrillCommand::Due(args) => library::due(ctx, &args),
+        DrillCommand::Report(args) => library::report(ctx, args),
     }
 }
 

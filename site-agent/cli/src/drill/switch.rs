@@ -1,5 +1,5 @@
 //! `switch-over` (L4): a real move of a real ticket, there and back: scope, preflight, consent, and
-//! the report. The course itself is in `course`. A canary (L3) is the same for a ticket that is marked
+//! the report. The course itself is in `switchover`. A canary (L3) is the same for a ticket that is marked
 //! as one; to observe (L2) is the same without the moves.
 
 use std::path::Path;
@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::json;
 use tierce_wire::control::{Ask, DRILLED, PlanView, Reply};
 
-use super::course::{Course, Ended};
 use super::file::Drill;
-use super::kept::{claim, taken};
 use super::level::Level;
 use super::preflight::{self, Scene, Seen};
+use super::reports::{claim, taken};
+use super::switchover::{Ended, Switchover};
 use super::{Way, finish, wrote};
 use crate::Ctx;
 use crate::approve;
@@ -24,8 +24,8 @@ use crate::evidence::report::{Check, DRILL, Report, Scope, Verdict};
 use crate::evidence::text;
 use crate::evidence::timeline::{Kind, Show, Timeline};
 use crate::failure::Failure;
+use crate::format::span;
 use crate::local;
-use crate::words::span;
 
 // ----- looking -------------------------------------------------------------------------------
 
@@ -162,7 +162,7 @@ pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> 
     report.verdict = Verdict::Aborted;
     "aborted: it was begun, and its conductor ended without a word".clone_into(&mut report.summary);
     wrote(&report, way.report.as_deref())?;
-    let ended = Course::run(drill, &scene, &home, &to, &mut report, &timeline);
+    let ended = Switchover::run(drill, &scene, &home, &to, &mut report, &timeline);
     let ended = ended.map_err(|e| {
         Failure::new(
             codes::ERROR,

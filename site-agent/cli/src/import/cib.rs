@@ -75,7 +75,7 @@ fn make(doc: &Document, profile: Option<&str>) -> Made {
         let wanted = |p: &Profile| profile.is_none_or(|word| word == p.word());
         let held = Profile::ALL.into_iter().filter(wanted).find(holds);
         page.gap();
-        page.line(&format!("# stops with it: {}", crate::words::plain(&resources.join(", "))));
+        page.line(&format!("# stops with it: {}", crate::format::plain(&resources.join(", "))));
         page.line("[[ticket]]");
         page.key("name", name);
         if time.is_zero() {

@@ -222,7 +222,7 @@ fn lost(t: &TicketConfig) -> Vec<(&'static str, &'static str)> {
     let moves = by_itself && t.one_move_per.is_none_or(|span| !span.0.is_zero());
     let proof = t.regrant.as_deref().is_some_and(|word| word != "lapse");
     let loss = t.loss_policy.as_deref().is_some_and(|word| word != "stop");
-    let doors = t.has_endpoint();
+    let has_endpoint = t.has_endpoint();
     let all = [
         (!t.prefer.is_empty(), "prefer", "booth prefers and excludes no site"),
         (moves, "one-move-per", "booth moves it as often as it is lost"),
@@ -244,7 +244,7 @@ fn lost(t: &TicketConfig) -> Vec<(&'static str, &'static str)> {
             "booth runs nothing: put them into Pacemaker, with an rsc_ticket constraint",
         ),
         (
-            doors,
+            has_endpoint,
             "address",
             "address, names and routes are for resources in Pacemaker: docs/switchover.md",
         ),

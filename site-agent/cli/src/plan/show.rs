@@ -9,7 +9,7 @@ use tierce_scheduler::Step;
 use tierce_scheduler::simulate::{Change, Outcome, Situation};
 
 use crate::cib::explain::{action_line, action_view};
-use crate::words::plain;
+use crate::format::plain;
 
 /// The verdict: what an operator reads first.
 fn sentence(outcome: &Outcome) -> String {

@@ -12,9 +12,9 @@ use ratatui::widgets::{Block, Borders, Cell, Paragraph, Row, Table, Wrap};
 use super::panels;
 use super::screen::{Panel, Screen};
 use crate::board::{Board, SiteRow, TicketRow};
+use crate::format::{ms, plain, utc, when};
 use crate::table::Paint;
 use crate::tickets::ticket_text;
-use crate::words::{ms, plain, utc, when};
 
 /// Lines that the panel below the tickets has, its title included, where there is room.
 const PANEL: u16 = 9;

@@ -11,8 +11,8 @@ use ratatui::widgets::{Block, Borders, Paragraph};
 use super::draw::{Look, panel_title};
 use super::screen::Panel;
 use crate::board::{Board, TicketRow, Window};
+use crate::format::{moment, plain, when};
 use crate::table::Paint;
-use crate::words::{moment, plain, when};
 
 /// Width of a ticket's name beside its lane.
 const NAME: usize = 16;

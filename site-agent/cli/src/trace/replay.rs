@@ -4,8 +4,8 @@
 //! them (`tests/run sim --seed N --events FILE`). On a terminal a breakpoint stops and asks; elsewhere
 //! it marks the line and shows the member, and goes on.
 
-mod desk;
-mod words;
+mod debugger;
+mod format;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, IsTerminal as _};
@@ -15,7 +15,7 @@ use clap::Args;
 use serde_json::json;
 use tierce_ticket::replay::{Event, Stage};
 
-use self::desk::{Desk, Next};
+use self::debugger::{Debugger, Next};
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
@@ -58,23 +58,23 @@ pub(crate) fn replay(ctx: &Ctx, args: ReplayArgs) -> Result<Exit, Failure> {
         && !ctx.out.is_json()
         && std::io::stdin().is_terminal()
         && std::io::stdout().is_terminal();
-    let mut desk = Desk::new(args, asks);
+    let mut debugger = Debugger::new(args, asks);
     let mut stage = Stage::default();
     let mut first_difference = None;
     let mut count = 0_u64;
     for event in events {
         let (line, event) = event?;
-        if desk.is_past(&event) {
+        if debugger.is_past(&event) {
             break;
         }
         count += 1;
         // An invariant that breaks ends the process: what broke it must be on the screen by then.
-        desk.announce(ctx, &event)?;
+        debugger.announce(ctx, &event)?;
         let played = stage.play(&event).map_err(|e| unplayable(line, &e.to_string()))?;
         if !played.as_recorded && first_difference.is_none() {
             first_difference = Some(line);
         }
-        if desk.show(ctx, &stage, &event, &played)? == Next::Leave {
+        if debugger.show(ctx, &stage, &event, &played)? == Next::Leave {
             break;
         }
     }

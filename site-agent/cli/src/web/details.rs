@@ -6,8 +6,8 @@ use std::time::SystemTime;
 use super::ask::View;
 use super::page::{mark, next, text, time};
 use crate::board::{Board, TicketRow};
+use crate::format::{ms, when};
 use crate::table::Paint;
-use crate::words::{ms, when};
 
 /// Decisions shown.
 const DECISIONS: usize = 10;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use super::page::text;
 use crate::board::{Bar, Board, TicketRow, Window};
-use crate::words::{ms, utc};
+use crate::format::{ms, utc};
 
 /// Height of a track.
 const TRACK: usize = 18;

@@ -34,7 +34,7 @@ use crate::failure::Failure;
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "Examples:\n  tierce web\n  ssh -L 9934:localhost:9934 paris tierce web    \
-                        look from elsewhere, with ssh as the door\n  tierce web --observer \
+                        look from elsewhere, through ssh\n  tierce web --observer \
                         /run/rome.sock           see overlaps with rome's own word"
 )]
 pub(crate) struct WebArgs {

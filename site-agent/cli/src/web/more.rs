@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::page::{mark, text, time};
 use crate::board::Board;
+use crate::format::moment;
 use crate::table::Paint;
-use crate::words::moment;
 
 /// Lines of each list: a wall has room for so many, and the command shows the rest.
 const LINES: usize = 12;

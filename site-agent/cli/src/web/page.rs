@@ -11,8 +11,8 @@ use tierce_cib::xml::escaped;
 use super::ask::{PAGE, View};
 use super::{details, lanes, more};
 use crate::board::{Board, Order, SiteRow, TicketRow};
+use crate::format::{ms, plain, utc, when};
 use crate::table::Paint;
-use crate::words::{ms, plain, utc, when};
 
 /// Within the document: the first paint waits for nothing else. The server tells browsers its digest.
 pub(super) const STYLE: &str = include_str!("page.css");

@@ -11,7 +11,7 @@ use tierce_cib::xml::escaped;
 
 use super::report::{Check, DEMO, Report};
 use super::timeline::{Event, Kind};
-use crate::words::ms;
+use crate::format::ms;
 
 const WIDTH: f64 = 1_160.0;
 const LEFT: f64 = 70.0;

@@ -10,7 +10,7 @@
 //! | `judge` | overlap, stale answers, gaps: pure |
 //! | `phase` | a prediction, and whether it was kept: pure |
 //! | `score` | points out of a hundred: pure |
-//! | `aim` | what somebody expected besides: pure |
+//! | `expectations` | what somebody expected besides: pure |
 //! | `timeline` | what happened, printed and kept |
 //! | `report` | all of it, written to report.json and read back |
 //! | `html`, `junit` | the report in other forms |
@@ -23,9 +23,9 @@
 //! - what is read from a file is bounded and never reaches a page or a terminal as anything but
 //!   text.
 
-pub mod aim;
 pub mod ask;
 pub mod clock;
+pub mod expectations;
 pub mod html;
 pub mod judge;
 pub mod junit;

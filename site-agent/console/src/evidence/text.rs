@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use super::report::{Check, Report};
+use crate::format::{ms, plain};
 use crate::table::{Cell, Paint, Table};
-use crate::words::{ms, plain};
 
 /// What is below the timeline when it has ended.
 pub fn scorecard(r: &Report) -> String {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::MAX_EVENTS;
 use super::clock::{At, ms};
-use crate::words::plain;
+use crate::format::plain;
 
 /// Who speaks in a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,8 +12,8 @@
 //! "off" to an agent, and to Python that the agent's file cannot be opened.
 
 mod external;
+mod failures;
 mod fence;
-mod words;
 
 use std::path::PathBuf;
 
@@ -100,7 +100,7 @@ pub(crate) fn read(order: &Order, ran: &Ran) -> Answer {
             return fails(FailureKind::Broken, &format!("the agent died of signal {signal}"));
         }
         End::TimedOut => {
-            let said = format!("no answer in time; last words: {}", words::of_failure(ran));
+            let said = format!("no answer in time; last words: {}", failures::of_failure(ran));
             return fails(FailureKind::TimedOut, &said);
         }
         End::Stopped => return fails(FailureKind::Interrupted, "ended before it could answer"),
@@ -117,8 +117,8 @@ pub(crate) fn read(order: &Order, ran: &Ran) -> Answer {
     match answer {
         Ok(Some(answer)) => answer,
         Ok(None) => {
-            let said = words::of_failure(ran);
-            fails(words::kind(&said), &format!("{said} (code {code})"))
+            let said = failures::of_failure(ran);
+            fails(failures::kind(&said), &format!("{said} (code {code})"))
         }
         Err(why) => fails(FailureKind::Broken, &why),
     }

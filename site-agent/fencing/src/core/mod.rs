@@ -4,7 +4,7 @@
 //! * [`work`]: one outlet, from an order to what was seen afterwards.
 //! * [`job`]: one fencing, level by level, to its verdict.
 //! * [`slots`]: which order a device is given next.
-//! * [`desk`]: all requests: whose turn it is, who waits for the same, what a person says.
+//! * [`dispatcher`]: all requests: whose turn it is, who waits for the same, what a person says.
 //!
 //! Invariants (`tests.rs` holds devices against them that lie, hang and fail at random):
 //! * *LOOKED*: no proof without a look at every outlet of a level after the last order to it.
@@ -16,7 +16,7 @@
 //!   no "on" of the one meets a look of the other.
 //! * *BOUNDED*: a request has its verdict at its deadline, whatever devices do.
 
-pub(crate) mod desk;
+pub(crate) mod dispatcher;
 pub(crate) mod job;
 pub(crate) mod slots;
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::desk::{Confirmation, Desk};
+use super::dispatcher::{Confirmation, Dispatcher};
 use super::{Answer, Effect, Id, Order, Power, Step};
 use crate::agents;
 use crate::description::Description;
@@ -57,7 +57,7 @@ type Plugs = BTreeMap<(String, String), (String, bool)>;
 struct Room {
     now: Instant,
     begun: Instant,
-    desk: Desk,
+    dispatcher: Dispatcher,
     kinds: BTreeMap<String, Kind>,
     plugs: Plugs,
     /// Power that goes later.
@@ -102,7 +102,7 @@ impl Room {
         Self {
             now,
             begun: now,
-            desk: Desk::new(Arc::new(Layout::new(devices, levels).unwrap()), "here", 7),
+            dispatcher: Dispatcher::new(Arc::new(Layout::new(devices, levels).unwrap()), "here", 7),
             kinds,
             plugs: plugs.collect(),
             going: Vec::new(),
@@ -127,13 +127,13 @@ impl Room {
 
     fn ask(&mut self, node: &str, action: Action, within: Duration) -> Id {
         let request = Request::new(node, action, "a test", within);
-        let id = self.desk.ask(self.now, request);
+        let id = self.dispatcher.ask(self.now, request);
         self.carry_out();
         id
     }
 
     fn carry_out(&mut self) {
-        while let Some(effect) = self.desk.poll() {
+        while let Some(effect) = self.dispatcher.poll() {
             match effect {
                 Effect::Run(order) => {
                     assert!(order.until > self.now, "no time for {order:?}");
@@ -242,7 +242,7 @@ impl Room {
             self.carry_out();
             let running = self.running.iter().map(|(at, ..)| *at);
             let going = self.going.iter().map(|(at, _)| *at);
-            let next = running.chain(going).chain(self.desk.deadline()).min();
+            let next = running.chain(going).chain(self.dispatcher.deadline()).min();
             let Some(next) = next.filter(|next| *next <= end) else { return self.now = end };
             self.now = self.now.max(next);
             let now = self.now;
@@ -258,10 +258,10 @@ impl Room {
                 } else {
                     self.answer(&order)
                 };
-                self.desk.answered(self.now, order.id, answer);
+                self.dispatcher.answered(self.now, order.id, answer);
                 self.carry_out();
             }
-            self.desk.tick(self.now);
+            self.dispatcher.tick(self.now);
         }
         panic!("it goes round in circles: {:?}", self.orders.iter().take(50).collect::<Vec<_>>());
     }
@@ -329,7 +329,7 @@ fn who_confirms_after_the_proof_does_not_keep_the_power_away() {
         note: said("saw it"),
         although_on: false,
     };
-    room.desk.confirm(room.now, &said).unwrap();
+    room.dispatcher.confirm(room.now, &said).unwrap();
     room.pass(ms(60_000));
     assert!(room.has_power("n1"));
     assert_eq!(room.over.len(), 2);
@@ -479,13 +479,13 @@ fn delays_are_those_of_the_device_with_a_random_part_and_what_the_request_adds()
     let mut room = Room::new(vec![(device("a", &slow), Kind::Honest)], vec![], &["a n1 n1"]);
     let mut request = Request::new("n1", Action::Off, "a test", ms(60_000));
     request.delay = Delay::Plus(ms(5_000));
-    let id = room.desk.ask(room.now, request.clone());
+    let id = room.dispatcher.ask(room.now, request.clone());
     room.pass(ms(60_000));
     let (at, _) = room.verdicts[&id];
     assert!(at >= ms(7_700) && at <= ms(9_800), "{at:?}");
     let begun = room.now - room.begun;
     request.delay = Delay::None;
-    let id = room.desk.ask(room.now, request);
+    let id = room.dispatcher.ask(room.now, request);
     room.pass(ms(60_000));
     assert_eq!(room.verdicts[&id].0, begun + ms(700), "none at all");
 }
@@ -494,14 +494,14 @@ fn delays_are_those_of_the_device_with_a_random_part_and_what_the_request_adds()
 fn a_fencing_interrupts_a_monitor_that_holds_the_device() {
     let mut room = Room::simple(Kind::Honest);
     room.kinds.insert("a".to_owned(), Kind::Hangs);
-    room.desk.question(room.now, "a", Verb::Monitor).unwrap();
+    room.dispatcher.question(room.now, "a", Verb::Monitor).unwrap();
     room.pass(ms(10));
     room.kinds.insert("a".to_owned(), Kind::Honest);
     let (at, outcome) = room.fence(Action::Off, ms(20_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
     assert!(at < ms(1_000), "{at:?}");
     assert!(room.orders.iter().any(|o| o.contains("Interrupted")), "{:?}", room.orders);
-    assert!(room.desk.question(room.now, "b", Verb::Monitor).is_err());
+    assert!(room.dispatcher.question(room.now, "b", Verb::Monitor).is_err());
 }
 
 #[test]
@@ -534,8 +534,8 @@ fn a_person_ends_the_waiting_with_a_name_and_not_against_a_device_that_sees_powe
     let mut room = Room::simple(Kind::Hangs);
     let id = room.ask("n1", Action::Off, ms(60_000));
     room.pass(ms(1_000));
-    assert!(room.desk.confirm(room.now, &said(" ", false)).is_err(), "nobody says so");
-    room.desk.confirm(room.now, &said("ana", false)).unwrap();
+    assert!(room.dispatcher.confirm(room.now, &said(" ", false)).is_err(), "nobody says so");
+    room.dispatcher.confirm(room.now, &said("ana", false)).unwrap();
     room.pass(ms(1_000));
     let proof = room.verdicts[&id].1.verdict.proof().unwrap().to_string();
     assert_eq!(proof, "confirmed by ana: pulled both plugs");
@@ -543,9 +543,9 @@ fn a_person_ends_the_waiting_with_a_name_and_not_against_a_device_that_sees_powe
     let mut room = Room::simple(Kind::Idle);
     let (_, outcome) = room.fence(Action::Off, ms(60_000));
     assert!(matches!(outcome.verdict, Verdict::Alive(_)));
-    let refused = room.desk.confirm(room.now, &said("ana", false)).unwrap_err().to_string();
+    let refused = room.dispatcher.confirm(room.now, &said("ana", false)).unwrap_err().to_string();
     assert!(refused.contains("has power"), "{refused}");
-    assert!(room.desk.confirm(room.now, &said("ana", true)).is_ok());
+    assert!(room.dispatcher.confirm(room.now, &said("ana", true)).is_ok());
 }
 
 /// Thousands of sites with random devices, levels and moments: no proof while the node has power
@@ -630,7 +630,7 @@ fn no_mixture_of_devices_ever_proves_a_running_node_dead() {
             let action = actions[pick(actions.len())];
             if pick(2) == 0 {
                 let verb = [Verb::Monitor, Verb::List][pick(2)];
-                room.desk.question(room.now, names[pick(4)], verb).unwrap();
+                room.dispatcher.question(room.now, names[pick(4)], verb).unwrap();
             }
             let within = ms(1_000 + pick(60_000) as u64);
             asked.push((room.ask("n1", action, within), room.now - room.begun + within));
@@ -647,7 +647,7 @@ fn no_mixture_of_devices_ever_proves_a_running_node_dead() {
                 Verdict::Unknown(_) => unknown += 1,
             }
         }
-        assert!(room.desk.deadline().is_none(), "seed {seed}: something is left");
+        assert!(room.dispatcher.deadline().is_none(), "seed {seed}: something is left");
     }
     eprintln!("{proven} dead, {alive} alive, {unknown} unknown");
     assert!(proven > 300 && alive > 300 && unknown > 300, "one of the values hardly comes up");

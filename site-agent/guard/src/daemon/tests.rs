@@ -3,8 +3,8 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use super::*;
+use crate::last_resort::LastResortSpec;
 use crate::options::LockMemory;
-use crate::resort::ResortSpec;
 
 /// What became of a watchdog that is none.
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl LastResort for Played {
 }
 
 fn options(socket: PathBuf) -> Options {
-    let mut options = Options::new(socket, ResortSpec::Kill);
+    let mut options = Options::new(socket, LastResortSpec::Kill);
     (options.lock_memory, options.realtime) = (LockMemory::No, false);
     options
 }
@@ -69,7 +69,7 @@ fn a_start_that_fails_has_not_set_a_watchdog_going() {
     let open = || panic!("the device was opened, and nobody will pet it");
     assert!(Daemon::with_resort(&options(dir.path().join("missing/socket")), open).is_err());
     let free = dir.path().join("socket");
-    let refused = || Err(ResortError::Unknown("none".to_owned()));
+    let refused = || Err(LastResortError::Unknown("none".to_owned()));
     assert!(Daemon::with_resort(&options(free.clone()), refused).is_err());
     assert!(!free.exists(), "no agent shall wait for an answer there");
 }

@@ -46,7 +46,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use tierce_console::codes;
-use tierce_console::evidence::aim::Aim;
+use tierce_console::evidence::expectations::Expectations;
 use tierce_console::evidence::text;
 use tierce_console::evidence::timeline::{Kind, Show, Timeline};
 use tierce_console::lab::DemoArgs;
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &DemoArgs, json: bool) -> ExitCode {
         web: args.web,
         allowance: args.allowance,
         show: if json || args.json { Show::Json } else { Show::Text },
-        aim: Aim::default(),
+        aim: Expectations::default(),
     }))
 }
 

@@ -19,9 +19,9 @@ use tierce_console::Ctx;
 use tierce_console::client::CONFIG_VARIABLE;
 use tierce_console::codes::{self, Exit};
 use tierce_console::failure::Failure;
+use tierce_console::format::span;
 use tierce_console::lab::{FaultCommand, LabCommand, Target, Which};
 use tierce_console::table::{Cell, Paint, Table};
-use tierce_console::words::span;
 use tierce_rig::RigError;
 use tierce_rig::lab::{Answer, Ask, BUILT_IN, Client, Fault, FaultKind, No, Status, enter};
 

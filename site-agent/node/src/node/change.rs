@@ -42,7 +42,7 @@ impl Node {
 
     /// What speaks against giving the site this configuration.
     pub fn compare(&self, new: &Document, now: Moment) -> Vec<Finding> {
-        compare(self.replica.doc(), new, &self.roster(), now)
+        compare(self.replica.doc(), new, &self.node_list(), now)
     }
 
     /// A change that fits this copy's version, and no other: so what is found here holds for all
@@ -51,7 +51,7 @@ impl Node {
         let live = self.replica.doc();
         let changed =
             Document::parse(text.as_str()).ok().and_then(|patch| apply(live, &patch).ok());
-        let found = changed.map(|new| compare_change(live, &new, &self.roster()));
+        let found = changed.map(|new| compare_change(live, &new, &self.node_list()));
         // One that does not fit is refused by all, for what is wrong with it.
         if let Err(why) = self.may_change().and_then(|()| refused(found.unwrap_or_default())) {
             return self.answer(number, Err(why.to_string()));
@@ -82,7 +82,7 @@ impl Node {
         if !push.force && push.judged != Some(at) {
             refused(self.compare(&push.new, clock.moment))?;
         }
-        let mut new = taken(live, &push.new, &self.roster());
+        let mut new = taken(live, &push.new, &self.node_list());
         version.bumped(Part::Configuration).set(&mut new);
         let patch = make(live, &new).map_err(|e| wrong(e.to_string()))?;
         Ok((at, patch.write()))

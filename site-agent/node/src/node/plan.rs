@@ -19,14 +19,14 @@ use super::Node;
 use crate::io::{Clock, Effect};
 use crate::limits::{BOOT, RECHECK};
 use crate::message::Message;
+use crate::node_list::{NodeList, fits, members, states, was_seen};
 use crate::replica::fencings;
-use crate::roster::{Roster, fits, members, states, was_seen};
 use crate::spare::{Because, Scene, Spared, spare};
 
 /// What fencing is held to, and what is known of it.
 #[derive(Debug)]
 pub(super) struct Fences {
-    pub(super) roster: Roster,
+    pub(super) node_list: NodeList,
     pub(super) votes: VoteRules,
     /// When this node was in a quorate ring for the first time, by both clocks.
     began: Option<(Duration, i64)>,
@@ -37,9 +37,9 @@ pub(super) struct Fences {
 }
 
 impl Fences {
-    pub(super) fn new(roster: Roster, votes: VoteRules) -> Self {
+    pub(super) fn new(node_list: NodeList, votes: VoteRules) -> Self {
         let (reasons, spared) = (BTreeMap::new(), Vec::new());
-        Self { roster, votes, began: None, reasons, spared }
+        Self { node_list, votes, began: None, reasons, spared }
     }
 
     /// This node is in a quorate ring.
@@ -108,9 +108,9 @@ fn is_requested(state: Element<'_>) -> bool {
 
 impl Node {
     /// Who is a node of this site.
-    pub(super) fn roster(&self) -> Roster {
+    pub(super) fn node_list(&self) -> NodeList {
         let named = self.names().into_iter().filter(|(_, name)| !name.is_empty());
-        self.fences.roster.with(named.collect())
+        self.fences.node_list.with(named.collect())
     }
 
     /// Plans when it was asked for and the CIB has all that the controller has written.
@@ -118,20 +118,20 @@ impl Node {
         while self.writes.is_empty()
             && let Some(lost) = self.plan.take()
         {
-            let roster = self.roster();
-            if !fits(self.replica.doc(), &roster) {
+            let node_list = self.node_list();
+            if !fits(self.replica.doc(), &node_list) {
                 // Nothing is planned for names that nobody has: first all copies say who is here.
                 self.plan = Some(lost);
-                let tag = self.submit(&Message::Nodes(roster), Guarantee::Agreed);
+                let tag = self.submit(&Message::Nodes(node_list), Guarantee::Agreed);
                 self.writes.insert(tag);
                 return;
             }
-            let planned = self.planned(clock, &lost, &roster);
+            let planned = self.planned(clock, &lost, &node_list);
             self.control(clock, controller::Input::Planned(planned));
         }
     }
 
-    fn planned(&mut self, clock: Clock, lost: &[String], roster: &Roster) -> Planned {
+    fn planned(&mut self, clock: Clock, lost: &[String], node_list: &NodeList) -> Planned {
         let (mut planned, mut reasons) = match think(self.replica.to_plan(), clock.moment, lost) {
             Ok(thought) => thought,
             Err(e) => {
@@ -139,7 +139,7 @@ impl Node {
                 return Planned::default();
             }
         };
-        let mut spared = self.spare(clock, &reasons, roster);
+        let mut spared = self.spare(clock, &reasons, node_list);
         let too_many = |s: &Spared| matches!(s.because, Because::Quorum { .. });
         if spared.iter().any(too_many)
             && let Some(doc) = stopping(self.replica.to_plan())
@@ -147,7 +147,7 @@ impl Node {
         {
             // What a ticket allowed has to end all the same.
             (planned, reasons) = instead;
-            spared = self.spare(clock, &reasons, roster);
+            spared = self.spare(clock, &reasons, node_list);
         }
         planned.spared = spared.iter().map(|spared| spared.node.clone()).collect();
         if let Some((left, _)) = self.fences.boots(clock.since).filter(|_| !spared.is_empty()) {
@@ -170,7 +170,7 @@ impl Node {
         &self,
         clock: Clock,
         reasons: &BTreeMap<String, String>,
-        roster: &Roster,
+        node_list: &NodeList,
     ) -> Vec<Spared> {
         let Some(view) = self.view.as_ref().filter(|_| !reasons.is_empty()) else {
             return Vec::new();
@@ -189,7 +189,7 @@ impl Node {
         let scene = Scene {
             votes: &self.fences.votes,
             quorum: view.quorum,
-            roster,
+            node_list,
             alive: alive.collect(),
             unseen: unseen.collect(),
             asked: states(doc).filter(|(_, s)| is_requested(*s)).map(|(name, _)| name).collect(),
@@ -201,7 +201,7 @@ impl Node {
     /// Somebody requests the fencing of a node. Refused where the rest would have no quorum.
     pub(super) fn request_fencing(&mut self, clock: Clock, number: u64, node: String) {
         let reasons = BTreeMap::from([(node.clone(), "fencing was requested".to_owned())]);
-        let spared = self.spare(clock, &reasons, &self.roster());
+        let spared = self.spare(clock, &reasons, &self.node_list());
         let too_many = |s: &Spared| matches!(s.because, Because::Quorum { .. });
         if spared.iter().any(too_many) {
             let why = format!("without {node} the site would have no quorum; nothing was changed");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tierce_cib::xml::Document;
-use tierce_node::{Finding, Input, Roster, compare};
+use tierce_node::{Finding, Input, NodeList, compare};
 
 use super::world::{World, cib, editing, moment};
 
@@ -35,7 +35,7 @@ fn file(text: &str, edit: impl FnOnce(String) -> String) -> Document {
 fn each_mistake_is_said_for_what_it_is() {
     let site = site();
     let text = site.text(0);
-    let roster: Roster = (1..=3).map(|n| (n, format!("n{n}"))).collect();
+    let node_list: NodeList = (1..=3).map(|n| (n, format!("n{n}"))).collect();
     let resource =
         |n| format!(r#"<primitive id="r{n}" class="ocf" provider="pacemaker" type="Dummy"/>"#);
     let ticket = |n| format!(r#"<rsc_ticket id="c{n}" rsc="r{n}" ticket="t" loss-policy="stop"/>"#);
@@ -97,7 +97,7 @@ fn each_mistake_is_said_for_what_it_is() {
             let gone = |n: &i32| !text.contains(&format!(r#"id="r{n}""#));
             (1..=3).filter(gone).fold(text.clone(), |text, n| text.replace(&ticket(n), ""))
         });
-        let found = compare(&doc(&text), &new, &roster, moment(Duration::from_mins(1)));
+        let found = compare(&doc(&text), &new, &node_list, moment(Duration::from_mins(1)));
         let (free, found): (Vec<_>, Vec<_>) =
             found.into_iter().partition(|f| matches!(f, Finding::Free { .. }));
         let all: Vec<String> = found.iter().map(ToString::to_string).collect();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::ids::{NodeId, NodeSet, RingId, Time};
 use crate::limits::{MAX_HOLES, MAX_IN_FLIGHT};
 use crate::outbox::Outbox;
-use crate::shelf::{Joiner, Shelf};
+use crate::retransmit::{Joiner, RetransmitBuffer};
 use crate::wire::body::State;
 use crate::wire::{FRAME_BYTES, Frame, Mark, Stage, Token};
 
@@ -21,7 +21,7 @@ pub(super) struct Circle {
     pub(super) members: Vec<NodeId>,
     /// The same without this node.
     pub(super) others: Arc<[NodeId]>,
-    pub(super) shelf: Shelf,
+    pub(super) buffer: RetransmitBuffer,
     pub(super) joiner: Joiner,
     /// What the members brought along.
     pub(super) states: BTreeMap<NodeId, State>,
@@ -60,7 +60,7 @@ pub(super) struct Circle {
     pub(super) marks: Vec<Mark>,
     /// Until when the arbitrator's verdict for this ring holds.
     pub(super) verdict: Option<Time>,
-    /// Its members' votes would make it quorate: a belief in the old ring may go on (`claim`).
+    /// Its members' votes would make it quorate: a belief in the old ring may go on (`quorum_lease`).
     pub(super) carries: bool,
 }
 
@@ -70,7 +70,7 @@ impl Circle {
             id,
             members: members.iter().copied().collect(),
             others: members.iter().copied().filter(|n| *n != me).collect(),
-            shelf: Shelf::default(),
+            buffer: RetransmitBuffer::default(),
             joiner: Joiner::default(),
             states: BTreeMap::new(),
             stage: Stage::Entering,
@@ -120,14 +120,14 @@ impl Circle {
 
     /// Whether the token says what it can not say of a ring in which all keep to the rules.
     pub(super) fn contradicts(&self, token: &Token, me: NodeId) -> bool {
-        let has = self.shelf.has();
+        let has = self.buffer.has();
         let mine = token.marks.iter().find(|m| m.node == me).map_or(0, |m| m.has);
         token.seq > has + MAX_IN_FLIGHT || token.seq < has || mine > has
     }
 
     /// For how long the first missing frame has been missing: nobody has it if it is long.
     pub(super) fn stuck_for(&mut self, now: Time) -> Duration {
-        let has = self.shelf.has();
+        let has = self.buffer.has();
         if self.seen <= has {
             self.stuck = None;
         } else if self.stuck.is_none_or(|(at, _)| at != has) {
@@ -138,7 +138,7 @@ impl Circle {
 
     /// Whether everything is here that the forming of the ring exchanged.
     pub(super) fn complete(&self) -> bool {
-        self.close == Some(self.shelf.used) && self.states.len() == self.members.len()
+        self.close == Some(self.buffer.used) && self.states.len() == self.members.len()
     }
 
     /// Members that come from the same ring as `me`.
@@ -156,7 +156,7 @@ impl Circle {
     /// Frames that somebody asks for and that are here; the token asks no more.
     pub(super) fn found(&self, token: &mut Token, room: &mut usize) -> Vec<Frame> {
         let mut found = Vec::new();
-        token.holes.retain(|seq| match self.shelf.get(*seq) {
+        token.holes.retain(|seq| match self.buffer.get(*seq) {
             Some(frame) if *room > 0 => {
                 *room = room.saturating_sub(frame.piece.len() + FRAME_BYTES);
                 found.push(frame.clone());
@@ -182,7 +182,7 @@ impl Circle {
             token.seq += 1;
             self.mine = token.seq;
             *room = room.saturating_sub(frame.piece.len() + FRAME_BYTES);
-            self.shelf.put(frame.clone());
+            self.buffer.put(frame.clone());
             new.push(frame);
         }
         new
@@ -193,7 +193,7 @@ impl Circle {
     pub(super) fn ask(&self, token: &mut Token) {
         let room = MAX_HOLES.saturating_sub(token.holes.len());
         let asked = &token.holes;
-        let missing = self.shelf.holes(self.seen).filter(|h| !asked.contains(h));
+        let missing = self.buffer.holes(self.seen).filter(|h| !asked.contains(h));
         let missing: Vec<u64> = missing.take(room).collect();
         token.holes.extend(missing);
     }

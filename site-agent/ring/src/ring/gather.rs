@@ -93,8 +93,8 @@ impl Ring {
     fn own_row(&mut self) -> Row {
         self.calls += 1;
         let forming = self.next.as_ref().map(|n| n.id.seq);
-        // What this node believes in is the ring it was in last; see `claim`.
-        let free = if self.claim.until().is_some() || self.phase == Phase::Operational {
+        // What this node believes in is the ring it was in last; see `quorum_lease`.
+        let free = if self.quorum_lease.until().is_some() || self.phase == Phase::Operational {
             self.home.id.seq.saturating_sub(1)
         } else {
             forming.map_or(self.floor, |seq| seq.saturating_sub(1))
@@ -315,7 +315,10 @@ impl Ring {
             }
         }
         let settled = now >= self.paths.since + self.settings.timing.settle() / 2;
-        if settled && self.claim.until().is_some() && !self.would_be_quorate(&self.paths.part) {
+        if settled
+            && self.quorum_lease.until().is_some()
+            && !self.would_be_quorate(&self.paths.part)
+        {
             // The others need not wait until this belief ends by itself.
             self.lose_quorum(Why::TooFewVotes);
             self.want_call(now);

@@ -21,7 +21,7 @@ use crate::ids::{NodeId, NodeSet, RingId, Time};
 use crate::io::{
     Absence, Alarm, Delivery, Effect, GroupName, Guarantee, Member, Phase, Quorum, Seat, View, Why,
 };
-use crate::shelf::Joiner;
+use crate::retransmit::Joiner;
 use crate::votes::{Scene, Voter, judge};
 use crate::wire::body::Body;
 use crate::wire::{Frame, Mark, Stage, Token};
@@ -119,13 +119,13 @@ impl Ring {
     pub(super) fn deliver(&mut self) {
         let ring = self.home.id;
         loop {
-            let shelf = &mut self.home.shelf;
-            let Some(frame) = shelf.get(shelf.used + 1) else { break };
-            if frame.safe && frame.seq > shelf.stable() {
+            let buffer = &mut self.home.buffer;
+            let Some(frame) = buffer.get(buffer.used + 1) else { break };
+            if frame.safe && frame.seq > buffer.stable() {
                 break;
             }
             let frame = frame.clone();
-            shelf.used += 1;
+            buffer.used += 1;
             self.use_frame(ring, &frame, false);
         }
     }
@@ -134,8 +134,8 @@ impl Ring {
     fn deliver_rest(&mut self, stable: u64, obliged: &NodeSet) {
         let ring = self.home.id;
         let (mut transitional, mut lost) = (false, false);
-        for seq in self.home.shelf.used + 1..=self.home.shelf.highest() {
-            let Some(frame) = self.home.shelf.get(seq).cloned() else {
+        for seq in self.home.buffer.used + 1..=self.home.buffer.highest() {
+            let Some(frame) = self.home.buffer.get(seq).cloned() else {
                 (transitional, lost) = (true, true);
                 continue;
             };
@@ -237,7 +237,7 @@ impl Ring {
     fn settle_quorum(&mut self, now: Time) {
         let timing = self.settings.timing;
         let proven = self.home.proven.unwrap_or(now);
-        if self.quorum.quorate && !self.claim.believe(now, proven, timing) {
+        if self.quorum.quorate && !self.quorum_lease.believe(now, proven, timing) {
             // The token was away for so long that others may have gone on without this node.
             self.quorum = Quorum { quorate: false, why: Why::NoRing, ..self.quorum };
         }
@@ -248,7 +248,7 @@ impl Ring {
             self.home.states.values_mut().for_each(|s| s.waiting = false);
             self.shrink_at = self.settings.votes.last_man_standing.map(|window| now + window);
         } else {
-            self.claim.disbelieve();
+            self.quorum_lease.disbelieve();
             self.shrink_at = None;
             let lost = matches!(self.quorum.why, Why::TooFewVotes | Why::AskArbitrator);
             self.waiting |= lost && self.settings.votes.waits_for_all();
@@ -270,7 +270,7 @@ impl Ring {
 
     /// Ends what this node believes in, and says so.
     pub(super) fn lose_quorum(&mut self, why: Why) {
-        if self.claim.disbelieve() {
+        if self.quorum_lease.disbelieve() {
             self.quorum = Quorum { quorate: false, why, ..self.quorum };
             self.tell_quorum();
         }

@@ -9,7 +9,7 @@
 //! - **TOGETHER** Nodes that go from one ring to the next together deliver the same messages.
 //! - **SAFE** A safe message is delivered by every member that lives, or by none.
 //! - **ONE QUORUM** No node believes in a quorate ring while another one without it is quorate
-//!   (`claim`).
+//!   (`quorum_lease`).
 //! - **NEW NUMBERS** A ring's number is used once, also over crashes: it is within what is durable.
 //!
 //! Further reading: Amir, Moser, Melliar-Smith, Agarwal, Ciarfella, "The Totem single-ring ordering
@@ -27,7 +27,6 @@ use bytes::Bytes;
 
 use self::circle::Circle;
 use self::gather::{Paths, Search};
-use crate::claim::Claim;
 use crate::groups::Groups;
 use crate::ids::{NodeId, NodeSet, RingId, Time};
 use crate::io::{
@@ -35,6 +34,7 @@ use crate::io::{
 };
 use crate::limits::{CARD_BYTES, MAX_PAYLOAD_BYTES, MAX_QUEUE, MAX_QUEUE_BYTES, MAX_SEQ};
 use crate::outbox::Outbox;
+use crate::quorum_lease::QuorumLease;
 use crate::settings::{Settings, SettingsError};
 use crate::wire::body::Body;
 use crate::wire::{Mark, Packet, Stage};
@@ -65,7 +65,7 @@ pub struct Ring {
     obliged: NodeSet,
     groups: Groups,
     card: Bytes,
-    claim: Claim,
+    quorum_lease: QuorumLease,
     /// Until when somebody believes whom this node has told, and in a ring of which number.
     lent: Option<(Time, u64)>,
     quorum: Quorum,
@@ -116,7 +116,7 @@ impl Ring {
             obliged: alone,
             groups: Groups::default(),
             card: Bytes::new(),
-            claim: Claim::new(&nodes, kept, now, settings.timing),
+            quorum_lease: QuorumLease::new(&nodes, kept, now, settings.timing),
             lent: None,
             quorum,
             view: None,
@@ -303,7 +303,7 @@ impl Ring {
     /// Leaves when what was sent has arrived, or did not in time.
     fn leave_when_done(&mut self, now: Time) {
         let Some(until) = self.leaving else { return };
-        let told = self.outbox.is_empty() && self.home.shelf.stable() >= self.home.mine;
+        let told = self.outbox.is_empty() && self.home.buffer.stable() >= self.home.mine;
         if self.phase != Phase::Operational || told || until <= now {
             self.lose_quorum(Why::Left);
             self.phase = Phase::Left;
@@ -320,11 +320,17 @@ impl Ring {
         let quorate = self.next.as_ref().map_or(self.quorum.quorate, |next| next.carries);
         let circle = self.next.as_mut().unwrap_or(&mut self.home);
         circle.proven = circle.passed;
-        self.claim.visit(now, (circle.id.seq, &circle.members), circle.proven, quorate, timing);
+        self.quorum_lease.visit(
+            now,
+            (circle.id.seq, &circle.members),
+            circle.proven,
+            quorate,
+            timing,
+        );
     }
 
     fn believes_until(&self) -> Option<Time> {
-        let until = self.claim.until()?;
+        let until = self.quorum_lease.until()?;
         Some(if let Why::Arbitrator(end) = self.quorum.why { until.min(end) } else { until })
     }
 
@@ -392,7 +398,7 @@ impl Ring {
     pub fn status(&self, now: Time) -> Status {
         let view = self.view.clone().map(|view| View { absent: self.absent(), ..view });
         let home = &self.home;
-        let sent = home.shelf.has();
+        let sent = home.buffer.has();
         let open = self.phase == Phase::Operational && home.stage == Stage::Open;
         let behind = |m: &Mark| (m.node, sent.saturating_sub(m.has));
         Status {

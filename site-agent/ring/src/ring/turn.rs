@@ -129,7 +129,7 @@ impl Ring {
         let circle = self.circle();
         circle.ask(&mut token);
         let everybody = token.marks.iter().map(|m| m.has).min().unwrap_or(0);
-        circle.shelf.stable_to(everybody);
+        circle.buffer.stable_to(everybody);
         circle.seen = token.seq;
         let news = before.seq != token.seq
             || before.stage != token.stage
@@ -173,7 +173,7 @@ impl Ring {
             Stage::Closing | Stage::Open => {
                 let Some(next) = &mut self.next else { return false };
                 next.close = Some(token.seq);
-                let all = next.shelf.has() == token.seq;
+                let all = next.buffer.has() == token.seq;
                 self.digest();
                 if let Some(next) = self.next.as_ref().filter(|_| all) {
                     // From here on others may install, and deliver what they know to be here.
@@ -196,8 +196,8 @@ impl Ring {
     fn state(&self) -> State {
         State {
             ring: self.home.id,
-            has: self.home.shelf.has(),
-            stable: self.home.shelf.stable(),
+            has: self.home.buffer.has(),
+            stable: self.home.buffer.stable(),
             obliged: self.obliged.clone(),
             votes: self.settings.votes_of(self.me()),
             expected: self.expected(),
@@ -218,10 +218,10 @@ impl Ring {
         let least = together.iter().map(has).min().unwrap_or(0);
         let most = together.iter().map(has).max().unwrap_or(0);
         let speaker = together.iter().find(|n| has(n) == most).copied();
-        for seq in self.home.shelf.lowest().max(least + 1)..=self.home.shelf.highest() {
+        for seq in self.home.buffer.lowest().max(least + 1)..=self.home.buffer.highest() {
             if (seq > most || speaker == Some(self.me()))
                 && !next.recovered.contains(&seq)
-                && let Some(frame) = self.home.shelf.get(seq)
+                && let Some(frame) = self.home.buffer.get(seq)
             {
                 self.recovery.push_old(old, frame);
             }
@@ -231,14 +231,14 @@ impl Ring {
     /// Uses what came while the ring is being formed.
     pub(super) fn digest(&mut self) {
         let Some(next) = &mut self.next else { return };
-        while next.close.is_none_or(|close| next.shelf.used < close) {
-            let Some(frame) = next.shelf.get(next.shelf.used + 1).cloned() else { break };
-            next.shelf.used += 1;
+        while next.close.is_none_or(|close| next.buffer.used < close) {
+            let Some(frame) = next.buffer.get(next.buffer.used + 1).cloned() else { break };
+            next.buffer.used += 1;
             if let Some(old) = frame.old {
                 if old.ring == self.home.id {
                     let (seq, sender) = (old.seq, old.sender);
                     next.recovered.insert(seq);
-                    self.home.shelf.put(Frame { seq, sender, old: None, ..frame });
+                    self.home.buffer.put(Frame { seq, sender, old: None, ..frame });
                 }
             } else if let Some(bytes) = next.joiner.push(&frame)
                 && let Ok(Body::State(state)) = Body::decode(bytes)
@@ -255,9 +255,9 @@ impl Ring {
         let waiting = if forming { &self.recovery } else { &self.outbox };
         let hungry = !waiting.is_empty();
         let circle = self.next.as_mut().unwrap_or(&mut self.home);
-        let free = self.claim.free(now, &circle.members, &self.paths.rows);
+        let free = self.quorum_lease.free(now, &circle.members, &self.paths.rows);
         if let Some(mark) = token.marks.iter_mut().find(|m| m.node == me) {
-            mark.has = circle.shelf.has().min(token.seq);
+            mark.has = circle.buffer.has().min(token.seq);
             mark.done |= done;
             mark.hungry = hungry;
             mark.free = free;
@@ -344,7 +344,7 @@ impl Ring {
             }
             for frame in data.frames {
                 if circle.members.contains(&frame.sender) {
-                    circle.shelf.put(frame);
+                    circle.buffer.put(frame);
                 }
             }
             if self.phase == Phase::Forming {
@@ -356,7 +356,7 @@ impl Ring {
             // Late, but before this node says what it has.
             let members = &self.home.members;
             let known = data.frames.into_iter().filter(|f| members.contains(&f.sender));
-            known.for_each(|f| self.home.shelf.put(f));
+            known.for_each(|f| self.home.buffer.put(f));
         }
     }
 

@@ -12,7 +12,7 @@ use tierce_scheduler::{Needs, Operation, Prepared};
 
 use super::{Task, clock};
 use crate::limits::MEND_AGAIN;
-use crate::under;
+use crate::ticket_resources;
 
 /// What may run on this node, under a ticket or not.
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl Running {
     /// Begins with the notes of the process before this one.
     pub(super) fn read(folder: &Path) -> Self {
         let mut running = Self::default();
-        for (since, note) in under::dated(folder) {
+        for (since, note) in ticket_resources::dated(folder) {
             let key = (note.record.rsc.clone(), note.record.task == "promote");
             running.all.insert(key, One { note, since: Some(since) });
         }
@@ -141,7 +141,8 @@ impl Task {
             // Resources that were found count as started in the order of the configuration.
             let found = SystemTime::UNIX_EPOCH + Duration::from_secs(needs.position);
             let note = Operation { tickets: new, ..one.note.clone() };
-            if let Err(e) = under::note_since(folder, &note, one.since.unwrap_or(found)) {
+            if let Err(e) = ticket_resources::note_since(folder, &note, one.since.unwrap_or(found))
+            {
                 result = Err(format!("{}: {e}; check the disk", folder.display()));
                 continue;
             }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use super::{Done, Key, Task, clock};
-use crate::{actions, under};
+use crate::{actions, ticket_resources};
 
 impl Task {
     pub(super) fn order(&mut self, call: u64, order: Order) {
@@ -77,7 +77,7 @@ impl Task {
                 let ending = Ending { blameless: true, ..not_begun(why) };
                 return Done::Ended { call, ending };
             }
-            match under::run(&folder, &agents, &operation, &place).await {
+            match ticket_resources::run(&folder, &agents, &operation, &place).await {
                 Some(ending) => Done::Ran { call, operation, ending },
                 None => Done::Answered { call, ok: false },
             }
@@ -94,7 +94,7 @@ impl Task {
     /// The cluster forgets that these resources ran here, and probes them. That is no failure.
     pub(super) fn stopped_by_guard(&mut self, mut resources: Vec<String>) {
         // What is noted has been started again since.
-        resources.retain(|rsc| !under::noted(&self.file.folder, rsc));
+        resources.retain(|rsc| !ticket_resources::noted(&self.file.folder, rsc));
         let mut changes = Vec::new();
         for rsc in resources {
             self.alarm(format!("the guard has stopped {rsc}: its lease ran out"));
@@ -121,7 +121,7 @@ impl Task {
         if held.is_empty() {
             return Vec::new();
         }
-        if let Err(e) = under::note(&self.file.folder, operation) {
+        if let Err(e) = ticket_resources::note(&self.file.folder, operation) {
             let why = format!("{}: {e}", self.file.folder.display());
             let (tell, told) = oneshot::channel();
             let _ = tell.send(Err(why));

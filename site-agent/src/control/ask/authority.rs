@@ -49,8 +49,8 @@ fn unchanged(why: &str) -> Box<ErrorView> {
 
 async fn move_all(shared: Arc<Shared>) -> Result<String, Box<ErrorView>> {
     let members = shared.member.read(|m, _| {
-        let docket = m.docket().filter(|docket| docket.enforces_signatures())?;
-        Some(docket.configuration().members().map(|(_, m)| m.clone()).collect::<Vec<_>>())
+        let registry = m.registry().filter(|registry| registry.enforces_signatures())?;
+        Some(registry.configuration().members().map(|(_, m)| m.clone()).collect::<Vec<_>>())
     });
     let members = members.await.flatten();
     let members = members.ok_or_else(|| unchanged("signatures are not enforced yet"))?;

@@ -133,13 +133,14 @@ impl Client<'_> {
 /// Members that have not confirmed the configuration at `index`, and whether each is connected.
 fn unaware(member: &Member, index: LogIndex) -> Vec<(MemberName, bool)> {
     let me = &member.settings().name;
-    let Some(docket) = member.docket().filter(|d| d.applied() >= index) else {
+    let Some(registry) = member.registry().filter(|d| d.applied() >= index) else {
         return vec![(me.clone(), true)];
     };
-    let others = docket.configuration().members().map(|(_, m)| &m.name).filter(|name| *name != me);
+    let others =
+        registry.configuration().members().map(|(_, m)| &m.name).filter(|name| *name != me);
     others
         .map(|name| (name, member.peer_hello(name)))
-        .filter(|(_, hello)| hello.is_none_or(|h| h.config_index < docket.config_index()))
+        .filter(|(_, hello)| hello.is_none_or(|h| h.config_index < registry.config_index()))
         .map(|(name, hello)| (name.clone(), hello.is_some()))
         .collect()
 }

@@ -6,14 +6,14 @@
 //! point, and an order given twice does nothing twice. The failure prevented: a `Stopped` that is
 //! said while something still runs, or a start that slips in behind a stop.
 //!
-//! Up: guard armed, resources in listed order, then the doors (address, route, names), then
-//! `Started`. Down: doors shut, resources in reverse order, route withdrawn, guard disarmed,
+//! Up: guard armed, resources in listed order, then the endpoints (address, route, names), then
+//! `Started`. Down: endpoints shut, resources in reverse order, route withdrawn, guard disarmed,
 //! `Stopped`; what was under way upwards is cancelled first.
 //!
 //! Invariants (tests below hold them after every step):
 //! - `one-action`: a resource has at most one action at a time (so no monitor beside a stop).
 //! - `stopped-means-stopped` (R17): `Stopped` only when every resource was confirmed not running
-//!   and the doors were confirmed shut.
+//!   and the endpoints were confirmed shut.
 //! - `no-start-without-order` (R13): a start only while the goal is up, and only once the guard
 //!   has acknowledged the ticket's term, where there is a guard.
 //! - `terms-grow` (R18): an order with a lower term than one seen changes nothing.
@@ -40,7 +40,7 @@ pub(crate) struct Plan {
     /// Resources in order of start.
     pub(crate) parts: Vec<PartPlan>,
     /// Whether there is an address, a route or a name to open.
-    pub(crate) doors: bool,
+    pub(crate) endpoints: bool,
     /// Whether the node guard has to know the ticket before anything starts.
     pub(crate) guarded: bool,
     /// Why nothing may be started with these settings, if so.
@@ -68,11 +68,11 @@ pub(crate) enum Input {
     Reconfigure,
     /// An action ended.
     Acted { part: usize, serial: u64, verdict: Verdict },
-    /// The doors are open, or why not.
+    /// The endpoints are open, or why not.
     Opened { serial: u64, outcome: Result<(), String> },
-    /// It cannot be held here: open doors turned out to be another's, the guard does not take it.
+    /// It cannot be held here: open endpoints turned out to be another's, the guard does not take it.
     Hopeless(String),
-    /// The doors are shut, or why that is not known.
+    /// The endpoints are shut, or why that is not known.
     Shut { serial: u64, outcome: Result<(), String> },
     /// The guard has acknowledged this term.
     Armed(Term),
@@ -91,7 +91,7 @@ pub(crate) enum Effect {
     Act { part: usize, serial: u64, action: Action, timeout: Duration, term: Term },
     /// Kill the action that is under way; its end still comes back.
     Cancel { part: usize },
-    /// Open the doors under this term.
+    /// Open the endpoints under this term.
     Open { serial: u64, term: Term },
     /// Shut them; an opening under way is cancelled first.
     Shut { serial: u64 },
@@ -108,7 +108,7 @@ pub(crate) enum Effect {
 /// What the agent is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Telling {
-    /// Everything runs and the doors are open.
+    /// Everything runs and the endpoints are open.
     Started { term: Term, took: Duration },
     /// It does not, and will not without a new order.
     StartFailed { term: Term, why: String },
@@ -134,7 +134,7 @@ enum Goal {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Door {
+enum Endpoint {
     Unknown,
     Shut,
     Opening { serial: u64, term: Term },
@@ -157,7 +157,7 @@ pub(crate) struct Machine {
     parts: Vec<Part>,
     goal: Goal,
     term: Term,
-    door: Door,
+    endpoint: Endpoint,
     watch: Watch,
     /// When the order in force came.
     since: HolderTime,
@@ -179,13 +179,13 @@ impl Machine {
     /// A ticket of which nothing is known; what runs is stopped at `until` unless an order comes.
     pub(crate) fn new(plan: Plan, now: HolderTime, until: HolderTime) -> Self {
         let parts = plan.parts.iter().map(|_| Part::default()).collect();
-        let door = if plan.doors { Door::Unknown } else { Door::Shut };
+        let endpoint = if plan.endpoints { Endpoint::Unknown } else { Endpoint::Shut };
         let mut machine = Self {
             plan,
             parts,
             goal: Goal::Unknown { until },
             term: Term(0),
-            door,
+            endpoint,
             watch: Watch::Off,
             since: now,
             told: false,
@@ -216,7 +216,7 @@ impl Machine {
         matches!(self.goal, Goal::Down { .. }) && self.told && self.parts.iter().all(idle)
     }
 
-    /// Whether the ticket is wanted up, so that its lease and doors are kept.
+    /// Whether the ticket is wanted up, so that its lease and endpoints are kept.
     pub(crate) fn wanted_up(&self) -> bool {
         self.goal == Goal::Up
     }
@@ -226,9 +226,9 @@ impl Machine {
         self.watch == Watch::Armed(self.term)
     }
 
-    /// Whether the doors are open.
+    /// Whether the endpoints are open.
     pub(crate) fn open(&self) -> bool {
-        matches!(self.door, Door::Open { .. })
+        matches!(self.endpoint, Endpoint::Open { .. })
     }
 
     /// A word for status.
@@ -257,7 +257,7 @@ impl Machine {
     pub(crate) fn replace(&mut self, plan: Plan) {
         assert!(self.at_rest(), "settings are exchanged only while nothing runs");
         self.parts = plan.parts.iter().map(|_| Part::default()).collect();
-        self.door = if plan.doors { Door::Unknown } else { Door::Shut };
+        self.endpoint = if plan.endpoints { Endpoint::Unknown } else { Endpoint::Shut };
         self.plan = plan;
     }
 
@@ -281,12 +281,12 @@ impl Machine {
                 self.parts.iter().zip(&self.plan.parts).filter_map(due).min()
             }
             Goal::Down { reset_at, .. } => {
-                let door = match self.door {
-                    Door::ShutFailed { retry_at } => Some(retry_at),
+                let endpoint = match self.endpoint {
+                    Endpoint::ShutFailed { retry_at } => Some(retry_at),
                     _ => None,
                 };
                 let late = (self.stop_failures_told < 2).then_some(*reset_at);
-                retries.chain(door).chain(late).min()
+                retries.chain(endpoint).chain(late).min()
             }
         }
     }
@@ -324,8 +324,10 @@ impl Machine {
                 for part in &mut self.parts {
                     part.forget();
                 }
-                if self.plan.doors && matches!(self.door, Door::Open { .. } | Door::Shut) {
-                    self.door = Door::Unknown;
+                if self.plan.endpoints
+                    && matches!(self.endpoint, Endpoint::Open { .. } | Endpoint::Shut)
+                {
+                    self.endpoint = Endpoint::Unknown;
                 }
                 self.told &= !self.wanted_up(); // up has to be reached, and told, again
             }
@@ -362,7 +364,7 @@ impl Machine {
         self.reconfiguring = false;
         let reset_at = by + self.plan.stop_budget;
         let known = self.parts.iter().all(|p| p.state == PartState::Stopped);
-        let (at_rest, shut) = (self.at_rest(), self.door == Door::Shut);
+        let (at_rest, shut) = (self.at_rest(), self.endpoint == Endpoint::Shut);
         match &mut self.goal {
             Goal::Down { reset_at: at, ordered } if !self.told => {
                 (*at, *ordered) = (reset_at, true);
@@ -525,14 +527,14 @@ impl Machine {
     }
 
     fn opened(&mut self, serial: u64, outcome: Result<(), String>) {
-        let Door::Opening { serial: asked, term } = self.door else { return };
+        let Endpoint::Opening { serial: asked, term } = self.endpoint else { return };
         if asked != serial {
             return;
         }
         match outcome {
-            Ok(()) => self.door = Door::Open { term },
+            Ok(()) => self.endpoint = Endpoint::Open { term },
             Err(why) => {
-                self.door = Door::Unknown; // half open is not shut
+                self.endpoint = Endpoint::Unknown; // half open is not shut
                 if self.goal == Goal::Up {
                     self.give_up(format!("the service address did not open: {why}"));
                 }
@@ -541,13 +543,13 @@ impl Machine {
     }
 
     fn shut(&mut self, now: HolderTime, serial: u64, outcome: Result<(), String>) {
-        if self.door != (Door::Shutting { serial }) {
+        if self.endpoint != (Endpoint::Shutting { serial }) {
             return;
         }
         match outcome {
-            Ok(()) => self.door = Door::Shut,
+            Ok(()) => self.endpoint = Endpoint::Shut,
             Err(why) => {
-                self.door = Door::ShutFailed { retry_at: now + STOP_RETRY };
+                self.endpoint = Endpoint::ShutFailed { retry_at: now + STOP_RETRY };
                 if matches!(self.goal, Goal::Down { .. }) {
                     self.stop_failed(&format!(
                         "the service address is not known to be shut: {why}"

@@ -3,7 +3,7 @@
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
-use super::{Action, Door, Effect, Goal, Machine, Part, PartState, Telling, Watch};
+use super::{Action, Effect, Endpoint, Goal, Machine, Part, PartState, Telling, Watch};
 
 impl Machine {
     pub(super) fn reconcile(&mut self, now: HolderTime) {
@@ -20,7 +20,7 @@ impl Machine {
         if now >= until {
             self.go_down(now, now, false);
             self.reconcile(now);
-        } else if self.door == Door::Shut && self.parts.iter().all(stopped) {
+        } else if self.endpoint == Endpoint::Shut && self.parts.iter().all(stopped) {
             self.goal = Goal::Down { reset_at: now, ordered: false };
             self.told = true;
         }
@@ -76,18 +76,21 @@ impl Machine {
                 PartState::Stopped | PartState::Unknown => return false,
             }
         }
-        // What runs without the guard's knowledge may go on, but its doors are not opened anew.
-        may_start || matches!(self.door, Door::Open { .. })
+        // What runs without the guard's knowledge may go on, but its endpoints are not opened anew.
+        may_start || matches!(self.endpoint, Endpoint::Open { .. })
     }
 
     fn opened_under(&mut self, term: Term) -> bool {
-        match self.door {
-            _ if !self.plan.doors => true,
-            Door::Open { term: under } if under == term => true,
-            Door::Opening { .. } | Door::Shutting { .. } => false,
-            Door::Open { .. } | Door::Unknown | Door::Shut | Door::ShutFailed { .. } => {
+        match self.endpoint {
+            _ if !self.plan.endpoints => true,
+            Endpoint::Open { term: under } if under == term => true,
+            Endpoint::Opening { .. } | Endpoint::Shutting { .. } => false,
+            Endpoint::Open { .. }
+            | Endpoint::Unknown
+            | Endpoint::Shut
+            | Endpoint::ShutFailed { .. } => {
                 let serial = self.next_serial();
-                self.door = Door::Opening { serial, term };
+                self.endpoint = Endpoint::Opening { serial, term };
                 self.effects.push_back(Effect::Open { serial, term });
                 false
             }
@@ -108,8 +111,8 @@ impl Machine {
                 self.cancel(index);
             }
         }
-        self.shut_door(now);
-        if matches!(self.door, Door::Shutting { .. }) && self.stop_failures_told == 0 {
+        self.shut_endpoint(now);
+        if matches!(self.endpoint, Endpoint::Shutting { .. }) && self.stop_failures_told == 0 {
             return; // the gate shuts first; a gate that does not is no reason to wait twice
         }
         for index in (0..self.parts.len()).rev() {
@@ -128,7 +131,7 @@ impl Machine {
             }
         }
         let stopped = |p: &Part| p.state == PartState::Stopped && p.busy.is_none();
-        if self.door == Door::Shut && self.parts.iter().all(stopped) {
+        if self.endpoint == Endpoint::Shut && self.parts.iter().all(stopped) {
             self.settled_down(now, ordered);
         } else if now >= reset_at && self.stop_failures_told == 1 {
             self.stop_failures_told = 2;
@@ -140,7 +143,7 @@ impl Machine {
     fn settled_down(&mut self, now: HolderTime, ordered: bool) {
         let term = self.term;
         self.told = true;
-        if self.plan.doors {
+        if self.plan.endpoints {
             self.effects.push_back(Effect::Withdraw);
         }
         if self.plan.guarded {
@@ -154,15 +157,15 @@ impl Machine {
         }
     }
 
-    fn shut_door(&mut self, now: HolderTime) {
-        let due = match self.door {
-            Door::Shut | Door::Shutting { .. } => false,
-            Door::ShutFailed { retry_at } => now >= retry_at,
-            Door::Unknown | Door::Opening { .. } | Door::Open { .. } => true,
+    fn shut_endpoint(&mut self, now: HolderTime) {
+        let due = match self.endpoint {
+            Endpoint::Shut | Endpoint::Shutting { .. } => false,
+            Endpoint::ShutFailed { retry_at } => now >= retry_at,
+            Endpoint::Unknown | Endpoint::Opening { .. } | Endpoint::Open { .. } => true,
         };
         if due {
             let serial = self.next_serial();
-            self.door = Door::Shutting { serial };
+            self.endpoint = Endpoint::Shutting { serial };
             self.effects.push_back(Effect::Shut { serial });
         }
     }

@@ -4,7 +4,7 @@
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
-use super::{Action, Door, Goal, Machine, PartState};
+use super::{Action, Endpoint, Goal, Machine, PartState};
 use crate::runner::limits::PROBE_FRESH;
 
 impl Machine {
@@ -14,8 +14,8 @@ impl Machine {
             return;
         }
         (self.told, self.since) = (false, now);
-        if matches!(self.door, Door::Open { .. }) {
-            self.door = Door::Unknown; // a name server may have refused this term
+        if matches!(self.endpoint, Endpoint::Open { .. }) {
+            self.endpoint = Endpoint::Unknown; // a name server may have refused this term
         }
         let mut failed = false;
         for part in &mut self.parts {

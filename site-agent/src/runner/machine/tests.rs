@@ -26,7 +26,7 @@ fn plan(names: &[&str]) -> Plan {
     };
     Plan {
         parts: names.iter().map(part).collect(),
-        doors: true,
+        endpoints: true,
         guarded: true,
         forbidden: None,
         stop_budget: Duration::from_millis(300),
@@ -46,7 +46,7 @@ struct Node {
     /// The next results of these actions.
     script: VecDeque<(usize, Action, Verdict)>,
     guard: bool,
-    door_open: bool,
+    endpoint_open: bool,
     armed: bool,
 }
 
@@ -63,7 +63,7 @@ impl Node {
             slow: vec![],
             script: VecDeque::new(),
             guard: true,
-            door_open: false,
+            endpoint_open: false,
             armed: false,
         };
         node.drain();
@@ -136,12 +136,12 @@ impl Node {
             }
             Effect::Open { serial, term } => {
                 self.log.push(format!("open {term}"));
-                self.door_open = true;
+                self.endpoint_open = true;
                 self.m.step(at(self.now), Input::Opened { serial, outcome: Ok(()) });
             }
             Effect::Shut { serial } => {
                 self.log.push("shut".to_owned());
-                self.door_open = false;
+                self.endpoint_open = false;
                 self.m.step(at(self.now), Input::Shut { serial, outcome: Ok(()) });
             }
             Effect::Withdraw => self.log.push("withdraw".to_owned()),
@@ -160,7 +160,7 @@ impl Node {
                 if let Telling::Stopped { .. } = telling {
                     assert!(self.runs.iter().all(|r| !r), "stopped-means-stopped (R17)");
                     assert!(self.under_way.iter().all(Option::is_none), "stopped, and busy");
-                    assert!(!self.door_open, "stopped-means-stopped: the doors");
+                    assert!(!self.endpoint_open, "stopped-means-stopped: the endpoints");
                 }
                 if !matches!(telling, Telling::Note { .. }) {
                     self.told.push(telling);
@@ -209,7 +209,7 @@ fn fails(why: &str) -> Verdict {
 }
 
 #[test]
-fn starts_in_order_behind_the_guard_and_stops_in_reverse_behind_the_doors() {
+fn starts_in_order_behind_the_guard_and_stops_in_reverse_behind_the_endpoints() {
     let mut n = Node::rested(plan(&["a", "b"]));
     n.run(7);
     assert_eq!(n.log(), "arm 7, start a, start b, open 7");
@@ -528,7 +528,7 @@ proptest! {
         n.wait(100);
         let started = matches!(n.told.last(), Some(Telling::Started { term: Term(10), .. }));
         prop_assert!(started, "{:?}", n.told);
-        prop_assert!(n.runs.iter().all(|r| *r) && n.door_open);
+        prop_assert!(n.runs.iter().all(|r| *r) && n.endpoint_open);
     }
 }
 

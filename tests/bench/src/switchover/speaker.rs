@@ -97,12 +97,12 @@ impl Order {
 }
 
 /// What speaks.
-enum Voice {
+enum Announcer {
     Bgp(tierce_bgp::SpeakerHandle),
     Ospf(tierce_ospf::SpeakerHandle),
 }
 
-impl Voice {
+impl Announcer {
     fn new(args: &SpeakerArgs) -> anyhow::Result<Self> {
         if let Some(interface) = &args.ospf {
             let mut config = tierce_ospf::OspfConfig::new(interface, args.address);
@@ -141,13 +141,13 @@ impl Voice {
 pub(crate) fn speak(args: &SpeakerArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let voice = Voice::new(args)?;
+        let announcer = Announcer::new(args)?;
         let orders = UnixDatagram::bind(&args.socket)?;
         let obey = async {
             let mut bytes = [0; MAX_ORDER];
             loop {
                 let len = orders.recv(&mut bytes).await?;
-                voice.obey(serde_json::from_slice(&bytes[..len])?, args.service)?;
+                announcer.obey(serde_json::from_slice(&bytes[..len])?, args.service)?;
             }
         };
         match args.lease.map(Duration::from_millis) {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tierce_ticket::delegation::Remaining;
-use tierce_ticket::docket::{Docket, Event, Holding};
 use tierce_ticket::entry::{FenceTarget, Op, Payload};
-use tierce_ticket::ids::{Ballot, MemberName};
+use tierce_ticket::failover::{FailoverController, Scene, Wish};
+use tierce_ticket::ids::{MemberName, RaftTerm};
 use tierce_ticket::message::Readiness;
-use tierce_ticket::steward::{Scene, Steward, Wish};
+use tierce_ticket::registry::{Event, Holding, Registry};
 
 use super::Act;
 use super::possible::{leaders, planned};
@@ -110,24 +110,24 @@ fn arrive(scope: &Scope, w: &mut World, n: usize, mutant: Option<Mutant>) {
 fn vote(w: &mut World, i: usize, target: FenceTarget, device: bool, mutant: Option<Mutant>) {
     let log = Arc::clone(&w.log);
     let m = w.member(i);
-    let docket = log.docket(m.applied);
+    let registry = log.registry(m.applied);
     let promises = Arc::make_mut(&mut m.promises);
-    let vote = promises.fence(voter(m.clock), target, device, docket);
+    let vote = promises.fence(voter(m.clock), target, device, registry);
     let id = m.id;
     let by_device = vote.basis == tierce_ticket::entry::Proof::Fenced;
     w.votes.insert((id, target, by_device));
-    if mutant != Some(Mutant::DocketBehindVote) {
+    if mutant != Some(Mutant::RegistryBehindVote) {
         w.commit_durable(i);
     }
 }
 
-/// What the real steward would decide, had it just begun to lead here and gathered every vote that
+/// What the real failover controller would decide, had it just begun to lead here and gathered every vote that
 /// was ever given: votes given stay given, so an older leader knows no more.
-pub fn steward_at(w: &World, i: usize) -> (Steward, Vec<Op>) {
+pub fn failover_at(w: &World, i: usize) -> (FailoverController, Vec<Op>) {
     let m = &w.members[i];
-    let docket = w.log.docket(m.applied);
-    let voters = docket.configuration().voter_ids();
-    let timing = docket.configuration().timing;
+    let registry = w.log.registry(m.applied);
+    let voters = registry.configuration().voter_ids();
+    let timing = registry.configuration().timing;
     let own: BTreeSet<FenceTarget> =
         w.votes.iter().filter(|(v, ..)| *v == m.id).map(|(_, t, _)| *t).collect();
     let scene = Scene {
@@ -136,31 +136,31 @@ pub fn steward_at(w: &World, i: usize) -> (Steward, Vec<Op>) {
         wall_ms: 0,
         voters: &voters,
         timing: &timing,
-        docket,
+        registry,
         promises: &m.promises,
         own_durable: &own,
     };
-    let mut steward = Steward::default();
-    steward.lead(voter(m.clock), Some(Ballot(1)));
-    for (session, s) in docket.open_sessions() {
-        steward.readiness(s.site.clone(), Readiness { session, ..Readiness::default() });
+    let mut failover = FailoverController::default();
+    failover.lead(voter(m.clock), Some(RaftTerm(1)));
+    for (session, s) in registry.open_sessions() {
+        failover.readiness(s.site.clone(), Readiness { session, ..Readiness::default() });
     }
     for s in &w.proofs {
-        steward.device_proof(*s);
+        failover.device_proof(*s);
     }
     let mut ops = Vec::new();
     for _ in 0..2 {
-        steward.tick(&scene); // first it begins to suspect, then it counts
-        while let Some(wish) = steward.poll() {
+        failover.tick(&scene); // first it begins to suspect, then it counts
+        while let Some(wish) = failover.poll() {
             if let Wish::Decide(batch) = wish {
                 ops = batch;
             }
         }
-        for target in steward.suspects().collect::<Vec<_>>() {
-            w.votes_on(target).for_each(|v| steward.reply(v.voter, v));
+        for target in failover.suspects().collect::<Vec<_>>() {
+            w.votes_on(target).for_each(|v| failover.reply(v.voter, v));
         }
     }
-    (steward, ops)
+    (failover, ops)
 }
 
 fn decide(scope: &Scope, w: &mut World, i: usize, mutant: Option<Mutant>) -> Option<()> {
@@ -168,7 +168,7 @@ fn decide(scope: &Scope, w: &mut World, i: usize, mutant: Option<Mutant>) -> Opt
     if stale && w.budget[Fault::Stale as usize] == 0 {
         return None;
     }
-    let (_, mut ops) = steward_at(w, i);
+    let (_, mut ops) = failover_at(w, i);
     if mutant == Some(Mutant::ForgedVote) && ops.is_empty() {
         ops = forged(w)?;
     }
@@ -182,7 +182,7 @@ fn decide(scope: &Scope, w: &mut World, i: usize, mutant: Option<Mutant>) -> Opt
     let refused = |e: &Event| matches!(e, Event::Skipped { .. });
     let events = w.log.events(w.log.len());
     if stale && events.iter().all(refused) {
-        w.sign(Sign::RefusedByDocket);
+        w.sign(Sign::RefusedByRegistry);
     }
     Some(())
 }
@@ -210,8 +210,8 @@ fn command(
     // R10 for one ticket, as `Member::successor` does it.
     if let Op::Release { ticket, term, .. } = ops[0] {
         let m = &w.members[leader];
-        let docket = w.log.docket(m.applied);
-        ops.extend(successor(w, m, docket, leader, ticket, term));
+        let registry = w.log.registry(m.applied);
+        ops.extend(successor(w, m, registry, leader, ticket, term));
     }
     w.decide_at(scope, leader, Payload::Batch(ops), mutant)
 }
@@ -219,27 +219,27 @@ fn command(
 fn successor(
     w: &World,
     m: &Member,
-    docket: &Docket,
+    registry: &Registry,
     leader: usize,
     ticket: tierce_ticket::ids::TicketId,
     term: tierce_ticket::ids::Term,
 ) -> Option<Op> {
-    let t = docket.ticket(ticket)?;
+    let t = registry.ticket(ticket)?;
     let Holding::Held { term: held, handover: Some(h), .. } = &t.holding else { return None };
     let to: &MemberName = h.to.as_ref().filter(|_| *held == term)?;
-    let voters = docket.configuration().voter_ids();
-    let timing = docket.configuration().timing;
+    let voters = registry.configuration().voter_ids();
+    let timing = registry.configuration().timing;
     let scene = Scene {
         me: m.id,
         now: voter(m.clock),
         wall_ms: 0,
         voters: &voters,
         timing: &timing,
-        docket,
+        registry,
         promises: &m.promises,
         own_durable: &BTreeSet::new(),
     };
-    let session = steward_at(w, leader).0.eligible(&scene, docket, t, to).ok()?;
+    let session = failover_at(w, leader).0.eligible(&scene, registry, t, to).ok()?;
     Some(Op::Grant { ticket, to: session, automatic: false })
 }
 

@@ -5,7 +5,7 @@ mod possible;
 
 use tierce_ticket::entry::FenceTarget;
 
-pub use happen::{happen, steward_at};
+pub use happen::{failover_at, happen};
 pub use possible::possible;
 
 /// One thing that happens.
@@ -21,7 +21,7 @@ pub enum Act {
     /// A voter is asked for its vote, and gives it: durable, and on its way to whoever leads. It
     /// may be asked at any time, so no request is kept and the question needs no message.
     Vote(usize, FenceTarget, bool),
-    /// A member that could lead decides what the steward would decide on its log view.
+    /// A member that could lead decides what the failover controller would decide on its log view.
     Decide(usize),
     /// A holder's command is decided by this leader.
     Command(usize, usize),

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use tierce_ticket::docket::Holding;
 use tierce_ticket::entry::FenceTarget;
 use tierce_ticket::ids::MemberId;
-use tierce_ticket::planted::{Bug, is_planted};
+use tierce_ticket::mutants::{Bug, is_active};
 use tierce_ticket::quorum;
+use tierce_ticket::registry::Holding;
 
 use super::Act;
 use crate::clock::{in_units, voter};
@@ -59,15 +59,15 @@ pub fn possible(scope: &Scope, w: &World, mutant: Option<Mutant>, acts: &mut Vec
     acts.push(Act::Tick);
 }
 
-/// Whether the steward could decide anything here: votes of a majority, or a ticket that wants a
+/// Whether the failover controller could decide anything here: votes of a majority, or a ticket that wants a
 /// holder. Only spares asking it in vain.
 fn has_something_to_decide(w: &World, m: &Member, mutant: Option<Mutant>) -> bool {
-    let docket = w.log.docket(m.applied);
-    let one = is_planted(Bug::OneVoteExpires);
-    let need = if one { 1 } else { quorum::majority(docket.configuration().voters.len()) };
+    let registry = w.log.registry(m.applied);
+    let one = is_active(Bug::OneVoteExpires);
+    let need = if one { 1 } else { quorum::majority(registry.configuration().voters.len()) };
     let voted = |t: FenceTarget| w.votes.iter().filter(|(_, of, _)| *of == t).count() >= need;
-    docket.watched().next().is_some()
-        || docket.open_sessions().any(|(s, _)| voted(FenceTarget::Session(s)))
+    registry.watched().next().is_some()
+        || registry.open_sessions().any(|(s, _)| voted(FenceTarget::Session(s)))
         || w.log.taken_back.iter().any(|t| voted(*t))
         || (mutant == Some(Mutant::ForgedVote) && !w.votes.is_empty())
 }
@@ -78,7 +78,7 @@ fn is_over(scope: &Scope, w: &World) -> bool {
     let holder = w.held().map(|(s, _)| s);
     (w.log.len() >= scope.max_log || w.is_leaderless())
         && w.members.iter().enumerate().all(|(i, m)| {
-            let view = w.log.docket(m.applied).ticket(TICKET).and_then(|t| t.holder());
+            let view = w.log.registry(m.applied).ticket(TICKET).and_then(|t| t.holder());
             let believes = view.is_some_and(|(s, ..)| m.session() == Some(s));
             m.site.is_none() || m.session() == holder || (!believes && !w.runs(i))
         })
@@ -93,18 +93,18 @@ pub(super) fn leaders<'a>(scope: &'a Scope, w: &'a World) -> impl Iterator<Item 
 }
 
 fn votes(w: &World, m: &Member, i: usize, acts: &mut Vec<Act>) {
-    let docket = w.log.docket(m.applied);
-    if !docket.configuration().is_voter(m.id) {
+    let registry = w.log.registry(m.applied);
+    if !registry.configuration().is_voter(m.id) {
         return;
     }
     let mut ask = |target: FenceTarget, device: bool| {
         if m.promises.vote_on(target).is_none()
-            && m.promises.may_fence(voter(m.clock), target, device, docket)
+            && m.promises.may_fence(voter(m.clock), target, device, registry)
         {
             acts.push(Act::Vote(i, target, device));
         }
     };
-    for (s, _) in docket.open_sessions() {
+    for (s, _) in registry.open_sessions() {
         let target = FenceTarget::Session(s);
         ask(target, false);
         if w.proofs.contains(&s) {

@@ -287,9 +287,9 @@ fn overwritten(before: &Cluster, c: &mut Cluster) {
     let replaced = before.nodes.iter().zip(&c.nodes).any(|(b, n)| {
         let (was, is) = (&b.ledger, &n.ledger);
         !Arc::ptr_eq(b, n)
-            && (1..=was.last_index().0.min(is.last_index().0))
-                .map(LogIndex)
-                .any(|x| was.ballot_at(x).zip(is.ballot_at(x)).is_some_and(|(old, new)| old < new))
+            && (1..=was.last_index().0.min(is.last_index().0)).map(LogIndex).any(|x| {
+                was.raft_term_at(x).zip(is.raft_term_at(x)).is_some_and(|(old, new)| old < new)
+            })
     });
     if replaced {
         c.sign(Sign::Overwritten);

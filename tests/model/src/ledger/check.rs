@@ -18,7 +18,7 @@ const HEAL_ONE_OF: u64 = 97;
 pub struct Checked {
     /// Which.
     pub scope: Scope,
-    /// With which planted bug.
+    /// With which mutant.
     pub mutant: Option<Mutant>,
 }
 

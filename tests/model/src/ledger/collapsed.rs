@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use tierce_ticket::entry::{Entry, Op};
-use tierce_ticket::ids::{Ballot, LogIndex, MemberId};
+use tierce_ticket::ids::{LogIndex, MemberId, RaftTerm};
 use tierce_ticket::ledger::{HardState, LedgerDurable, LedgerMessage};
 
 use super::mail::Mail;
@@ -29,10 +29,10 @@ impl Cluster {
     pub fn founded(entries: &[Entry], members: usize, leader: usize) -> Self {
         let mut finals: Vec<Final> = Vec::new();
         for e in entries {
-            finals.push(Final::after(finals.last(), e, e.ballot));
+            finals.push(Final::after(finals.last(), e, e.raft_term));
         }
         let hard = HardState {
-            ballot: Ballot(1),
+            raft_term: RaftTerm(1),
             voted_for: Some(MemberId(1)),
             commit: LogIndex(entries.len() as u64),
         };
@@ -48,10 +48,10 @@ impl Cluster {
         c
     }
 
-    /// Whether this member leads, and its docket has all that earlier leaders made final.
+    /// Whether this member leads, and its registry has all that earlier leaders made final.
     pub fn in_charge(&self, i: usize) -> bool {
         let l = &self.nodes[i].ledger;
-        self.leads(i) && l.ballot_at(l.commit()) == Some(l.ballot())
+        self.leads(i) && l.raft_term_at(l.commit()) == Some(l.raft_term())
     }
 
     /// Whether something that this leader proposed waits for a majority.

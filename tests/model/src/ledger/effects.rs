@@ -58,20 +58,20 @@ impl Cluster {
         match effect {
             LedgerEffect::Persist(record) => self.node(i).unsynced.push_back(record),
             LedgerEffect::Send { to, message, needs_persist } => {
-                let planted = match message {
-                    LedgerMessage::VoteReply { .. } => Mutant::BallotVoteHeardFirst,
+                let mutants = match message {
+                    LedgerMessage::VoteReply { .. } => Mutant::RaftTermVoteHeardFirst,
                     _ => Mutant::AppendAnsweredFirst,
                 };
                 let n = self.node(i);
-                let waits = needs_persist && mutant != Some(planted);
+                let waits = needs_persist && mutant != Some(mutants);
                 let after = if waits { n.written() } else { 0 };
                 n.held.push_back((after, to, message));
             }
             LedgerEffect::Commit { upto } => self.committed(i, upto),
             LedgerEffect::InstallSnapshot(snapshot) => self.installed(i, &snapshot),
-            LedgerEffect::Led { ballot } => {
+            LedgerEffect::Led { raft_term } => {
                 let (id, past) = (self.nodes[i].id, Arc::make_mut(&mut self.past));
-                if past.leaders.insert(ballot, id).is_some() {
+                if past.leaders.insert(raft_term, id).is_some() {
                     self.broken = Some(Breach::TwoLeaders);
                 } else if past.leaders.len() > 1 {
                     self.sign(Sign::SecondLeader);

@@ -41,12 +41,12 @@ fn good(scope: &Scope) -> Scope {
 
 fn is_well(c: &Cluster) -> bool {
     let newest = c.nodes.iter().filter(|n| n.ledger.leader() == Some(n.id));
-    let Some(leader) = newest.max_by_key(|n| n.ledger.ballot()) else { return false };
+    let Some(leader) = newest.max_by_key(|n| n.ledger.raft_term()) else { return false };
     let last = leader.ledger.last_index();
     let voters = leader.ledger.configuration().0.voter_ids();
     let follows = |id: &MemberId| {
         let l = &c.nodes[id.0 as usize - 1].ledger;
-        l.commit() == last && l.ballot() == leader.ledger.ballot()
+        l.commit() == last && l.raft_term() == leader.ledger.raft_term()
     };
     leader.ledger.commit() == last && voters.iter().all(follows)
 }

@@ -23,22 +23,22 @@ pub struct Mail {
 }
 
 /// Whether a message could still change anything: at the one that it is for, or, by the answer, at
-/// the one that it is from. A ballot that is not durable may be forgotten: the durable one counts.
+/// the one that it is from. A Raft term that is not durable may be forgotten: the durable one counts.
 pub(super) fn is_useful(m: &Mail, from: &Node, to: &Node) -> bool {
-    let (durable, mine) = (to.disk.hard.ballot, to.ledger.ballot());
-    let teaches = from.ledger.ballot() < mine;
-    let (asked, role) = (m.message.ballot(), to.ledger.role());
+    let (durable, mine) = (to.disk.hard.raft_term, to.ledger.raft_term());
+    let teaches = from.ledger.raft_term() < mine;
+    let (asked, role) = (m.message.raft_term(), to.ledger.role());
     match &m.message {
-        LedgerMessage::PreVote { ballot, .. } => {
+        LedgerMessage::PreVote { raft_term, .. } => {
             let asks = from.ledger.role() == LedgerRole::PreCandidate;
-            asks && (from.ledger.ballot().0 + 1 == ballot.0 || teaches)
+            asks && (from.ledger.raft_term().0 + 1 == raft_term.0 || teaches)
         }
-        LedgerMessage::PreVoteReply { ballot, granted } => {
+        LedgerMessage::PreVoteReply { raft_term, granted } => {
             let hears = role == LedgerRole::PreCandidate;
-            hears && if *granted { ballot.0 == mine.0 + 1 } else { *ballot > mine }
+            hears && if *granted { raft_term.0 == mine.0 + 1 } else { *raft_term > mine }
         }
-        LedgerMessage::VoteReply { ballot, granted } => {
-            *ballot > mine || (*granted && asked == mine && role == LedgerRole::Candidate)
+        LedgerMessage::VoteReply { raft_term, granted } => {
+            *raft_term > mine || (*granted && asked == mine && role == LedgerRole::Candidate)
         }
         LedgerMessage::AppendReply { .. } | LedgerMessage::SnapshotReply { .. } => {
             asked > mine || (asked == mine && role == LedgerRole::Leader)
@@ -76,19 +76,23 @@ impl Mail {
         match (&self.message, &old.message) {
             (LedgerMessage::Append(new), LedgerMessage::Append(old)) => {
                 let known = old.prev_index <= new.prev_index && old.commit <= new.commit;
-                old.entries.is_empty() && new.ballot == old.ballot && known
+                old.entries.is_empty() && new.raft_term == old.raft_term && known
             }
             (
-                LedgerMessage::AppendReply { ballot, outcome: AppendOutcome::Matched(new), .. },
                 LedgerMessage::AppendReply {
-                    ballot: b, outcome: AppendOutcome::Matched(old), ..
+                    raft_term, outcome: AppendOutcome::Matched(new), ..
                 },
-            ) => ballot == b && old <= new,
+                LedgerMessage::AppendReply {
+                    raft_term: b,
+                    outcome: AppendOutcome::Matched(old),
+                    ..
+                },
+            ) => raft_term == b && old <= new,
             _ => false,
         }
     }
 
-    /// As the planted bugs want it to arrive.
+    /// As the mutants want it to arrive.
     pub fn arriving(&self, to: &Node, mutant: Option<Mutant>) -> LedgerMessage {
         let mut m = self.message.clone();
         if mutant == Some(Mutant::AnswerPairedWrong)
@@ -104,19 +108,19 @@ impl Mail {
 pub(super) fn digest_of_message(message: &LedgerMessage) -> u64 {
     let mut h = digester();
     std::mem::discriminant(message).hash(&mut h);
-    message.ballot().hash(&mut h);
+    message.raft_term().hash(&mut h);
     match message {
-        LedgerMessage::PreVote { last_index, last_ballot, .. } => {
-            (last_index, last_ballot).hash(&mut h);
+        LedgerMessage::PreVote { last_index, last_raft_term, .. } => {
+            (last_index, last_raft_term).hash(&mut h);
         }
-        LedgerMessage::Vote { last_index, last_ballot, transfer, .. } => {
-            (last_index, last_ballot, transfer).hash(&mut h);
+        LedgerMessage::Vote { last_index, last_raft_term, transfer, .. } => {
+            (last_index, last_raft_term, transfer).hash(&mut h);
         }
         LedgerMessage::PreVoteReply { granted, .. } | LedgerMessage::VoteReply { granted, .. } => {
             granted.hash(&mut h);
         }
         LedgerMessage::Append(a) => {
-            (a.prev_index, a.prev_ballot, a.commit, a.round).hash(&mut h);
+            (a.prev_index, a.prev_raft_term, a.commit, a.round).hash(&mut h);
             a.entries.iter().for_each(|e| digest_of_entry(e, &mut h));
         }
         LedgerMessage::AppendReply { round, outcome, .. } => {
@@ -130,7 +134,7 @@ pub(super) fn digest_of_message(message: &LedgerMessage) -> u64 {
             }
         }
         LedgerMessage::SnapshotPart(p) => {
-            (p.round, p.last_index, p.last_ballot, p.offset, &p.bytes).hash(&mut h);
+            (p.round, p.last_index, p.last_raft_term, p.offset, &p.bytes).hash(&mut h);
         }
         LedgerMessage::SnapshotReply { round, last_index, offset, .. } => {
             (round, last_index, offset).hash(&mut h);
@@ -141,7 +145,7 @@ pub(super) fn digest_of_message(message: &LedgerMessage) -> u64 {
 }
 
 pub(super) fn digest_of_entry(entry: &Entry, h: &mut impl Hasher) {
-    (entry.index, entry.ballot, entry.wall_ms).hash(h);
+    (entry.index, entry.raft_term, entry.wall_ms).hash(h);
     match &entry.payload {
         Payload::Noop => 0_u8.hash(h),
         Payload::Configuration(c) => c.voters.keys().for_each(|v| v.hash(h)),

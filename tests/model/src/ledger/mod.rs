@@ -3,7 +3,7 @@
 //!
 //! What is explored: every order of every action in [`action`], within the budgets of each
 //! [`scope`]. What holds in all states: what is final stays final and is the same everywhere, across
-//! crashes; one leader in a ballot, and it has all that earlier ballots made final; no read is older
+//! crashes; one leader in a Raft term, and it has all that earlier Raft terms made final; no read is older
 //! than its question; nothing that a journal holds fails to replay; no alarm; and what
 //! `Ledger::invariants` asserts.
 //!
@@ -14,7 +14,7 @@
 //! - that the shortest silence has passed matters to a voter only when it is asked for its vote: it
 //!   passes then, or not (`Deliver`, `quiet`);
 //! - messages are a set: a second copy is a message that arrives twice, which has a budget;
-//! - one that can have no effect any more, by ballots and roles, is dropped; one whose arrival would
+//! - one that can have no effect any more, by Raft terms and roles, is dropped; one whose arrival would
 //!   change nothing at this moment does not arrive: all that can happen without it can happen with it;
 //! - a crash and the start after it are one step: one that is down is one that nothing reaches;
 //! - in some scopes records are durable at once (nobody crashes there: slow writes are slow

@@ -108,7 +108,7 @@ impl Node {
         if !records.into_iter().all(|r| land_on(&mut disk, r.clone())) || disk.check().is_err() {
             return None;
         }
-        if mutant == Some(Mutant::BallotVoteForgotten) {
+        if mutant == Some(Mutant::RaftTermVoteForgotten) {
             Arc::make_mut(&mut disk).hard.voted_for = None;
         }
         Some(Self::new(self.id, self.clock, disk))
@@ -128,9 +128,9 @@ impl Node {
         if !self.unsynced.is_empty() {
             // With all records durable the disk says what the ledger says.
             let hard = self.disk.hard;
-            (hard.ballot, hard.voted_for, hard.commit).hash(&mut h);
+            (hard.raft_term, hard.voted_for, hard.commit).hash(&mut h);
             self.disk.snapshot.as_ref().map(|s| s.last_index).hash(&mut h);
-            self.disk.entries.iter().for_each(|e| (e.index, e.ballot, e.wall_ms).hash(&mut h));
+            self.disk.entries.iter().for_each(|e| (e.index, e.raft_term, e.wall_ms).hash(&mut h));
         }
         // A fresh journal has no tail before the snapshot: what a restart will have kept.
         self.disk.entries.first().map(|e| e.index).hash(&mut h);
@@ -161,12 +161,12 @@ fn land_on(disk: &mut Arc<LedgerDurable>, record: LedgerRecord) -> bool {
 
 fn digest_of_record(record: &LedgerRecord, h: &mut impl Hasher) {
     match record {
-        LedgerRecord::HardState(s) => (0_u8, s.ballot, s.voted_for, s.commit).hash(h),
+        LedgerRecord::HardState(s) => (0_u8, s.raft_term, s.voted_for, s.commit).hash(h),
         LedgerRecord::Entries(all) => {
             for e in all {
-                (1_u8, e.index, e.ballot, e.wall_ms).hash(h);
+                (1_u8, e.index, e.raft_term, e.wall_ms).hash(h);
             }
         }
-        LedgerRecord::Snapshot(s) => (2_u8, s.last_index, s.last_ballot).hash(h),
+        LedgerRecord::Snapshot(s) => (2_u8, s.last_index, s.last_raft_term).hash(h),
     }
 }

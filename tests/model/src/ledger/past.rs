@@ -5,7 +5,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use tierce_ticket::entry::Entry;
-use tierce_ticket::ids::{Ballot, LogIndex, MemberId};
+use tierce_ticket::ids::{LogIndex, MemberId, RaftTerm};
 use tierce_ticket::ledger::Snapshot;
 
 use crate::digest::digester;
@@ -77,8 +77,8 @@ impl Breach {
     pub fn words(self) -> &'static str {
         match self {
             Breach::History => "HIST: what is final is final, and the same everywhere",
-            Breach::TwoLeaders => "BALLOT: at most one leader in each",
-            Breach::Incomplete => "COMPLETE: a leader has all that earlier ballots made final",
+            Breach::TwoLeaders => "ONE LEADER: at most one leader in each",
+            Breach::Incomplete => "COMPLETE: a leader has all that earlier Raft terms made final",
             Breach::Backward => "FORWARD: no commit index falls within a life",
             Breach::OldRead => "READ: none is answered from before what was final when asked",
             Breach::Alarm => "ALARM: none is raised",
@@ -92,19 +92,19 @@ impl Breach {
 pub struct Final {
     /// The entry.
     pub entry: Entry,
-    /// In which ballot it became final.
-    pub ballot: Ballot,
+    /// In which Raft term it became final.
+    pub raft_term: RaftTerm,
     /// Stands for it and all before it.
     pub prefix: u64,
 }
 
 impl Final {
-    /// The next after these, final in this ballot.
-    pub fn after(last: Option<&Final>, entry: &Entry, ballot: Ballot) -> Self {
+    /// The next after these, final in this Raft term.
+    pub fn after(last: Option<&Final>, entry: &Entry, raft_term: RaftTerm) -> Self {
         let mut h = digester();
         last.map(|f| f.prefix).hash(&mut h);
         digest_of_entry(entry, &mut h);
-        Self { entry: entry.clone(), ballot, prefix: h.finish() }
+        Self { entry: entry.clone(), raft_term, prefix: h.finish() }
     }
     /// The state that everything up to here adds up to: two bytes, so that it goes in two parts.
     pub fn state(&self) -> Vec<u8> {
@@ -118,7 +118,7 @@ pub struct Past {
     /// All that is final, from entry 1.
     pub finals: Vec<Final>,
     /// Who led when.
-    pub leaders: BTreeMap<Ballot, MemberId>,
+    pub leaders: BTreeMap<RaftTerm, MemberId>,
     /// Reads that wait: what was final when each was asked.
     pub reads: BTreeMap<u64, LogIndex>,
 }
@@ -139,7 +139,7 @@ impl Cluster {
             match past.finals.get(index as usize - 1) {
                 Some(f) if f.entry == *entry => {}
                 None if past.finals.len() as u64 + 1 == index => {
-                    let next = Final::after(past.finals.last(), entry, n.ledger.ballot());
+                    let next = Final::after(past.finals.last(), entry, n.ledger.raft_term());
                     past.finals.push(next);
                 }
                 _ => {
@@ -154,8 +154,9 @@ impl Cluster {
     pub(super) fn installed(&mut self, i: usize, snapshot: &Snapshot) {
         let index = snapshot.last_index;
         let known = self.past.finals.get(index.0 as usize - 1);
-        let same = known
-            .is_some_and(|f| f.entry.ballot == snapshot.last_ballot && f.state() == snapshot.state);
+        let same = known.is_some_and(|f| {
+            f.entry.raft_term == snapshot.last_raft_term && f.state() == snapshot.state
+        });
         if !same {
             self.broken = Some(Breach::History);
         }
@@ -174,9 +175,9 @@ impl Cluster {
         for i in &leading {
             let l = &self.nodes[*i].ledger;
             let lacks = |f: &&Final| {
-                let here = l.ballot_at(f.entry.index);
+                let here = l.raft_term_at(f.entry.index);
                 let compacted = l.snapshot().is_some_and(|s| s.last_index >= f.entry.index);
-                f.ballot < l.ballot() && !compacted && here != Some(f.entry.ballot)
+                f.raft_term < l.raft_term() && !compacted && here != Some(f.entry.raft_term)
             };
             if self.past.finals.iter().any(|f| lacks(&f)) {
                 self.broken.get_or_insert(Breach::Incomplete);

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use tierce_ticket::configuration::{Configuration, MemberInfo, Role};
 use tierce_ticket::entry::{Entry, Payload};
-use tierce_ticket::ids::{Ballot, ClusterId, ConfigIndex, Generation, LogIndex, MemberId, StoreId};
+use tierce_ticket::ids::{
+    ClusterId, ConfigIndex, Generation, LogIndex, MemberId, RaftTerm, StoreId,
+};
 use tierce_ticket::ledger::{HardState, LedgerDurable, Snapshot};
 use tierce_ticket::timing::Profile;
 
@@ -265,14 +267,14 @@ impl Scope {
     /// The state to begin with.
     pub fn begin(&self) -> Cluster {
         let durable = LedgerDurable::founding(Self::founding(), 0);
-        let entry = |index, ballot| Entry {
+        let entry = |index, raft_term| Entry {
             index: LogIndex(index),
-            ballot: Ballot(ballot),
+            raft_term: RaftTerm(raft_term),
             wall_ms: 0,
             payload: Payload::Noop,
         };
-        let hard = |ballot, vote, commit| HardState {
-            ballot: Ballot(ballot),
+        let hard = |raft_term, vote, commit| HardState {
+            raft_term: RaftTerm(raft_term),
             voted_for: Some(MemberId(vote)),
             commit: LogIndex(commit),
         };
@@ -299,13 +301,13 @@ impl Scope {
             }
         };
         let finals: Vec<Final> = durable.entries.iter().chain(&all).fold(Vec::new(), |mut f, e| {
-            f.push(Final::after(f.last(), e, e.ballot));
+            f.push(Final::after(f.last(), e, e.raft_term));
             f
         });
         if let (Beginning::Behind, Some(last)) = (self.begins, finals.last()) {
             let snapshot = Snapshot {
                 last_index: LogIndex(4),
-                last_ballot: Ballot(3),
+                last_raft_term: RaftTerm(3),
                 configuration: Self::founding(),
                 config_index: ConfigIndex(1),
                 state: last.state(),
@@ -316,8 +318,8 @@ impl Scope {
         }
         disks.extend((0..self.spare).map(|_| LedgerDurable::default()));
         let mut c = Cluster::new(disks, finals);
-        for (ballot, leader) in all.iter().map(|e| (e.ballot, MemberId(1))) {
-            Arc::make_mut(&mut c.past).leaders.insert(ballot, leader);
+        for (raft_term, leader) in all.iter().map(|e| (e.raft_term, MemberId(1))) {
+            Arc::make_mut(&mut c.past).leaders.insert(raft_term, leader);
         }
         if self.begins == Beginning::Led {
             c = super::heal::led_by_first(self, c);

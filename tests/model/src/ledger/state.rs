@@ -89,7 +89,7 @@ impl Cluster {
             n.digest().hash(&mut h);
         }
         self.net.iter().fold(0_u64, |s, m| s.wrapping_add(m.digest)).hash(&mut h);
-        self.past.finals.iter().for_each(|f| (f.prefix, f.ballot).hash(&mut h));
+        self.past.finals.iter().for_each(|f| (f.prefix, f.raft_term).hash(&mut h));
         (&self.past.leaders, &self.past.reads).hash(&mut h);
         (self.budget, self.changes, self.broken).hash(&mut h);
         h.finish()

@@ -8,7 +8,7 @@ use tierce_ticket::ledger::LedgerRole;
 use super::action::Act;
 use super::state::Cluster;
 
-/// One state in one line: role, ballot, log with its ballots, commit index, records not durable.
+/// One state in one line: role, Raft term, log with its Raft terms, commit index, records not durable.
 pub fn picture(c: &Cluster) -> String {
     let mut s = String::new();
     for n in &c.nodes {
@@ -19,12 +19,12 @@ pub fn picture(c: &Cluster) -> String {
             LedgerRole::Candidate => "campaigns",
             LedgerRole::Leader => "LEADS",
         };
-        let _ = write!(s, "{}{{{role} b{} ", n.id, l.ballot());
+        let _ = write!(s, "{}{{{role} b{} ", n.id, l.raft_term());
         if let Some(snapshot) = l.snapshot() {
             let _ = write!(s, "[..{}] ", snapshot.last_index);
         }
         for e in l.entries_between(LogIndex(2), l.last_index()) {
-            let _ = write!(s, "{}@{} ", e.index, e.ballot);
+            let _ = write!(s, "{}@{} ", e.index, e.raft_term);
         }
         let _ = write!(s, "c{}", l.commit());
         if !n.unsynced.is_empty() {

@@ -1,4 +1,4 @@
-//! The witness's door to the network: a datagram in, one out that says who answered, under which
+//! The witness's network service: a datagram in, one out that says who answered, under which
 //! term, and when by the rig's one clock.
 //!
 //! The moment is the answerer's own. So whether two sites answered at once does not depend on which
@@ -6,7 +6,7 @@
 //!
 //! The same over HTTP, at the same port: a page of JSON that says it for browsers and people.
 //!
-//! The address need not be on the machine yet: whoever opens the service's doors adds it later.
+//! The address need not be on the machine yet: whoever opens the service's endpoint adds it later.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};

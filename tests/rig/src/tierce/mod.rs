@@ -7,7 +7,7 @@
 
 mod ask;
 mod file;
-mod told;
+mod log_lines;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 pub use ask::ask_at;
 pub use file::{Lease, Options};
-pub use told::{Actions, Grants};
+pub use log_lines::{Actions, Grants};
 
 use crate::build::{INSTALLED, Programs};
 use crate::clock::Mono;
@@ -383,7 +383,7 @@ impl Cluster {
     /// tell.
     pub fn versions(&self) -> BTreeMap<String, usize> {
         let mut found = BTreeMap::new();
-        for version in (0..3).flat_map(|m| told::versions(&self.log(m))) {
+        for version in (0..3).flat_map(|m| log_lines::versions(&self.log(m))) {
             *found.entry(version).or_default() += 1;
         }
         found
@@ -391,7 +391,7 @@ impl Cluster {
 
     /// How often each member was stopped by its full disk, as it tells itself.
     pub fn full_disks(&self) -> [usize; 3] {
-        [0, 1, 2].map(|m| told::full_disks(&self.log(m)))
+        [0, 1, 2].map(|m| log_lines::full_disks(&self.log(m)))
     }
 
     /// Grants to a site that its own daemon notes from now on.

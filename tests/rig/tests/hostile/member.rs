@@ -16,7 +16,7 @@ use tierce_ticket::configuration;
 use tierce_ticket::durable::{Age, Record};
 use tierce_ticket::entry::{Entry, Op, Payload};
 use tierce_ticket::ids::{
-    Ballot, ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, StoreId,
+    ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, RaftTerm, StoreId,
 };
 use tierce_ticket::ledger::{Append, LedgerMessage, Round};
 use tierce_ticket::message::{Envelope, Hello, Message};
@@ -125,18 +125,18 @@ impl Hostile {
 
     /// Claims the lead and commits `ops` behind the entry `last`.
     pub(super) fn decide(&self, from: MemberId, last: LogIndex, ops: &[Op]) {
-        let ballots =
+        let raft_terms =
             self.heard.lock().unwrap().iter().fold(0, |most, (_, message)| match message {
-                Message::Ledger(message) => most.max(message.ballot().0),
+                Message::Ledger(message) => most.max(message.raft_term().0),
                 _ => most,
             });
-        let (ballot, index) = (Ballot(ballots + 10), last.next());
-        // It tries each ballot that the last entry can have.
-        for prev_ballot in (0..ballot.0).map(Ballot) {
+        let (raft_term, index) = (RaftTerm(raft_terms + 10), last.next());
+        // It tries each Raft term that the last entry can have.
+        for prev_raft_term in (0..raft_term.0).map(RaftTerm) {
             let payload = Payload::Batch(ops.to_vec());
-            let entries = vec![Entry { index, ballot, wall_ms: 0, payload }];
+            let entries = vec![Entry { index, raft_term, wall_ms: 0, payload }];
             let (prev_index, commit, round) = (last, index, Round(1));
-            let append = Append { ballot, prev_index, prev_ballot, entries, commit, round };
+            let append = Append { raft_term, prev_index, prev_raft_term, entries, commit, round };
             self.send(from, &Message::Ledger(LedgerMessage::Append(append)));
         }
     }

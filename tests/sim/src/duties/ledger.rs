@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tierce_ticket::configuration::{Configuration, MemberInfo, Role};
 use tierce_ticket::entry::{Entry, Payload};
-use tierce_ticket::ids::{Ballot, ClusterId, Generation, LogIndex, MemberId, StoreId};
+use tierce_ticket::ids::{ClusterId, Generation, LogIndex, MemberId, RaftTerm, StoreId};
 use tierce_ticket::ledger::{
     Append, AppendOutcome, Ledger, LedgerDurable, LedgerEffect, LedgerMessage, LedgerRole,
     LedgerSettings, Round,
@@ -58,13 +58,13 @@ impl Alone {
     }
 
     fn matched(&mut self, index: u64) {
-        let (ballot, round) = (Ballot(2), Round(0));
+        let (raft_term, round) = (RaftTerm(2), Round(0));
         let outcome = AppendOutcome::Matched(LogIndex(index));
-        self.hears(402, 3, LedgerMessage::AppendReply { ballot, round, outcome });
+        self.hears(402, 3, LedgerMessage::AppendReply { raft_term, round, outcome });
     }
 }
 
-/// Member 1 of three, with entries 2 and 3 of ballot 1 that member 2 sent; all else it hears from
+/// Member 1 of three, with entries 2 and 3 of Raft term 1 that member 2 sent; all else it hears from
 /// whoever tells the story.
 fn follower() -> Alone {
     let settings = LedgerSettings {
@@ -80,14 +80,14 @@ fn follower() -> Alone {
     let mut member = Alone { ledger, written: 0 };
     let entry = |index| Entry {
         index: LogIndex(index),
-        ballot: Ballot(1),
+        raft_term: RaftTerm(1),
         wall_ms: 0,
         payload: Payload::Noop,
     };
     let append = Append {
-        ballot: Ballot(1),
+        raft_term: RaftTerm(1),
         prev_index: LogIndex(1),
-        prev_ballot: Ballot(0),
+        prev_raft_term: RaftTerm(0),
         entries: vec![entry(2), entry(3)],
         commit: LogIndex(1),
         round: Round(0),
@@ -97,27 +97,27 @@ fn follower() -> Alone {
     member
 }
 
-/// The same as leader of ballot 2, elected by member 3.
+/// The same as leader of Raft term 2, elected by member 3.
 fn leader() -> Alone {
     let mut member = follower();
     member.ledger.tick(at(400));
-    let ballot = Ballot(2);
-    member.hears(400, 3, LedgerMessage::PreVoteReply { ballot, granted: true });
+    let raft_term = RaftTerm(2);
+    member.hears(400, 3, LedgerMessage::PreVoteReply { raft_term, granted: true });
     member.sync(400);
-    member.hears(400, 3, LedgerMessage::VoteReply { ballot, granted: true });
+    member.hears(400, 3, LedgerMessage::VoteReply { raft_term, granted: true });
     let (role, last) = (member.ledger.role(), member.ledger.last_index());
     assert_eq!((role, last), (LedgerRole::Leader, LogIndex(4)));
     member.sync(401);
     member
 }
 
-/// Ongaro 2014, figure 3.7: a majority has entry 3, which is of an older ballot. Another leader might
-/// still overwrite it, until an entry of this ballot is there, too.
-pub(super) fn older_ballot() {
+/// Ongaro 2014, figure 3.7: a majority has entry 3, which is of an older Raft term. Another leader might
+/// still overwrite it, until an entry of this Raft term is there, too.
+pub(super) fn older_raft_term() {
     let mut member = leader();
     member.matched(3);
     let commit = member.ledger.commit();
-    assert_eq!(commit, LogIndex(1), "an entry of an older ballot is not final by count");
+    assert_eq!(commit, LogIndex(1), "an entry of an older Raft term is not final by count");
     member.matched(4);
     assert_eq!(member.ledger.commit(), LogIndex(4));
 }

@@ -1,6 +1,6 @@
 //! What each of some rules is there for, as a story of its own: those whose breach shows in one
 //! situation that chance brings about rarely, or shows as a service that stands still and not as
-//! two that run. Each panics when it does not come out as it must; the planted bugs of
+//! two that run. Each panics when it does not come out as it must; the mutants of
 //! `tests/mutants` have to make it.
 
 mod ledger;
@@ -10,13 +10,13 @@ mod trust;
 use tierce_ticket::command::Command;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::delegation::{Delegated, Remaining};
-use tierce_ticket::docket::Docket;
 use tierce_ticket::durable::Age;
 use tierce_ticket::entry::{FenceTarget, Mode};
 use tierce_ticket::ids::{SessionId, StoreId, Term, TicketId};
 use tierce_ticket::limits;
 use tierce_ticket::member::{Alarm, Effect, Input, Member, Standing};
 use tierce_ticket::message::{Envelope, Message};
+use tierce_ticket::registry::Registry;
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::{Profile, Timing};
 
@@ -43,9 +43,9 @@ pub const ALL: &[Duty] = &[
     Duty { name: "a larger T is durable before it is promised", rule: "R1", tell: larger_t },
     Duty { name: "a vote that was heard outlives its voter", rule: "R2", tell: vote_outlives },
     Duty {
-        name: "a restarted voter knows the docket of its vote",
+        name: "a restarted voter knows the registry of its vote",
         rule: "R3",
-        tell: docket_of_vote,
+        tell: registry_of_vote,
     },
     Duty { name: "what was taken back is named for good", rule: "R3", tell: taken_unseen },
     Duty { name: "a session from which much was taken ends", rule: "R3", tell: much_taken },
@@ -57,7 +57,11 @@ pub const ALL: &[Duty] = &[
     Duty { name: "a failed write ends the member", rule: "R6", tell: failed_write },
     Duty { name: "a leader that hears nobody steps down", rule: "R7", tell: deaf_leader },
     Duty { name: "one that comes back unseats nobody", rule: "R7", tell: comes_back },
-    Duty { name: "an older entry is not final by count", rule: "R7", tell: ledger::older_ballot },
+    Duty {
+        name: "an older entry is not final by count",
+        rule: "R7",
+        tell: ledger::older_raft_term,
+    },
     Duty { name: "a second change waits for the first", rule: "R11", tell: ledger::second_change },
     Duty { name: "all founders found", rule: "R7", tell: founding },
     Duty { name: "the death of a site is one batch", rule: "R10", tell: one_batch },
@@ -147,14 +151,14 @@ fn never_final() {
 
 /// A session is superseded, and the new one fenced. A voter of that restarts alone: it must not take
 /// the old session for open again, which it never voted on.
-fn docket_of_vote() {
+fn registry_of_vote() {
     let mut w = World::with_ticket(23, 2, 1, Mode::Manual);
     let session = |w: &World, i: usize| {
-        let docket = w.nodes[i].member.as_ref().and_then(Member::docket);
-        docket.and_then(|d| d.session_of(&name("a")))
+        let registry = w.nodes[i].member.as_ref().and_then(Member::registry);
+        registry.and_then(|d| d.session_of(&name("a")))
     };
     let applied =
-        |w: &World| w.nodes[2].member.as_ref().and_then(Member::docket).map(Docket::applied);
+        |w: &World| w.nodes[2].member.as_ref().and_then(Member::registry).map(Registry::applied);
     let old = session(&w, 2).expect("a has a session");
     w.crash(0);
     w.start(0);
@@ -203,9 +207,9 @@ fn take_back_unseen(w: &mut World) {
 fn much_taken() {
     let mut w = World::with_ticket(31, 2, 1, Mode::Manual);
     let session = |w: &World| {
-        let docket = w.nodes[1].member.as_ref().and_then(Member::docket)?;
-        let id = docket.session_of(&name("a"))?;
-        Some((id, docket.session(id)?.taken.len()))
+        let registry = w.nodes[1].member.as_ref().and_then(Member::registry)?;
+        let id = registry.session_of(&name("a"))?;
+        Some((id, registry.session(id)?.taken.len()))
     };
     let first = session(&w).expect("a has a session").0;
     for n in 1..=limits::MAX_TAKEN {
@@ -390,27 +394,27 @@ fn comes_back() {
     let mut w = World::with_ticket(8, 3, 2, Mode::Auto);
     w.run_for(1_000);
     let leader = w.leader().expect("somebody leads");
-    let ballot = |w: &World| {
+    let raft_term = |w: &World| {
         let ledger = w.nodes[leader].member.as_ref().and_then(Member::ledger);
-        ledger.map(tierce_ticket::ledger::Ledger::ballot)
+        ledger.map(tierce_ticket::ledger::Ledger::raft_term)
     };
-    let before = ballot(&w);
+    let before = raft_term(&w);
     let alone = (0..w.nodes.len()).rev().find(|i| *i != leader).expect("others are there");
     w.cut_off(alone);
     w.run_for(5_000);
     w.heal();
     w.run_for(2_000);
-    assert_eq!((w.leader(), ballot(&w)), (Some(leader), before), "{}", tail(&w.log));
+    assert_eq!((w.leader(), raft_term(&w)), (Some(leader), before), "{}", tail(&w.log));
 }
 
 fn founding() {
     let mut w = World::new(1, 2, 1);
     w.crash(2);
     w.run_for(3_000);
-    assert!(w.nodes.iter().all(|n| n.member.as_ref().is_none_or(|m| m.docket().is_none())));
+    assert!(w.nodes.iter().all(|n| n.member.as_ref().is_none_or(|m| m.registry().is_none())));
     w.start(2);
     // All have said hello, the founding configuration is on its way: one of them is gone again.
-    let found = |w: &World| w.nodes[0].member.as_ref().is_some_and(|m| m.docket().is_some());
+    let found = |w: &World| w.nodes[0].member.as_ref().is_some_and(|m| m.registry().is_some());
     assert!(w.run_until(5_000, found), "{}", tail(&w.log));
     w.crash(2);
     w.run_for(3_000);
@@ -432,12 +436,12 @@ fn one_batch() {
     let last = TicketId(301);
     assert!(w.run_until(3_000, |w| w.runs_at(last) == Some("a")), "{}", tail(&w.log));
     w.run_for(500);
-    let docket = |w: &World| w.nodes[1].member.as_ref().and_then(Member::docket).cloned();
-    let before = docket(&w).expect("it takes part");
+    let registry = |w: &World| w.nodes[1].member.as_ref().and_then(Member::registry).cloned();
+    let before = registry(&w).expect("it takes part");
     let session = before.session_of(&name("a")).expect("a has a session");
     w.power_off(0);
     let expired = |w: &World| {
-        let d = docket(w).expect("it takes part");
+        let d = registry(w).expect("it takes part");
         let ended = d.open_sessions().all(|(id, _)| id != session);
         ended.then_some(d)
     };

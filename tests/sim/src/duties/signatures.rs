@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use tierce_ticket::configuration::Role;
-use tierce_ticket::docket::{Docket, Event};
 use tierce_ticket::entry::{Entry, FenceTarget, FenceVote, Mode, Op, Payload, Proof};
-use tierce_ticket::ids::{Ballot, Incarnation, LogIndex, MemberId, SessionId, StoreId};
+use tierce_ticket::ids::{Incarnation, LogIndex, MemberId, RaftTerm, SessionId, StoreId};
 use tierce_ticket::ledger::{LedgerMessage, Round, SnapshotPart};
 use tierce_ticket::member::{Alarm, Input, Member, Standing};
 use tierce_ticket::message::Message;
+use tierce_ticket::registry::{Event, Registry};
 use tierce_ticket::signature::{MemberKey, Scheme as _, Simulated, Statement};
 use tierce_wire::Version;
 
@@ -32,45 +32,49 @@ fn member(w: &World, i: usize) -> &Member {
     w.nodes[i].member.as_ref().expect("it runs")
 }
 
-/// The cluster, a copy of its docket, and the session of a.
-fn cluster() -> (World, Docket, SessionId) {
+/// The cluster, a copy of its registry, and the session of a.
+fn cluster() -> (World, Registry, SessionId) {
     let mut w = World::with_ticket(65, 2, 1, Mode::Auto);
     let_the_arbitrator_lead(&mut w);
-    let docket = member(&w, 0).docket().expect("it is formed").clone();
-    let session = docket.session_of(&name("a")).expect("it has one");
-    (w, docket, session)
+    let registry = member(&w, 0).registry().expect("it is formed").clone();
+    let session = registry.session_of(&name("a")).expect("it has one");
+    (w, registry, session)
 }
 
 /// The first event of the next entry.
-fn enter(docket: &mut Docket, payload: Payload) -> Event {
-    let entry = Entry { index: docket.applied().next(), ballot: Ballot(9), wall_ms: 1, payload };
-    docket.apply_signed(&entry, &Simulated(StoreId::default())).remove(0)
+fn enter(registry: &mut Registry, payload: Payload) -> Event {
+    let entry =
+        Entry { index: registry.applied().next(), raft_term: RaftTerm(9), wall_ms: 1, payload };
+    registry.apply_signed(&entry, &Simulated(StoreId::default())).remove(0)
 }
 
 /// Applies the operations and asserts what the first one did.
 macro_rules! gives {
-    ($docket:expr, [$($op:expr),+], $event:pat) => {
-        let event = enter(&mut $docket, Payload::Batch(vec![$($op.clone()),+]));
+    ($registry:expr, [$($op:expr),+], $event:pat) => {
+        let event = enter(&mut $registry, Payload::Batch(vec![$($op.clone()),+]));
         assert!(matches!(event, $event), "R21: {event:?}");
     };
 }
 
 pub(super) fn forged() {
-    let (mut w, docket, _) = cluster();
+    let (mut w, registry, _) = cluster();
     for (n, ops) in w.forgeries(2, WEB).expect("a holds it").into_iter().enumerate() {
         assert!(w.forge(2, ops.clone()));
         w.run_for(300);
         for site in [0, 1] {
             let alarms = w.nodes[site].alarms.iter().filter(|a| matches!(a, Alarm::Forged { .. }));
             assert!(alarms.count() > n, "R21: no alarm for {ops:?}");
-            assert_eq!(member(&w, site).docket().and_then(|d| d.ticket(WEB)), docket.ticket(WEB));
+            assert_eq!(
+                member(&w, site).registry().and_then(|d| d.ticket(WEB)),
+                registry.ticket(WEB)
+            );
         }
     }
     assert_eq!(w.runs_at(WEB), Some("a"), "{}", tail(&w.log));
 }
 
 pub(super) fn power_off() {
-    let (mut w, mut docket, session) = cluster();
+    let (mut w, mut registry, session) = cluster();
     let (target, proof) = (FenceTarget::Session(session), Proof::Fenced);
     let down = Statement::Down { session, proof };
     send(&mut w, 2, Y, &Message::FenceRequest { target, device_proof: true });
@@ -87,67 +91,67 @@ pub(super) fn power_off() {
     let (of_b, of_y) =
         (w.signed(1, B, Statement::Vote(lapsed)), w.signed(2, Y, Statement::Vote(own)));
     let expire = |basis| Op::Expire { session, votes: vec![FenceVote { basis, ..lapsed }, own] };
-    gives!(docket, [expire(proof), of_b, of_y], Event::Forged { .. });
+    gives!(registry, [expire(proof), of_b, of_y], Event::Forged { .. });
     gives!(
-        docket,
+        registry,
         [expire(Proof::Lapsed), of_b, of_y],
         Event::SessionExpired { proof: Proof::Lapsed, .. }
     );
     let confirm = |proof| Op::ConfirmDown { session, proof, note: String::new() };
     let (of_b, of_y) = (w.signed(1, B, down.clone()), w.signed(2, Y, down));
-    gives!(docket, [confirm(proof), of_y], Event::Forged { .. });
-    gives!(docket, [confirm(Proof::Operator), of_b], Event::Forged { .. });
-    gives!(docket, [confirm(proof), of_b], Event::ProofImproved { .. });
+    gives!(registry, [confirm(proof), of_y], Event::Forged { .. });
+    gives!(registry, [confirm(Proof::Operator), of_b], Event::Forged { .. });
+    gives!(registry, [confirm(proof), of_b], Event::ProofImproved { .. });
 }
 
 pub(super) fn replayed() {
-    let (w, mut docket, session) = cluster();
-    let term = |d: &Docket| d.ticket(WEB).expect("it exists").last_term;
-    let release = |d: &Docket| Op::Release { ticket: WEB, session, term: term(d) };
+    let (w, mut registry, session) = cluster();
+    let term = |d: &Registry| d.ticket(WEB).expect("it exists").last_term;
+    let release = |d: &Registry| Op::Release { ticket: WEB, session, term: term(d) };
     let signed =
-        w.signed(0, A, Statement::Release { session, tickets: vec![(WEB, term(&docket))] });
-    let first = release(&docket);
-    gives!(docket, [first, signed], Event::Released { .. });
+        w.signed(0, A, Statement::Release { session, tickets: vec![(WEB, term(&registry))] });
+    let first = release(&registry);
+    gives!(registry, [first, signed], Event::Released { .. });
     gives!(
-        docket,
+        registry,
         [Op::Grant { ticket: WEB, to: session, automatic: false }],
         Event::Granted { .. }
     );
-    let second = release(&docket);
-    gives!(docket, [first, signed], Event::Skipped { .. });
-    gives!(docket, [second, signed], Event::Forged { .. });
+    let second = release(&registry);
+    gives!(registry, [first, signed], Event::Skipped { .. });
+    gives!(registry, [second, signed], Event::Forged { .. });
 
-    let (incarnation, after) = (Incarnation([7; 16]), docket.last_opened_by(A));
+    let (incarnation, after) = (Incarnation([7; 16]), registry.last_opened_by(A));
     let open = Op::OpenSession { site: name("a"), incarnation, supersedes: None };
     let signed = w.signed(0, A, Statement::Open { incarnation, supersedes: None, after });
-    gives!(docket, [open, signed], Event::SessionOpened { .. });
-    let session = SessionId(docket.applied().0);
+    gives!(registry, [open, signed], Event::SessionOpened { .. });
+    let session = SessionId(registry.applied().0);
     let closed = w.signed(0, A, Statement::Close(session));
-    gives!(docket, [Op::CloseSession { session }, closed], Event::SessionClosed { .. });
-    gives!(docket, [open, signed], Event::Skipped { .. });
+    gives!(registry, [Op::CloseSession { session }, closed], Event::SessionClosed { .. });
+    gives!(registry, [open, signed], Event::Skipped { .. });
 }
 
 /// The leader admits a new member under the name of a, with its own key.
 pub(super) fn namesake() {
-    let (w, mut docket, session) = cluster();
-    let mut next = docket.configuration().clone();
+    let (w, mut registry, session) = cluster();
+    let mut next = registry.configuration().clone();
     let (new, info) = (next.next_member, next.voters.remove(&A).expect("it votes"));
     next.voters.insert(new, info);
     next.next_member = MemberId(new.0 + 1);
-    enter(&mut docket, Payload::Configuration(Box::new(next)));
+    enter(&mut registry, Payload::Configuration(Box::new(next)));
     let key = Simulated(w.nodes[2].disk.store).public_key();
     let key = MemberKey { member: new, name: name("a"), role: Role::Site, key };
     let (add, vouch) = (Op::AddKey(key.clone()), Statement::Vouch(key));
-    gives!(docket, [add, w.signed(2, Y, vouch.clone())], Event::Forged { .. });
+    gives!(registry, [add, w.signed(2, Y, vouch.clone())], Event::Forged { .. });
     // Even with the help of b, the new member does not get what the old one holds.
-    gives!(docket, [add, w.signed(1, B, vouch)], Event::KeyAdded { .. });
-    let term = docket.ticket(WEB).expect("it exists").last_term;
+    gives!(registry, [add, w.signed(1, B, vouch)], Event::KeyAdded { .. });
+    let term = registry.ticket(WEB).expect("it exists").last_term;
     let signed = w.signed(2, new, Statement::Release { session, tickets: vec![(WEB, term)] });
-    gives!(docket, [Op::Release { ticket: WEB, session, term }, signed], Event::Forged { .. });
+    gives!(registry, [Op::Release { ticket: WEB, session, term }, signed], Event::Forged { .. });
     let (incarnation, supersedes) = (Incarnation([7; 16]), Some(session));
     let open = Op::OpenSession { site: name("a"), incarnation, supersedes };
     let signed = w.signed(2, new, Statement::Open { incarnation, supersedes, after: None });
-    gives!(docket, [open, signed], Event::Skipped { .. });
+    gives!(registry, [open, signed], Event::Skipped { .. });
 }
 
 /// The leader lies when signatures begin: it enters its own key for everybody.
@@ -170,21 +174,22 @@ pub(super) fn wrong_key() {
 }
 
 pub(super) fn snapshot() {
-    let (mut w, docket, _) = cluster();
+    let (mut w, registry, _) = cluster();
     w.leader_lies = true;
-    let configuration = docket.configuration().clone();
-    let (mut keyless, last_index) = (Docket::new(configuration.clone()), LogIndex(100));
+    let configuration = registry.configuration().clone();
+    let (mut keyless, last_index) = (Registry::new(configuration.clone()), LogIndex(100));
     while keyless.applied() < last_index {
         enter(&mut keyless, Payload::Batch(vec![Op::Resume { ticket: WEB }]));
     }
-    let (bytes, ballot) = (keyless.to_bytes(), member(&w, 2).ledger().expect("it leads").ballot());
+    let (bytes, raft_term) =
+        (keyless.to_bytes(), member(&w, 2).ledger().expect("it leads").raft_term());
     let part = SnapshotPart {
-        ballot,
+        raft_term,
         round: Round(1),
         last_index,
-        last_ballot: ballot,
+        last_raft_term: raft_term,
         configuration,
-        config_index: docket.config_index(),
+        config_index: registry.config_index(),
         offset: 0,
         total: bytes.len() as u64,
         bytes,

@@ -3,7 +3,9 @@
 use tierce_ticket::command::Command;
 use tierce_ticket::durable::Age;
 use tierce_ticket::entry::Mode;
-use tierce_ticket::ids::{Ballot, Incarnation, LogIndex, MemberId, RequestId, SessionId, TicketId};
+use tierce_ticket::ids::{
+    Incarnation, LogIndex, MemberId, RaftTerm, RequestId, SessionId, TicketId,
+};
 use tierce_ticket::ledger::{Append, Ledger, LedgerMessage, Round};
 use tierce_ticket::member::{Input, Member, Standing};
 use tierce_ticket::message::{Envelope, HelloReply, Message};
@@ -38,8 +40,8 @@ pub(super) fn for_itself() {
 
 fn others_ask(mut w: World) {
     let held = |w: &World| {
-        let docket = w.nodes[0].member.as_ref().and_then(Member::docket).expect("it is formed");
-        let (session, _, term) = docket.ticket(WEB).and_then(|t| t.holder()).expect("a holds it");
+        let registry = w.nodes[0].member.as_ref().and_then(Member::registry).expect("it is formed");
+        let (session, _, term) = registry.ticket(WEB).and_then(|t| t.holder()).expect("a holds it");
         (session, term)
     };
     let (session, term) = held(&w);
@@ -68,9 +70,9 @@ pub(super) fn removed() {
     w.done(0, Command::Remove { name: name("c") });
     w.run_for(3_000);
     let append = Message::Ledger(LedgerMessage::Append(Append {
-        ballot: Ballot(1_000),
+        raft_term: RaftTerm(1_000),
         prev_index: LogIndex(0),
-        prev_ballot: Ballot(0),
+        prev_raft_term: RaftTerm(0),
         entries: Vec::new(),
         commit: LogIndex(0),
         round: Round(1),
@@ -78,8 +80,8 @@ pub(super) fn removed() {
     send(&mut w, 2, number, &append);
     send(&mut w, 2, MemberId(99), &append);
     w.run_for(3_000);
-    let ballot = w.nodes[0].member.as_ref().and_then(Member::ledger).map(Ledger::ballot);
-    assert!(ballot < Some(Ballot(1_000)), "it has led: {ballot:?}");
+    let raft_term = w.nodes[0].member.as_ref().and_then(Member::ledger).map(Ledger::raft_term);
+    assert!(raft_term < Some(RaftTerm(1_000)), "it has led: {raft_term:?}");
 
     // It says that the others have older stores, and that they are no members.
     let hello_of = |w: &World, site| {

@@ -1,5 +1,5 @@
 //! Tierce itself: the agents of the sites and the arbitrator, with certificates, files and a ticket
-//! whose doors are the lab's service address, its route and its name.
+//! whose endpoints are the lab's service address, its route and its name.
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -1,0 +1,516 @@
+//! The failover controller: what the ledger's leader does besides keeping the log. It notices sessions whose
+//! promises run out, gathers fence votes, and turns them into one batch of expiry and grants (R8 to
+//! R10); it takes single tickets back, and it decides who takes over.
+//!
+//! Asking is not voting: other voters are asked first, and this voter fences only when its own vote
+//! completes a majority. So a cut that only this member sees fences nobody.
+//!
+//! Everything here is volatile. A new leader starts empty and asks again; votes given stay given.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::entry::{Entry, FenceTarget, FenceVote, Mode, Op, Payload, Proof, SiteState};
+use crate::ids::{LogIndex, MemberId, MemberName, RaftTerm, SessionId, TicketId};
+use crate::limits;
+use crate::message::Readiness;
+use crate::mutants::{Bug, is_active};
+use crate::promise::Promises;
+use crate::quorum;
+use crate::registry::{FreeBecause, Hold, Holding, Registry, Ticket};
+use crate::remote_fencing::waits_for_device;
+use crate::signature::{Signed, Statement};
+use crate::time::{VoterTime, earlier};
+use crate::timing::{Timing, show};
+
+/// What the failover controller wants done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Wish {
+    /// Ask a voter for its vote.
+    Ask {
+        /// Whom.
+        voter: MemberId,
+        /// About what.
+        target: FenceTarget,
+        /// With a device's proof of power-off.
+        device_proof: bool,
+    },
+    /// Give this member's own vote: it completes a majority.
+    VoteHere {
+        /// On what.
+        target: FenceTarget,
+        /// With a device's proof of power-off.
+        device_proof: bool,
+    },
+    /// Append a batch.
+    Decide(Vec<Op>),
+}
+
+/// Why a ticket is not granted to a site now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NotEligible {
+    /// Which site.
+    pub site: MemberName,
+    /// Why not, in words.
+    pub why: String,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Suspicion {
+    votes: BTreeMap<MemberId, FenceVote>,
+    signed: BTreeMap<MemberId, Signed>,
+    asked: Option<VoterTime>,
+}
+
+/// All that a grant depends on: the registry, the sites' reports, and who is alive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Looked {
+    applied: LogIndex,
+    reports: u64,
+    alive: Vec<SessionId>,
+}
+
+/// One-move windows, counted on this leader's clock from when it first saw them: a new leader counts
+/// anew, so a window is never cut short. Kept by their ends, because after the loss of a site every
+/// ticket has one, for an hour, and a leader looks at them hundreds of times a second.
+#[derive(Debug, Default)]
+struct Windows {
+    as_of: Option<LogIndex>,
+    begun: BTreeMap<TicketId, (LogIndex, VoterTime)>,
+    ends: BTreeSet<(VoterTime, TicketId)>,
+}
+
+impl Windows {
+    fn refresh(&mut self, now: VoterTime, registry: &Registry) {
+        if self.as_of.replace(registry.applied()) == Some(registry.applied()) {
+            return;
+        }
+        let known = std::mem::take(&mut self.begun);
+        self.ends.clear();
+        for t in registry.watched() {
+            let Some(Hold::OneMove { since }) = t.hold else { continue };
+            let begun = known.get(&t.id).filter(|(index, _)| *index == since);
+            let begun = begun.map_or(now, |(_, begun)| *begun);
+            self.begun.insert(t.id, (since, begun));
+            self.ends.insert((begun + t.policy.one_move_per, t.id));
+        }
+    }
+
+    fn over(&self, now: VoterTime) -> Vec<TicketId> {
+        self.ends.iter().take_while(|(end, _)| *end <= now).map(|(_, id)| *id).collect()
+    }
+
+    fn next(&self) -> Option<VoterTime> {
+        self.ends.first().map(|(end, _)| *end)
+    }
+}
+
+/// The failover controller; see the module.
+#[derive(Debug, Default)]
+pub struct FailoverController {
+    suspicions: BTreeMap<FenceTarget, Suspicion>,
+    /// With the signature of the site that got the proof, once signatures are enforced.
+    device_proofs: BTreeMap<SessionId, Option<Signed>>,
+    readiness: BTreeMap<MemberName, Readiness>,
+    /// Grows with each report.
+    reports: u64,
+    undecided: Option<LogIndex>,
+    windows: Windows,
+    /// What was looked at when no ticket could be granted: until it differs, none can.
+    in_vain: Option<Looked>,
+    lead: Option<(RaftTerm, VoterTime)>,
+    wishes: Vec<Wish>,
+}
+
+/// What the failover controller looks at.
+pub struct Scene<'a> {
+    /// This voter.
+    pub me: MemberId,
+    /// Its clock.
+    pub now: VoterTime,
+    /// Wall clock for entries that are tried out.
+    pub wall_ms: u64,
+    /// The newest configuration's voters (R8).
+    pub voters: &'a BTreeSet<MemberId>,
+    /// Lease times.
+    pub timing: &'a Timing,
+    /// The registry as applied.
+    pub registry: &'a Registry,
+    /// This voter's promises.
+    pub promises: &'a Promises,
+    /// Votes of this member that are durable.
+    pub own_durable: &'a BTreeSet<FenceTarget>,
+}
+
+impl FailoverController {
+    /// Leadership began (with this Raft term) or ended.
+    pub fn lead(&mut self, now: VoterTime, raft_term: Option<RaftTerm>) {
+        self.suspicions.clear();
+        self.undecided = None;
+        self.windows = Windows::default();
+        self.in_vain = None;
+        self.lead = raft_term.map(|b| (b, now));
+    }
+
+    /// A site's report; kept by every member so that a new leader knows.
+    pub fn readiness(&mut self, site: MemberName, mut report: Readiness) {
+        report.tickets.sort_by_key(|(id, _)| *id);
+        if self.readiness.get(&site) == Some(&report) {
+            return;
+        }
+        self.reports += 1;
+        self.readiness.insert(site, report);
+    }
+
+    /// The report of a site, if it is of its present session.
+    pub fn readiness_of(&self, site: &MemberName) -> Option<&Readiness> {
+        self.readiness.get(site)
+    }
+
+    /// A fence device has confirmed power-off of every node of the session.
+    pub fn device_proof(&mut self, session: SessionId) {
+        if !self.device_proofs.contains_key(&session)
+            && let Some(s) = self.suspicions.get_mut(&FenceTarget::Session(session))
+        {
+            s.asked = None; // voters that were asked without the proof are waiting for their timers
+        }
+        self.device_proofs.entry(session).or_default();
+        if self.device_proofs.len() > limits::MAX_PENDING_FENCES {
+            self.device_proofs.pop_first(); // sessions are numbered in their order
+        }
+    }
+
+    /// A voter's answer to `Ask`.
+    pub fn reply(&mut self, from: MemberId, vote: FenceVote) {
+        if vote.voter == from
+            && let Some(s) = self.suspicions.get_mut(&vote.target)
+        {
+            s.votes.insert(from, vote);
+        }
+    }
+
+    /// Keeps a verified vote or proof of power-off for the entry that will rest on it (R21).
+    pub(crate) fn keep(&mut self, signed: Signed, registry: &Registry) {
+        match signed.statement {
+            Statement::Vote(vote) => {
+                if let Some(s) = self.suspicions.get_mut(&vote.target) {
+                    s.signed.insert(signed.by, signed);
+                }
+            }
+            Statement::Down { session, .. } if registry.may_attest(signed.by) => {
+                self.device_proof(session);
+                self.device_proofs.entry(session).and_modify(|proof| *proof = Some(signed));
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn signed_vote(&self, vote: &FenceVote) -> Option<&Signed> {
+        self.suspicions.get(&vote.target)?.signed.get(&vote.voter)
+    }
+
+    pub(crate) fn signed_proof(&self, target: FenceTarget) -> Option<&Signed> {
+        let FenceTarget::Session(session) = target else { return None };
+        self.device_proofs.get(&session)?.as_ref()
+    }
+
+    /// A batch was appended at `index`: no other is tried until it is applied.
+    pub fn decided(&mut self, index: LogIndex) {
+        self.undecided = Some(index);
+    }
+
+    /// Next wish.
+    pub fn poll(&mut self) -> Option<Wish> {
+        if self.wishes.is_empty() { None } else { Some(self.wishes.remove(0)) }
+    }
+
+    /// Sessions and tickets under suspicion, for status.
+    pub fn suspects(&self) -> impl Iterator<Item = FenceTarget> + '_ {
+        self.suspicions.keys().copied()
+    }
+
+    /// Looks around and wishes. Does nothing unless leading.
+    pub fn tick(&mut self, scene: &Scene<'_>) {
+        if self.lead.is_none() {
+            return;
+        }
+        if self.undecided.is_some_and(|i| scene.registry.applied() >= i) {
+            self.undecided = None;
+        }
+        self.suspect(scene);
+        let ready = self.gather(scene);
+        if self.undecided.is_some() {
+            return;
+        }
+        let ops = self.decide(scene, ready);
+        if !ops.is_empty() {
+            self.wishes.push(Wish::Decide(ops));
+        }
+    }
+
+    /// Which sessions and tickets are to be fenced.
+    fn suspect(&mut self, scene: &Scene<'_>) {
+        self.device_proofs.retain(|session, signed| {
+            let attested = signed.as_ref().is_some_and(|s| scene.registry.may_attest(s.by));
+            scene.registry.session(*session).is_some()
+                && (attested || !scene.registry.enforces_signatures())
+        });
+        let mut targets = BTreeSet::new();
+        for (session, _) in scene.registry.open_sessions() {
+            // Asked a little early: a voter keeps the question until its own timer has run out.
+            let left = scene.promises.free_at(FenceTarget::Session(session)).since(scene.now);
+            let silent = left <= scene.timing.promise / 4 && scene.registry.may_expire(session);
+            if silent || self.device_proofs.contains_key(&session) {
+                targets.insert(FenceTarget::Session(session));
+            }
+            for (ticket, term) in scene.registry.taking_back(session) {
+                targets.insert(FenceTarget::Ticket(ticket, term));
+            }
+        }
+        self.suspicions.retain(|t, _| targets.contains(t));
+        for t in targets {
+            self.suspicions.entry(t).or_default();
+        }
+    }
+
+    /// Asks for votes; returns the targets whose votes are complete and durable.
+    fn gather(&mut self, scene: &Scene<'_>) -> Vec<(FenceTarget, Vec<FenceVote>)> {
+        let mut ready = Vec::new();
+        let again = scene.timing.promise / 4;
+        for (target, s) in &mut self.suspicions {
+            let device_proof =
+                matches!(target, FenceTarget::Session(s) if self.device_proofs.contains_key(s));
+            if let Some(own) = scene.promises.vote_on(*target)
+                && scene.own_durable.contains(target)
+            {
+                s.votes.insert(scene.me, own);
+            }
+            let one = !s.votes.is_empty() && is_active(Bug::OneVoteExpires);
+            if one || quorum::has_majority(scene.voters, s.votes.keys()) {
+                ready.push((*target, s.votes.values().copied().collect()));
+                continue;
+            }
+            if s.asked.is_none_or(|t| scene.now.since(t) >= again) {
+                s.asked = Some(scene.now);
+                let others =
+                    scene.voters.iter().filter(|v| **v != scene.me && !s.votes.contains_key(v));
+                let ask = |v: &MemberId| Wish::Ask { voter: *v, target: *target, device_proof };
+                self.wishes.extend(others.map(ask));
+            }
+            let with_me = s.votes.keys().chain([&scene.me]);
+            if scene.promises.vote_on(*target).is_none()
+                && quorum::has_majority(scene.voters, with_me)
+                && scene.promises.may_fence(scene.now, *target, device_proof, scene.registry)
+            {
+                self.wishes.push(Wish::VoteHere { target: *target, device_proof });
+            }
+        }
+        ready
+    }
+
+    /// R10: all that can be decided now, as one batch.
+    fn decide(&mut self, scene: &Scene<'_>, ready: Vec<(FenceTarget, Vec<FenceVote>)>) -> Vec<Op> {
+        // If no site's vote proves the power-off, the signed proof goes into the same entry.
+        let unproven = ready.iter().filter(|(target, votes)| {
+            self.signed_proof(*target).is_some()
+                && !votes.iter().any(|v| scene.registry.proves_power_off(v))
+        });
+        let unproven: Vec<FenceTarget> = unproven.map(|(target, _)| *target).collect();
+        let mut ops: Vec<Op> = ready
+            .into_iter()
+            .map(|(target, votes)| match target {
+                FenceTarget::Session(session) => Op::Expire { session, votes },
+                FenceTarget::Ticket(ticket, term) => Op::ExpireTicket { ticket, term, votes },
+            })
+            .collect();
+        let down = |session: &SessionId| Op::ConfirmDown {
+            session: *session,
+            proof: Proof::Fenced,
+            note: "a fence device saw all its machines without power".to_owned(),
+        };
+        let ended = self.device_proofs.keys().filter(|s| {
+            unproven.contains(&FenceTarget::Session(**s)) || waits_for_device(scene.registry, **s)
+        });
+        ops.extend(ended.map(down));
+        self.windows.refresh(scene.now, scene.registry);
+        ops.extend(self.windows.over(scene.now).into_iter().map(|ticket| Op::Resume { ticket }));
+        match try_out(scene, &ops) {
+            Some(_) if is_active(Bug::ExpiryAlone) => {}
+            Some(after) => ops.extend(self.takeovers(scene, &after)),
+            None => ops = self.takeovers_if_news(scene),
+        }
+        ops
+    }
+
+    /// Tickets that nobody may have are looked at again only when something has changed for them.
+    fn takeovers_if_news(&mut self, scene: &Scene<'_>) -> Vec<Op> {
+        let sessions = scene.registry.open_sessions().map(|(id, _)| id);
+        let looked = Some(Looked {
+            applied: scene.registry.applied(),
+            reports: self.reports,
+            alive: sessions.filter(|id| scene.promises.lives(scene.now, *id)).collect(),
+        });
+        if self.in_vain == looked {
+            return Vec::new();
+        }
+        let ops = self.takeovers(scene, scene.registry);
+        self.in_vain = looked.filter(|_| ops.is_empty());
+        ops
+    }
+
+    fn takeovers(&self, scene: &Scene<'_>, registry: &Registry) -> Vec<Op> {
+        let sites = registry.site_names();
+        let mut ops = Vec::new();
+        for t in registry.watched() {
+            let Holding::Free { wanted: true, because, successor } = &t.holding else { continue };
+            if t.proof_missing().is_some() {
+                continue;
+            }
+            // An operator's word goes before mode, preference and hold.
+            let named = successor.as_ref().and_then(|s| self.eligible(scene, registry, t, s).ok());
+            if let Some(session) = named {
+                ops.push(Op::Grant { ticket: t.id, to: session, automatic: false });
+                continue;
+            }
+            if t.policy.mode == Mode::Manual {
+                // Its site's agent was restarted. Nobody has revoked it, so it stays with that site.
+                if let (FreeBecause::Released { by }, None) = (because, successor)
+                    && let Ok(session) = self.eligible(scene, registry, t, by)
+                    && session.0 > t.last_term.index().0
+                {
+                    ops.push(Op::Grant { ticket: t.id, to: session, automatic: false });
+                }
+                continue;
+            }
+            let home = match because {
+                FreeBecause::Lost { site, .. } | FreeBecause::Released { by: site } => Some(site),
+                FreeBecause::New => None,
+            };
+            // A return to where it was is no move. Held in place it does nothing else; soon after a move
+            // it goes elsewhere only if that site cannot serve.
+            let mut candidates: Vec<&MemberName> = match t.hold {
+                Some(_) => home.into_iter().collect(),
+                None => Vec::new(),
+            };
+            if !matches!(t.hold, Some(Hold::Operator(_))) {
+                candidates.extend(t.ranked_sites(&sites));
+            }
+            let best = candidates
+                .into_iter()
+                .find_map(|s| self.eligible(scene, registry, t, s).ok().map(|id| (s, id)));
+            let Some((site, session)) = best else { continue };
+            if t.policy.mode == Mode::Auto {
+                ops.push(Op::Grant { ticket: t.id, to: session, automatic: true });
+            } else if t.proposed.as_ref().is_none_or(|(to, _)| to != site) {
+                let note = format!("mode {:?}", t.policy.mode).to_lowercase();
+                ops.push(Op::Propose { ticket: t.id, to: site.clone(), note });
+            }
+        }
+        ops
+    }
+
+    /// The session to which the ticket may be granted at `site`, or why it may not.
+    pub fn eligible(
+        &self,
+        scene: &Scene<'_>,
+        registry: &Registry,
+        ticket: &Ticket,
+        site: &MemberName,
+    ) -> Result<SessionId, NotEligible> {
+        let no = |why: String| NotEligible { site: site.clone(), why };
+        if !ticket.policy.prefer.is_empty() && !ticket.policy.prefer.contains(site) {
+            return Err(no("the ticket's policy does not name it".to_owned()));
+        }
+        if let Some(why) = registry.second_copy(ticket, site) {
+            return Err(no(why));
+        }
+        if let Some(s) = registry.site(site)
+            && s.state != SiteState::Normal
+        {
+            return Err(no(format!("it is declared {:?}: {}", s.state, s.note).to_lowercase()));
+        }
+        let session =
+            registry.session_of(site).ok_or_else(|| no("it has no session".to_owned()))?;
+        if !scene.promises.lives(scene.now, session) {
+            return Err(no("it has not renewed its promises lately".to_owned()));
+        }
+        for (name, want) in &ticket.policy.require {
+            let at_ticket = ticket.attributes.get(&(site.clone(), name.clone()));
+            let at_site = registry.site(site).and_then(|s| s.attributes.get(name));
+            let have = at_ticket.or(at_site);
+            if have != Some(want) {
+                let have = have.map_or("not set".to_owned(), |h| format!("{h:?}"));
+                return Err(no(format!("attribute {name} is {have}, required is {want:?}")));
+            }
+        }
+        self.ready(ticket, site, session).map_err(no)?;
+        Ok(session)
+    }
+
+    /// Gates as the site reported them.
+    fn ready(&self, ticket: &Ticket, site: &MemberName, session: SessionId) -> Result<(), String> {
+        let report = self.readiness.get(site).filter(|r| r.session == session);
+        let report = report.ok_or_else(|| "it has not reported its readiness".to_owned())?;
+        if let Some(why) = &report.not_ready {
+            return Err(why.clone());
+        }
+        let own = report.tickets.binary_search_by_key(&ticket.id, |(id, _)| *id);
+        let own = own.ok().map(|at| &report.tickets[at].1);
+        if let Some(why) = own.and_then(|r| r.blocked.as_ref()) {
+            return Err(why.clone());
+        }
+        if let Some(max) = ticket.policy.max_lag {
+            match own.and_then(|r| r.lag) {
+                None => return Err("its replication lag is unknown".to_owned()),
+                Some(lag) if lag > max => {
+                    return Err(format!("replication lag {} is over {}", show(lag), show(max)));
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// When `tick` should look again.
+    pub fn deadline(&self, scene: &Scene<'_>) -> Option<VoterTime> {
+        self.lead?;
+        let again = scene.timing.promise / 4;
+        let mut next: Option<VoterTime> = None;
+        for (session, _) in scene.registry.open_sessions() {
+            let free = scene.promises.free_at(FenceTarget::Session(session));
+            let early = free.minus(again);
+            if early > scene.now {
+                next = earlier(next, Some(early));
+            } else if scene.registry.may_expire(session) {
+                next = earlier(next, Some(free));
+            }
+        }
+        for (target, s) in &self.suspicions {
+            next = earlier(next, s.asked.map(|t| t + again));
+            let free = scene.promises.free_at(*target);
+            if free > scene.now {
+                next = earlier(next, Some(free));
+            }
+        }
+        next = earlier(next, self.windows.next());
+        // Never a deadline in the past that nothing would clear: look again a little later.
+        next.map(|t| t.max(scene.now + Duration::from_millis(1)))
+    }
+}
+
+/// The registry as it would be after `ops`; `None` when there are none.
+fn try_out(scene: &Scene<'_>, ops: &[Op]) -> Option<Registry> {
+    if ops.is_empty() {
+        return None;
+    }
+    let entry = Entry {
+        index: scene.registry.applied().next(),
+        raft_term: RaftTerm(0),
+        wall_ms: scene.wall_ms,
+        payload: Payload::Batch(ops.to_vec()),
+    };
+    Some(scene.registry.after(&entry))
+}
+
+#[cfg(test)]
+mod tests;

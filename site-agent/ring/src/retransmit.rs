@@ -1,0 +1,102 @@
+//! The frames of one ring in their order, from the first that somebody may still lack.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use crate::ids::NodeId;
+use crate::limits::{MAX_IN_FLIGHT, MAX_PAYLOAD_BYTES};
+use crate::wire::Frame;
+
+/// Frames by number.
+#[derive(Debug, Default)]
+pub(crate) struct RetransmitBuffer {
+    /// Frames up to here are gone from the buffer: everybody has them, and they were used here.
+    gone: u64,
+    frames: VecDeque<Option<Frame>>,
+    /// All frames up to this one are, or were, here.
+    has: u64,
+    /// Those up to this one were used.
+    pub(crate) used: u64,
+    /// Every member has those up to this one.
+    stable: u64,
+}
+
+impl RetransmitBuffer {
+    pub(crate) fn has(&self) -> u64 {
+        self.has
+    }
+    pub(crate) fn stable(&self) -> u64 {
+        self.stable
+    }
+    /// The lowest number that may be here.
+    pub(crate) fn lowest(&self) -> u64 {
+        self.gone + 1
+    }
+    /// The highest number that is here.
+    pub(crate) fn highest(&self) -> u64 {
+        self.gone + self.frames.len() as u64
+    }
+    pub(crate) fn get(&self, seq: u64) -> Option<&Frame> {
+        let at = seq.checked_sub(self.gone + 1)?;
+        self.frames.get(usize::try_from(at).ok()?)?.as_ref()
+    }
+
+    /// Puts a frame in its place. A copy changes nothing; one beyond what may be under way is
+    /// left out, and asked for again when its turn comes.
+    pub(crate) fn put(&mut self, frame: Frame) {
+        let Some(at) = frame.seq.checked_sub(self.gone + 1).filter(|at| *at < 2 * MAX_IN_FLIGHT)
+        else {
+            return;
+        };
+        let at = at as usize;
+        if self.frames.len() <= at {
+            self.frames.resize(at + 1, None);
+        }
+        if self.frames[at].is_none() {
+            self.frames[at] = Some(frame);
+        }
+        while self.get(self.has + 1).is_some() {
+            self.has += 1;
+        }
+    }
+
+    /// Numbers up to `to` that are missing here.
+    pub(crate) fn holes(&self, to: u64) -> impl Iterator<Item = u64> {
+        (self.has + 1..=to).filter(|s| self.get(*s).is_none())
+    }
+
+    /// Every member has all up to this one: what was used as well is no longer kept.
+    pub(crate) fn stable_to(&mut self, seq: u64) {
+        self.stable = self.stable.max(seq.min(self.has));
+        let done = self.stable.min(self.used);
+        while self.gone < done && self.frames.pop_front().is_some() {
+            self.gone += 1;
+        }
+    }
+}
+
+/// Puts pieces of messages together.
+#[derive(Debug, Default)]
+pub(crate) struct Joiner(BTreeMap<NodeId, Vec<u8>>);
+
+impl Joiner {
+    /// The next frame in order; the whole message when this was its last piece.
+    pub(crate) fn push(&mut self, frame: &Frame) -> Option<Bytes> {
+        if frame.first && frame.last {
+            self.0.remove(&frame.sender);
+            return Some(frame.piece.clone());
+        }
+        if frame.first {
+            self.0.insert(frame.sender, Vec::new());
+        }
+        // A message whose beginning is lost has no end either.
+        let begun = self.0.get_mut(&frame.sender)?;
+        begun.extend_from_slice(&frame.piece);
+        if begun.len() > MAX_PAYLOAD_BYTES + 1_024 {
+            self.0.remove(&frame.sender);
+            return None;
+        }
+        if frame.last { self.0.remove(&frame.sender).map(Bytes::from) } else { None }
+    }
+}

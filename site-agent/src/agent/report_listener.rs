@@ -1,0 +1,98 @@
+//! An agent that stands by is no member, and tells sites that ask for a report what its machine knows.
+
+use std::thread::JoinHandle;
+
+use tierce_link::Link;
+use tokio::sync::oneshot;
+
+use super::certificate;
+use crate::config::Config;
+use crate::report;
+
+/// Listens where the site's member listens when this agent acts. The address is free again when it has been dropped: it has
+/// a thread and a runtime of its own, and all tasks end with them.
+pub(super) struct ReportListener {
+    end: Option<oneshot::Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl ReportListener {
+    /// What keeps it from being opened is said, and keeps nobody from standing by.
+    pub(super) fn open(config: &Config) -> Self {
+        let config = config.clone();
+        let (end, ended) = oneshot::channel();
+        let serve = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let (listen, pki) = (config.listen, config.pki_dir());
+            let link = runtime.block_on(async move {
+                let told = config.clone();
+                let teller = std::sync::Arc::new(move |_: &_| report::packed(&told));
+                let link = Link::stand_by(listen, &pki, teller).map_err(std::io::Error::other)?;
+                tokio::select! {
+                    _ = ended => {}
+                    () = certificate::keep(&link, &config) => {}
+                }
+                std::io::Result::Ok(link)
+            });
+            // The tasks first: the last handle would have the link say something on its way out.
+            runtime.shutdown_background();
+            link.map(drop)
+        };
+        let thread = std::thread::Builder::new().name("standby".to_owned()).spawn(move || {
+            if let Err(why) = serve() {
+                tracing::warn!(
+                    "while this agent stands by, it answers nobody who wants a report: {why}"
+                );
+            }
+        });
+        Self { end: Some(end), thread: thread.ok() }
+    }
+}
+
+impl Drop for ReportListener {
+    fn drop(&mut self) {
+        drop(self.end.take());
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant, SystemTime};
+
+    use tierce_link::pki::MemberDir;
+    use tierce_link::{Ca, Name, Role, Tenant};
+
+    use super::*;
+
+    #[test]
+    fn who_stands_by_for_long_has_a_good_certificate_when_its_turn_comes() {
+        let dir = tempfile::tempdir().unwrap();
+        let (ca, data) = (dir.path().join("ca"), dir.path().join("data"));
+        let text = format!(
+            "tenant = \"acme\"\nsite = \"paris\"\ndata = \"{}\"\nlisten = \"127.0.0.1:9930\"\nca = \"{}\"\n\
+             [[member]]\nname = \"paris\"\nrole = \"site\"\naddresses = [\"127.0.0.1:9930\"]\n\
+             [[member]]\nname = \"rome\"\nrole = \"site\"\naddresses = [\"127.0.0.1:9931\"]\n\
+             [[member]]\nname = \"third\"\nrole = \"arbitrator\"\naddresses = [\"127.0.0.1:9932\"]\n",
+            data.display(),
+            ca.display()
+        );
+        let mut config = Config::parse(&text, &dir.path().join("agent.toml")).unwrap();
+        config.listen = "127.0.0.1:0".parse().unwrap();
+        let brief = Ca::init(&ca, &Tenant::new("acme").unwrap()).unwrap();
+        let brief = brief.with_certificate_life(Duration::from_secs(5));
+        brief.issue_to(Role::Site, &Name::new("paris").unwrap(), &config.pki_dir()).unwrap();
+        let left = || MemberDir::load(&config.pki_dir()).unwrap().info.left(SystemTime::now());
+        assert!(left() < Duration::from_secs(6));
+
+        let reports = ReportListener::open(&config);
+        let begun = Instant::now();
+        while left() < Duration::from_hours(24) {
+            assert!(begun.elapsed() < Duration::from_secs(20), "nobody renews it");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        drop(reports);
+    }
+}

@@ -1,0 +1,235 @@
+//! A site of many nodes has an agent on each of them, and one of these acts for the site.
+//!
+//! An agent that has no turn holds no session, has no member and hears nobody but its node and people. When its turn
+//! comes it begins as after a restart, with the journal that the nodes have kept. When it ends it begins anew as
+//! a process, so that nothing of the turn is left.
+
+use std::path::Path;
+
+use tierce_member::{MemberHandle, SiteJournal, SiteWritten, ToSite};
+use tierce_site::agent::{FromNode, Journal, Listener, Place, Record, Speaker, ToNode, Write};
+use tierce_store::OwnedRecord;
+use tierce_ticket::durable::Age;
+use tierce_ticket::member::Input;
+use tierce_ticket::time::HolderTime;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::report_listener::ReportListener;
+use super::start::{StartError, bind_metrics, notify};
+use super::uplink::{CUT_OFF, Uplink};
+use super::{Heard, Signals};
+use crate::config::Config;
+use crate::control::{self, relay};
+use crate::limits::{LAST_RENEWAL, TURN_QUEUE, TURN_RETRY};
+use crate::metrics;
+
+/// The site's journal, and the connection on which it is kept.
+pub(super) struct Turn {
+    uplink: Uplink,
+    pub(super) journal: SiteJournal,
+    speaker: Speaker,
+    listener: Listener,
+    writes: mpsc::Receiver<ToSite>,
+    written: mpsc::Sender<SiteWritten>,
+}
+
+/// Waits for this agent's turn; nothing: it was told to end.
+pub(super) async fn wait(
+    config: &Config,
+    socket: &Path,
+    signals: &mut Signals,
+) -> Result<Option<Turn>, StartError> {
+    let inspect = format!("tierce membership --node-socket {}", socket.display());
+    let standby = Standby::begin(config, inspect).await?;
+    let uplink = Uplink::watch(config, socket);
+    let turn = loop {
+        tokio::select! {
+            turn = next(socket, uplink.clone()) => break Some(turn),
+            heard = signals.next() => if let Heard::End = heard { break None },
+        }
+    };
+    standby.end().await;
+    Ok(turn)
+}
+
+/// What an agent does for people while another node acts for the site: it passes their commands
+/// on, and has a part in reports.
+pub(super) struct Standby {
+    reports: ReportListener,
+    serving: Vec<JoinHandle<()>>,
+}
+
+impl Standby {
+    /// `inspect`: the command that shows which node acts.
+    pub(super) async fn begin(config: &Config, inspect: String) -> Result<Self, StartError> {
+        let path = config.control_path();
+        let bound = control::bind(&path);
+        let bound = bound.map_err(StartError::io(format!("binding {}", path.display())))?;
+        let status = format!("standing by: another node may act for {}", config.site);
+        notify(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status(&status)]);
+        tracing::info!(site = config.site, "standing by");
+        let mut serving = vec![tokio::spawn(relay::serve(bound, config.clone(), inspect))];
+        let (tenant, site) = (config.tenant.clone(), config.site.clone());
+        let scraped = bind_metrics(config).await?;
+        serving.extend(scraped.map(|at| tokio::spawn(metrics::stand_by(at, tenant, site))));
+        Ok(Self { reports: ReportListener::open(config), serving })
+    }
+
+    pub(super) async fn end(self) {
+        drop(self.reports);
+        for served in self.serving {
+            served.abort();
+            let _ = served.await;
+        }
+        notify(&[sd_notify::NotifyState::Status("")]);
+    }
+}
+
+async fn next(socket: &Path, mut uplink: Uplink) -> Turn {
+    let mut said = String::new();
+    loop {
+        uplink.useful().await;
+        let why = match Place::connect(socket).await {
+            Err(e) => e.to_string(),
+            Ok(place) => {
+                let (speaker, mut listener) = place.split();
+                let heard = tokio::select! {
+                    heard = listener.hear() => heard,
+                    () = uplink.useless() => Ok(FromNode::Ends(CUT_OFF.to_owned())),
+                };
+                match heard {
+                    Ok(FromNode::Acts(journal)) => {
+                        return begin(*journal, speaker, listener, uplink);
+                    }
+                    Ok(FromNode::Ends(why)) => why,
+                    Ok(_) => "its node says what is meant for an agent that acts".to_owned(),
+                    Err(e) => format!("its node is gone: {e}"),
+                }
+            }
+        };
+        if why != said {
+            tracing::warn!("no turn for this agent yet: {why}");
+            said = why;
+        }
+        sleep(TURN_RETRY).await;
+    }
+}
+
+fn begin(journal: Journal, speaker: Speaker, listener: Listener, uplink: Uplink) -> Turn {
+    let (to_site, writes) = mpsc::channel(TURN_QUEUE);
+    let (written, done) = mpsc::channel(TURN_QUEUE);
+    let Journal { head, whole, records } = journal;
+    let records = records.into_iter().map(|Record { kind, payload }| OwnedRecord { kind, payload });
+    let journal = SiteJournal {
+        store: head.store,
+        age: Age { opened: head.opened, written: head.written },
+        whole,
+        records: records.collect(),
+        writes: to_site,
+        written: done,
+    };
+    Turn { uplink, journal, speaker, listener, writes, written }
+}
+
+impl Turn {
+    /// Both ends of the journal, of which the member gets one.
+    pub(super) fn split(self) -> (SiteJournal, Carrier) {
+        let Self { uplink, journal, speaker, listener, writes, written } = self;
+        (journal, Carrier { uplink, speaker, listener, writes, written })
+    }
+}
+
+/// Carries words between the member and the node.
+pub(super) struct Carrier {
+    uplink: Uplink,
+    speaker: Speaker,
+    listener: Listener,
+    writes: mpsc::Receiver<ToSite>,
+    written: mpsc::Sender<SiteWritten>,
+}
+
+/// This agent acts for its site.
+pub(super) struct Acting {
+    /// Why its turn has ended.
+    pub(super) ended: oneshot::Receiver<String>,
+    /// It was told to end, and does so then.
+    pub(super) ends_at: Option<Instant>,
+    /// Holds the place until it is aborted, or the process ends.
+    carrier: JoinHandle<()>,
+}
+
+impl Acting {
+    /// Ends right after the next renewal, which leaves the next agent the most time.
+    pub(super) fn end_soon(&mut self) {
+        self.ends_at.get_or_insert(Instant::now() + LAST_RENEWAL);
+    }
+
+    pub(super) fn renewed(&mut self) {
+        self.ends_at = self.ends_at.map(|_| Instant::now());
+    }
+
+    /// Lets the next agent begin. Member and runner must have ended.
+    pub(super) fn give_up(self) {
+        self.carrier.abort();
+    }
+}
+
+impl Carrier {
+    /// Goes on until the turn ends; then it tells why.
+    pub(super) fn run(self, member: MemberHandle) -> Acting {
+        let Self { uplink, mut speaker, mut listener, mut writes, written } = self;
+        let (tell, ended) = oneshot::channel();
+        let carrier = tokio::spawn(async move {
+            let speak = async {
+                while let Some(what) = writes.recv().await {
+                    if let Err(e) = speaker.say(&to_node(what)).await {
+                        return format!("its node is gone: {e}");
+                    }
+                }
+                std::future::pending().await // the member has ended: whoever ended it goes on
+            };
+            let hear = async {
+                loop {
+                    match listener.hear().await {
+                        Ok(FromNode::Until(until)) => {
+                            let until = u64::try_from(until.as_nanos()).unwrap_or(u64::MAX);
+                            // One that finds no room is followed by the next.
+                            let _ = member.input(Input::Until(HolderTime::from_nanos(until)));
+                        }
+                        Ok(FromNode::Written { write: number, last }) => {
+                            let _ = written.send(SiteWritten { number, last }).await;
+                        }
+                        Ok(FromNode::Ends(why)) => return why,
+                        Ok(FromNode::Acts(_)) => {
+                            return "its node gives it another turn".to_owned();
+                        }
+                        Err(e) => return format!("its node is gone: {e}"),
+                    }
+                }
+            };
+            let why = tokio::select! {
+                why = speak => why,
+                why = hear => why,
+                why = uplink.yields(&member) => why,
+            };
+            let _ = tell.send(why);
+            // The place is this agent's until it does nothing any more.
+            let _speaker = speaker;
+            std::future::pending::<()>().await;
+        });
+        Acting { ended, ends_at: None, carrier }
+    }
+}
+
+fn to_node(what: ToSite) -> ToNode {
+    match what {
+        ToSite::Whole => ToNode::Whole,
+        ToSite::Write { number, checkpoint, records } => {
+            let records = records.into_iter();
+            let records = records.map(|OwnedRecord { kind, payload }| Record { kind, payload });
+            ToNode::Write { number, write: Write { checkpoint, records: records.collect() } }
+        }
+    }
+}

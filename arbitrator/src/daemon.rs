@@ -269,8 +269,9 @@ fn link_settings() -> Settings {
     settings
 }
 
-/// Strangers choose how many connections are refused, so the log has a sum per minute (`maintenance`)
-/// instead of a line each; the recorder has them all, the metrics count them by reason.
+/// Strangers choose how many connections are refused, so the log has a sum per minute
+/// (`maintenance`) instead of a line each; the recorder has them all,
+/// the metrics count them by reason.
 const LOG_FILTER: &str = "info,tierce_member::host=error";
 
 /// The name under which this process logs and records: one machine may run several.

@@ -33,10 +33,10 @@ const MAX_LOCK_BYTES: u64 = 64 << 10;
 
 /// What one tenant may use of the arbitrator.
 ///
-/// Connections, datagrams and frames are enforced by the link. Tickets and store are the tenant's own
-/// decisions, which a voter cannot refuse without being another voter than its peers: they are
-/// reported when over the quota. A store over twice its quota stops the tenant's member, since
-/// the disk is everybody's, and a stopped voter is a safe one.
+/// Connections, datagrams and frames are enforced by the link. Tickets and store are the tenant's
+/// own decisions, which a voter cannot refuse without being another voter than its peers: they are
+/// reported when over the quota. A store over twice its quota stops the tenant's member, since the
+/// disk is everybody's, and a stopped voter is a safe one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Quota {

@@ -28,8 +28,9 @@
 //!   are served on a loopback address.
 //!
 //! Reading order: [`cli`](Cli) (what is asked), `layout` and `admin` (the directory), `daemon` (the
-//! order of starting and ending), `tenant` and `tenants` (tenants in service), `maintenance` (certificates, quotas,
-//! second chances), `control`, `metrics`, `http`, `report` (what is said), `hardening`, `limits`.
+//! order of starting and ending), `tenant` and `tenants` (tenants in service), `maintenance`
+//! (certificates, quotas, second chances), `control`, `metrics`, `http`, `report` (what is said),
+//! `hardening`, `limits`.
 
 mod admin;
 mod cli;

@@ -51,14 +51,14 @@ pub(crate) const REFUSALS_EVERY: u32 = 30;
 pub(crate) const RETRY_FIRST: Duration = Duration::from_secs(2);
 /// The longest such wait: a disk that is well again is not to wait for its operator.
 pub(crate) const RETRY_LONGEST: Duration = Duration::from_mins(5);
-/// A tenant that was served for so long has recovered: its next trouble is a new one. (Were its disk
-/// not well, it would have been stopped by its first decisions.)
+/// A tenant that was served for so long has recovered: its next trouble is a new one. (Were its
+/// disk not well, it would have been stopped by its first decisions.)
 pub(crate) const RETRY_AFRESH: Duration = Duration::from_secs(10);
 /// Waits between attempts to renew a certificate, at least and at most.
 pub(crate) const RENEW_WAIT: (Duration, Duration) =
     (Duration::from_secs(5), Duration::from_hours(1));
-/// How often the authority of each tenant is asked what it has taken back; and how soon after a change of
-/// members, for a removed one's certificates are taken back with it.
+/// How often the authority of each tenant is asked what it has taken back; and how soon after a
+/// change of members, for a removed one's certificates are taken back with it.
 pub(crate) const REVOKED_EVERY: Duration = Duration::from_hours(1);
 pub(crate) const REVOKED_AFTER_CHANGE: Duration = Duration::from_secs(10);
 /// Certificates renewed at once.

@@ -1,8 +1,8 @@
 //! Prometheus' view of the daemon, made anew for every scrape from one snapshot.
 //!
 //! Series per tenant are bounded: the first 2,000 tenants by name have their own, the others are
-//! added up under `tenant="_others"` (for the end of a certificate: the earliest). No label carries a
-//! peer's name or address: strangers choose those.
+//! added up under `tenant="_others"` (for the end of a certificate: the earliest). No label carries
+//! a peer's name or address: strangers choose those.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -145,8 +145,8 @@ impl TenantState {
         self.try_later();
     }
 
-    /// Notes an alarm; gives whether the recording is to be kept. All tenants share the few that are:
-    /// one that raises alarms all the time must not push out those of others.
+    /// Notes an alarm; gives whether the recording is to be kept. All tenants share the few that
+    /// are: one that raises alarms all the time must not push out those of others.
     pub(crate) fn note(&mut self, text: &str) -> bool {
         self.alarms_total += 1;
         self.alarms.push_front(Noted { at: SystemTime::now(), text: short(text) });

@@ -5,9 +5,9 @@
 //! resources can use them, and a ticket's constraint is what decides where they run.
 //!
 //! What they have in common: a service that has moved must not answer at its former site, whatever
-//! stale routes and caches say. So endpoints close by themselves (`lease.rs`), every word to the outside
-//! carries the term of the grant (`cluster.rs`) so that a newer one overrules it, and nothing is ever
-//! withdrawn for safety's sake, because who is cut off cannot withdraw.
+//! stale routes and caches say. So endpoints close by themselves (`lease.rs`), every word to the
+//! outside carries the term of the grant (`cluster.rs`) so that a newer one overrules it, and
+//! nothing is ever withdrawn for safety's sake, because who is cut off cannot withdraw.
 //!
 //! Reading order: `call` (question and answer) → `about` (description and checks) → `agents`.
 //!

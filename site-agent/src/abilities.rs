@@ -17,7 +17,8 @@ const FENCES: &str = "tierce.fences";
 const ALL: &str = "*";
 const NONE: &str = "-";
 
-/// This site's attributes and their values. `unused`: no resource of its cluster needs these tickets.
+/// This site's attributes and their values. `unused`:
+/// no resource of its cluster needs these tickets.
 pub(crate) fn attributes(config: &Config, unused: &[String]) -> [(String, Option<String>); 2] {
     let serves = config.tickets.iter().filter(|t| {
         let in_cluster = config.cluster.is_some() && !unused.contains(&t.name);

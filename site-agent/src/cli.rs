@@ -54,7 +54,8 @@ pub enum AgentCommand {
         #[arg(long)]
         ticket: String,
     },
-    /// Shuts every service address that nobody holds open: for the moment of a boot before there is a network.
+    /// Shuts every service address that nobody holds open: for the moment of a boot before there is
+    /// a network.
     Shut {
         /// The site's file.
         #[arg(long, default_value = "/etc/tierce/agent.toml")]

@@ -1,7 +1,7 @@
 //! What the member knows at one moment, taken out of its task as plain data.
 //!
-//! The member's task has leases to renew, so nobody looks at it for long: one short look copies what
-//! is needed, and views are made from the copy, elsewhere.
+//! The member's task has leases to renew, so nobody looks at it for long: one short look copies
+//! what is needed, and views are made from the copy, elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -160,7 +160,8 @@ impl Facts {
         }
     }
 
-    /// Whether a member is connected with a store that the cluster does not know: it has no vote (R5).
+    /// Whether a member is connected with a store that the cluster does not know:
+    /// it has no vote (R5).
     pub(crate) fn without_vote(&self, name: &MemberName) -> bool {
         let voters = self.configuration.iter().flat_map(|c| c.voters.values());
         let known = voters.filter(|m| m.name == *name).map(|m| m.store).next();

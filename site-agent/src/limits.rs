@@ -26,7 +26,8 @@ pub const SWITCH_OFF_WITHIN: Duration = Duration::from_mins(1);
 pub const SETTLED_EVERY: Duration = Duration::from_millis(200);
 /// Copies of the flight recorder that may wait: as many as may be made in a row.
 pub const DUMPS_WAITING: usize = 4;
-/// Blocks of memory from this size on are returned to the system when freed: glibc's own first value.
+/// Blocks of memory from this size on are returned to the system when freed:
+/// glibc's own first value.
 pub const LARGE_BLOCK_BYTES: i32 = 128 * 1024;
 /// Heaps of the allocator: one for the thread that does the work, one for all others.
 pub const MAX_HEAPS: i32 = 2;
@@ -57,7 +58,8 @@ pub const SHORTEST_TURN: Duration = Duration::from_secs(7);
 /// Writes to the site's journal that may be under way: as many as a member may have.
 pub const TURN_QUEUE: usize = 2_048;
 
-/// Tickets with metric series of their own, the first by name, of some fifteen series each; counts are of all.
+/// Tickets with metric series of their own, the first by name, of some fifteen series each;
+/// counts are of all.
 pub const MAX_LABELLED_TICKETS: usize = 1_000;
 /// A scrape's text is used again for this long, so that many scrapers cost what one does.
 pub const SCRAPE_LIFE: Duration = Duration::from_secs(1);
@@ -86,7 +88,8 @@ pub const LOOK_AROUND: Duration = Duration::from_secs(1);
 pub(crate) const FILES_AGAIN: Duration = Duration::from_secs(5);
 /// A ticket whose resources did not start is offered to another site this often.
 pub const HAND_OVER_AGAIN: Duration = Duration::from_secs(5);
-/// After a failed start a site waits this long before it tries again. Each failure doubles the wait.
+/// After a failed start a site waits this long before it tries again.
+/// Each failure doubles the wait.
 pub const RETRY_FIRST: Duration = Duration::from_secs(10);
 /// The longest such wait: a repaired service is back within this time without a command.
 pub const RETRY_LONGEST: Duration = Duration::from_mins(1);

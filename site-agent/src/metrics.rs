@@ -1,8 +1,8 @@
 //! Prometheus metrics and health, on a local address of their own.
 //!
-//! Everything is made from one look at the agent for each scrape: no counter is kept twice. A scrape
-//! delays no step of the protocol: the member's task copies a bounded number of tickets, the text is made
-//! on another thread, and who asks again within a second gets the same.
+//! Everything is made from one look at the agent for each scrape: no counter is kept twice. A
+//! scrape delays no step of the protocol: the member's task copies a bounded number of tickets, the
+//! text is made on another thread, and who asks again within a second gets the same.
 //!
 //! `/healthz` says that the process works; `/readyz` that this member reaches a majority and could
 //! hold tickets, so that a deployment waits for it.

@@ -1,4 +1,5 @@
-//! What this machine can tell of what happened, for `tierce report`: asked here, or by the command at another site.
+//! What this machine can tell of what happened, for `tierce report`: asked here, or by the command
+//! at another site.
 //!
 //! Secrets stay where they are: it shows what is known to be harmless, and nothing else
 //! ([`Redactor`]). Configurations are judged by what their keys mean (`shown`), everything else as
@@ -108,8 +109,8 @@ fn without_secrets(
     (parcel, sought)
 }
 
-/// Those of this cluster: there may be others on this machine. `usual`: where daemons record that are
-/// told no other place, such as the site's node.
+/// Those of this cluster: there may be others on this machine. `usual`: where daemons record that
+/// are told no other place, such as the site's node.
 fn recordings(parcel: &mut Parcel, config: &Config, usual: Option<&Path>) {
     let mut folders = vec![("dumps", config.data.join("dumps"))];
     for place in config.recorder.as_deref().into_iter().chain(usual) {

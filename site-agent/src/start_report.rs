@@ -4,7 +4,8 @@
 //! asked for a move at another site must not hear "done" before the service runs, and must hear it
 //! when it failed. So the new holder's agent sets one attribute of the ticket at its site once its
 //! runner is through: the term, and what became of it. Starts are told where people asked for the
-//! grant (someone may wait for them), failures always: a takeover of 10,000 tickets writes nothing extra.
+//! grant (someone may wait for them), failures always:
+//! a takeover of 10,000 tickets writes nothing extra.
 
 use std::time::Duration;
 

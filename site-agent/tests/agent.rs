@@ -2,8 +2,8 @@
 //! grant, move, lose the holder by SIGKILL, take over, come back, and leave in order.
 //!
 //! The resource is the `Dummy` agent of Debian's resource-agents, unmodified; its state file tells
-//! where it runs, and at no look may it run at both sites. The arbitrator is a member of this test's
-//! own process, in a thread of its own.
+//! where it runs, and at no look may it run at both sites. The arbitrator is a member of this
+//! test's own process, in a thread of its own.
 
 pub(crate) mod asking;
 pub(crate) mod cluster;
@@ -18,8 +18,8 @@ use cluster::{Cluster, SITES, may_run};
 use serde_json::Value;
 use tierce_bgp::{Asn, Collector, CollectorConfig};
 
-/// Tickets of the largest test. Debug builds hold the invariants of all tickets after every step, so
-/// that many of them take their time.
+/// Tickets of the largest test. Debug builds hold the invariants of all tickets after every step,
+/// so that many of them take their time.
 const MANY: usize = if cfg!(debug_assertions) { 50 } else { 1_000 };
 
 #[test]
@@ -156,8 +156,8 @@ fn a_frozen_holder_is_stopped_by_its_guard_before_another_site_runs() {
     eprintln!("last resort: {:?}", cluster.last_resort_of(rome));
 }
 
-/// The handover is decided while the holder's agent is dead; the new one finds it at its first look,
-/// and the resources of the old one still run.
+/// The handover is decided while the holder's agent is dead; the new one finds it at its first
+/// look, and the resources of the old one still run.
 #[test]
 fn an_agent_that_comes_back_to_a_revoke_stops_what_runs_before_it_releases() {
     if !may_run() {

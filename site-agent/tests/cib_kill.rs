@@ -1,4 +1,5 @@
-//! The CIB's store under real kills: what was told to be written is there, and what is there is whole.
+//! The CIB's store under real kills: what was told to be written is there,
+//! and what is there is whole.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! The endpoints: kernel gate and address in a network namespace of the test's own, DNS and BGP with
-//! the embedded authority and collector on loopback.
+//! The endpoints: kernel gate and address in a network namespace of the test's own, DNS and BGP
+//! with the embedded authority and collector on loopback.
 
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;

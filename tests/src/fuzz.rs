@@ -2,9 +2,9 @@
 //! damages a sample.
 //!
 //! Random bytes hardly ever get behind a magic number or a length, and a target that only sees its
-//! first check tests nothing. So each target gives samples of what it reads (the golden bytes of its
-//! format), and every input is tried twice. An input of one byte is a whole sample, so the samples
-//! are in the corpus by construction and follow the format by themselves.
+//! first check tests nothing. So each target gives samples of what it reads (the golden bytes of
+//! its format), and every input is tried twice. An input of one byte is a whole sample, so the
+//! samples are in the corpus by construction and follow the format by themselves.
 //!
 //! A script: which sample, how many edits, then for each edit its kind, where (two bytes), what.
 

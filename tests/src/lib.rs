@@ -1,5 +1,6 @@
 //! Tests that belong to no single crate: the rules of the house in `tests/house.rs`; and what the
-//! fuzz targets of all crates share ([`fuzz`], [`memory`]), and tests of what daemons tell ([`scrape`]).
+//! fuzz targets of all crates share ([`fuzz`], [`memory`]),
+//! and tests of what daemons tell ([`scrape`]).
 
 pub mod fuzz;
 pub mod memory;

@@ -1,4 +1,5 @@
-//! What a daemon's metrics are held to: a scraper takes them, and nothing that is listed is missing.
+//! What a daemon's metrics are held to: a scraper takes them,
+//! and nothing that is listed is missing.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -20,7 +21,8 @@ pub fn has_promtool() -> bool {
     there
 }
 
-/// Judges what a daemon answered, headers included. `listed`: names of all metrics that it has to tell.
+/// Judges what a daemon answered, headers included. `listed`:
+/// names of all metrics that it has to tell.
 ///
 /// # Panics
 /// When a listed metric is missing, or `promtool check metrics` finds fault with the text.

@@ -1,5 +1,5 @@
-//! The documents as a book: every page is in it, every link leads somewhere, and the page of configuration files says
-//! what the code says.
+//! The documents as a book: every page is in it, every link leads somewhere, and the page of
+//! configuration files says what the code says.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -3,4 +3,5 @@
 
 mod book;
 mod house;
+mod language;
 mod supply;

@@ -1,5 +1,5 @@
-//! One request and one answer on a connection of their own, from the client's side. No daemon is needed: a socket is
-//! made for the call.
+//! One request and one answer on a connection of their own, from the client's side. No daemon is
+//! needed: a socket is made for the call.
 
 use std::fmt::Display;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -167,7 +167,8 @@ impl Line {
         self.conn.open_bi().await.ok()
     }
 
-    /// One question on a stream of its own; nothing: the connection has ended, or the answer is too large.
+    /// One question on a stream of its own; nothing: the connection has ended,
+    /// or the answer is too large.
     pub(crate) async fn ask(&self, request: &[u8], largest: usize) -> Option<Vec<u8>> {
         let (mut send, mut recv) = self.stream().await?;
         send.write_all(request).await.ok()?;

@@ -35,7 +35,8 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// `dir`: the folder of the site's certificate. `addresses`: where its member is, `host:port`; they are tried in turn.
+    /// `dir`: the folder of the site's certificate. `addresses`: where its member is, `host:port`;
+    /// they are tried in turn.
     pub fn open(dir: &Path, addresses: Vec<String>) -> Result<Self, PkiError> {
         Ok(Self { asker: Asker::open(dir)?, addresses, line: None })
     }

@@ -11,7 +11,8 @@
 //!
 //! Reading order: [`identity`] (who), [`pki`] (certificates), [`join`] (becoming a member), `tls`
 //! (handshakes), [`link`] (connections), [`verdict`] (which half of a site goes on),
-//! [`report`] (what members can tell), [`lease`] (what other nodes of a site ask), [`limits`] (every bound).
+//! [`report`] (what members can tell), [`lease`] (what other nodes of a site ask),
+//! [`limits`] (every bound).
 //!
 //! Invariants:
 //! - *one tenant*: the two ends of a connection have certificates of one and the same authority;

@@ -42,7 +42,8 @@ pub const PLACE_BYTES: usize = 64 << 10;
 pub const FRAME_TOKEN_BYTES: usize = 4 << 10;
 /// Joins served at once, and as many renewals; each costs a signature and two syncs of a disk.
 pub const MAX_CONCURRENT_JOINS: usize = 8;
-/// Connections without a certificate that have not asked for anything yet. One more ends the oldest.
+/// Connections without a certificate that have not asked for anything yet.
+/// One more ends the oldest.
 pub const MAX_SILENT_JOINERS: usize = 128;
 /// Time that one join or renewal may take, on either side.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,8 +80,8 @@ pub const MAX_PKI_FILE_BYTES: u64 = 16 << 20;
 pub const MAX_TENANTS: usize = 10_000;
 /// Handshakes under way at once, before anyone has shown a certificate.
 pub const MAX_OPEN_HANDSHAKES: usize = 256;
-/// Attempts to dial under way at once. A site has a handful of peers and never waits; a process with
-/// thousands, started at once, would spend all its time on handshakes that then come too late,
+/// Attempts to dial under way at once. A site has a handful of peers and never waits; a process
+/// with thousands, started at once, would spend all its time on handshakes that then come too late,
 /// abandon them and begin anew (measured: 2,000 at once on half a core never settle).
 pub const MAX_CONCURRENT_DIALS: usize = 64;
 /// From this many open handshakes on, a client must first prove that it owns its address.
@@ -203,9 +204,10 @@ impl Settings {
             handshakes_per_second: 500,
             handshake_burst: 2_000,
             event_queue: 1_024,
-            // One step of a member may answer all clients of a site (64, and 32 commands of its own)
-            // and send as many entries. What finds no room is lost, and its client waits ten seconds
-            // to hear that nothing is known: 64 were too few. The queue grows as it is used.
+            // One step of a member may answer all clients of a site (64, and 32 commands of its
+            // own) and send as many entries. What finds no room is lost, and its client waits ten
+            // seconds to hear that nothing is known: 64 were too few.
+            // The queue grows as it is used.
             frame_queue: 1_024,
             frame_queue_bytes: 8 << 20,
             shutdown_wait: Duration::from_secs(1),

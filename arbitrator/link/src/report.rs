@@ -1,7 +1,9 @@
-//! What a member can tell of what happened, given to a site of its tenant that asks: `tierce report`.
+//! What a member can tell of what happened, given to a site of its tenant that asks:
+//! `tierce report`.
 //!
-//! The question has no words, the answer is made by the member's process ([`Teller`]) and opaque here. Sites may ask every
-//! member. An arbitrator may ask nobody: it is often somebody else's machine, and has no business in the sites.
+//! The question has no words, the answer is made by the member's process ([`Teller`]) and opaque
+//! here. Sites may ask every member. An arbitrator may ask nobody: it is often somebody else's
+//! machine, and has no business in the sites.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Links between real members over loopback: who is let in, what arrives, and who cannot disturb it.
+//! Links between real members over loopback: who is let in, what arrives,
+//! and who cannot disturb it.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
 mod common;

@@ -47,7 +47,8 @@ async fn a_site_hears_every_member_of_its_tenant_and_an_arbitrator_hears_nobody(
     assert!(why.contains("wrong-ca"), "{why}");
 }
 
-/// A site has two nodes: one stands by, the other acts. Whoever dials both finds the second, and may ask the first.
+/// A site has two nodes: one stands by, the other acts. Whoever dials both finds the second, and
+/// may ask the first.
 #[tokio::test]
 async fn a_node_that_stands_by_tells_its_part_and_is_no_member() {
     let world = World::new("acme");

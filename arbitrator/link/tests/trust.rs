@@ -249,7 +249,8 @@ fn a_list_that_the_authority_did_not_sign_is_refused() {
     assert!(error.contains("did not sign"), "{error}");
 }
 
-/// Two authorities of one tenant: the old one has taken certificates back, the new one has made `north`.
+/// Two authorities of one tenant: the old one has taken certificates back,
+/// the new one has made `north`.
 fn moved() -> (World, World, PathBuf) {
     let (old, new) = (World::new("acme"), World::new("acme"));
     old.member(Role::Site, "north");

@@ -248,8 +248,8 @@ impl Host {
         Ok(self.begin(&options, member, identity, journal, Written::Disk(completions)))
     }
 
-    /// The same for a member whose journal the nodes of its site keep. It answers nobody before it is told until when
-    /// it may ([`tierce_ticket::member::Input::Until`], R19).
+    /// The same for a member whose journal the nodes of its site keep. It answers nobody before it
+    /// is told until when it may ([`tierce_ticket::member::Input::Until`], R19).
     pub fn add_member_of_site(
         &self,
         options: &MemberOptions,
@@ -328,7 +328,8 @@ impl Host {
             if alone {
                 running.await;
             } else if let Err(broken) = tierce_trace::contain_task(running).await {
-                // A stopped voter is a safe one, and the other tenants' members share nothing with it.
+                // A stopped voter is a safe one,
+                // and the other tenants' members share nothing with it.
                 let why = format!("a broken invariant: {broken}");
                 let _ = events.send(MemberEvent::Fatal(why)).await;
                 // The store's lock is given up, so that the tenant can be started again.

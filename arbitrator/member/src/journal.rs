@@ -146,7 +146,8 @@ impl Journal {
         }
     }
 
-    /// Notes how far it has come, before anything leaves that says so; the member takes part, so nothing is missing.
+    /// Notes how far it has come, before anything leaves that says so; the member takes part, so
+    /// nothing is missing.
     pub(crate) fn note(&mut self, records: u64) {
         match self {
             Self::Disk { mark, .. } => {

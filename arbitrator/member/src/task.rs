@@ -69,7 +69,8 @@ pub enum MemberEvent {
     SaidToBeRevoked,
     /// The registry was replaced by a snapshot.
     RegistryReplaced,
-    /// Switch all machines of a site off, and bring the proof (`Input::DeviceProof`) for these sessions.
+    /// Switch all machines of a site off,
+    /// and bring the proof (`Input::DeviceProof`) for these sessions.
     SwitchOff {
         /// Which site.
         site: MemberName,

@@ -1,8 +1,9 @@
-//! What the daemons tell a scraper: the list of all metrics ([`agent`], [`arbitrator`], [`node`]), and
-//! the [`Page`] that is made of them for each scrape, and [`http`], the listener that serves it.
+//! What the daemons tell a scraper: the list of all metrics ([`agent`], [`arbitrator`], [`node`]),
+//! and the [`Page`] that is made of them for each scrape, and [`http`],
+//! the listener that serves it.
 //!
-//! `docs/metrics.md` is written from the list, and the alert rules and the board in `deploy/` may name
-//! nothing that is not in it: tests of this crate see to both.
+//! `docs/metrics.md` is written from the list, and the alert rules and the board in `deploy/` may
+//! name nothing that is not in it: tests of this crate see to both.
 //!
 //! The text is Prometheus' own format, version 0.0.4, which every scraper reads and `promtool check
 //! metrics` judges.

@@ -1,5 +1,5 @@
-//! What is shipped beside the code follows the list: the page of the documentation, the alert rules, the
-//! board.
+//! What is shipped beside the code follows the list: the page of the documentation, the alert
+//! rules, the board.
 #![allow(clippy::unwrap_used)] // helpers of tests, too
 
 use std::collections::BTreeSet;

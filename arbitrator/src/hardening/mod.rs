@@ -2,9 +2,9 @@
 //!
 //! The daemon faces the world with one UDP socket and parses what strangers send. Should that ever
 //! go wrong, the intruder is to find a process that owns one directory, can start no program and
-//! can become nobody else. Each step is taken where the kernel has it, and each says whether it was:
-//! in the log, and in `/healthz`. A step that is unavailable does not stop the daemon (an arbitrator
-//! that does not run protects nobody), but it is never silently missing.
+//! can become nobody else. Each step is taken where the kernel has it, and each says whether it
+//! was: in the log, and in `/healthz`. A step that is unavailable does not stop the daemon (an
+//! arbitrator that does not run protects nobody), but it is never silently missing.
 //!
 //! Order: the local listener and the control socket are bound, then `landlock` before any thread
 //! exists (threads inherit it), then the UDP socket, then `user` (all threads), then `seccomp` (all

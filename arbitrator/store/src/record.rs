@@ -248,8 +248,8 @@ mod tests {
         assert!(matches!(refused, Err(StoreError::TooLarge { what: "a batch", .. })));
     }
 
-    /// Sectors as recovery hands them on: whatever they hold, no batch is made of anything else than
-    /// what was written, and a batch that is made says so again.
+    /// Sectors as recovery hands them on: whatever they hold, no batch is made of anything else
+    /// than what was written, and a batch that is made says so again.
     #[test]
     fn any_bytes_are_a_batch_or_an_error() {
         let one = vec![OwnedRecord { kind: 9, payload: b"truth".to_vec() }];

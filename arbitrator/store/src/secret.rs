@@ -8,7 +8,8 @@ use std::path::Path;
 /// Longer than any secret.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// Refuses a file that others may read. A folder on the way that only its owner enters keeps them out, too.
+/// Refuses a file that others may read. A folder on the way that only its owner enters keeps them
+/// out, too.
 pub fn check(path: &Path) -> io::Result<()> {
     judge(fs::metadata(path)?, path)
 }
@@ -22,7 +23,8 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Makes a file that others may not read. One that is there already stays as it is, and is an error.
+/// Makes a file that others may not read. One that is there already stays as it is,
+/// and is an error.
 pub fn make(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
@@ -32,7 +34,8 @@ pub fn make(path: &Path, bytes: &[u8]) -> io::Result<()> {
     written
 }
 
-/// Opens a file that is locked, or makes it. Who can open it can hold the lock, so it is its owner's alone.
+/// Opens a file that is locked, or makes it. Who can open it can hold the lock,
+/// so it is its owner's alone.
 pub fn lock_file(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     let file =

@@ -2,8 +2,8 @@
 //!
 //! Leases rest on one assumption, that no clock runs wrong by more than ρ. Nobody can prove it
 //! beforehand, but every answer carries the voter's clock, so a node that was paused from outside
-//! (its clocks stood still, so it saw nothing) or that drifts finds itself out afterwards, stops what
-//! it runs and says so.
+//! (its clocks stood still, so it saw nothing) or that drifts finds itself out afterwards, stops
+//! what it runs and says so.
 //!
 //! Between two answers the voter's clock advanced by `ec`. The holder's clock, between the same two
 //! readings, advanced by something between `sent₁ − received₀` and `received₁ − sent₀`.
@@ -22,7 +22,8 @@ use crate::timing::{Timing, show};
 pub struct Finding {
     /// Which voter.
     pub voter: MemberId,
-    /// By how much its clock went ahead (positive) or fell behind, in microseconds, beyond the bound.
+    /// By how much its clock went ahead (positive) or fell behind, in microseconds,
+    /// beyond the bound.
     pub excess_us: i64,
     /// Over which time on the holder's clock.
     pub over: Duration,
@@ -87,7 +88,8 @@ impl ClockAudit {
             self.base.insert(voter, now);
         }
         let slack = self.timing.slack;
-        // Stretch: the most that a good voter's clock can show for `most`, and the least for `least`.
+        // Stretch: the most that a good voter's clock can show for `most`,
+        // and the least for `least`.
         let limit_fast = self.stretch(most) + slack;
         let limit_slow = self.timing.shrink(least).saturating_sub(slack);
         let excess = if theirs > limit_fast {
@@ -108,9 +110,9 @@ impl ClockAudit {
         Duration::from_micros(us as u64)
     }
 
-    /// Why this node's own clock is not to be trusted: a majority of the voters has gone ahead of it
-    /// beyond the bound. (One voter ahead is that voter's fault; clocks behind ours only make leases
-    /// longer at the voters.)
+    /// Why this node's own clock is not to be trusted: a majority of the voters has gone ahead of
+    /// it beyond the bound. (One voter ahead is that voter's fault; clocks behind ours only make
+    /// leases longer at the voters.)
     pub fn verdict(&self, voters: &BTreeSet<MemberId>) -> Option<String> {
         if !quorum::has_majority(voters, self.ahead.keys()) || is_active(Bug::AuditBlind) {
             return None;

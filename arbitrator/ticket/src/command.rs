@@ -52,7 +52,8 @@ pub enum Command {
     Remove { name: MemberName },
     /// Changes the lease times.
     SetTiming(Timing),
-    /// Reads: answered when this member's registry is as new as the ledger was when asked (ReadIndex).
+    /// Reads: answered when this member's registry is as new as the ledger was when asked
+    /// (ReadIndex).
     Read,
     /// An agent opens its session.
     OpenSession { site: MemberName, incarnation: Incarnation, supersedes: Option<SessionId> },
@@ -60,7 +61,8 @@ pub enum Command {
     CloseSession { session: SessionId },
     /// A holder has stopped what depends on the ticket and gives it up (R17).
     Released { ticket: TicketId, session: SessionId, term: Term },
-    /// This site goes on alone: an operator says that all other members are gone for good. Never sent.
+    /// This site goes on alone: an operator says that all other members are gone for good.
+    /// Never sent.
     GoAlone,
     /// What a site asks for with its signature (R21). The note belongs to a proof of power-off.
     Signed {

@@ -29,8 +29,8 @@ pub enum Record {
     Fence(FenceVote),
     /// The largest T ever promised (R1, R2).
     MaxPromise(#[serde(deserialize_with = "crate::bounded::duration")] Duration),
-    /// How far another member's store had come when it was last heard of (R5). This store's own: it was
-    /// found to be a copy of what had come so far, and is not used any more.
+    /// How far another member's store had come when it was last heard of (R5). This store's own: it
+    /// was found to be a copy of what had come so far, and is not used any more.
     Seen {
         /// Whose.
         store: StoreId,

@@ -201,8 +201,8 @@ pub type Note = String;
 #[allow(missing_docs)] // the fields are the protocol's own words; each variant says what they do
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// A site's agent begins a session. With `supersedes`, the tickets of that session (which must be
-    /// open and of the same site) are handed over within the site, terms unchanged.
+    /// A site's agent begins a session. With `supersedes`, the tickets of that session (which must
+    /// be open and of the same site) are handed over within the site, terms unchanged.
     OpenSession { site: MemberName, incarnation: Incarnation, supersedes: Option<SessionId> },
     /// A session ends by itself: it holds nothing any more.
     CloseSession { session: SessionId },

@@ -1,6 +1,6 @@
-//! The failover controller: what the ledger's leader does besides keeping the log. It notices sessions whose
-//! promises run out, gathers fence votes, and turns them into one batch of expiry and grants (R8 to
-//! R10); it takes single tickets back, and it decides who takes over.
+//! The failover controller: what the ledger's leader does besides keeping the log. It notices
+//! sessions whose promises run out, gathers fence votes, and turns them into one batch of expiry
+//! and grants (R8 to R10); it takes single tickets back, and it decides who takes over.
 //!
 //! Asking is not voting: other voters are asked first, and this voter fences only when its own vote
 //! completes a majority. So a cut that only this member sees fences nobody.
@@ -70,9 +70,9 @@ struct Looked {
     alive: Vec<SessionId>,
 }
 
-/// One-move windows, counted on this leader's clock from when it first saw them: a new leader counts
-/// anew, so a window is never cut short. Kept by their ends, because after the loss of a site every
-/// ticket has one, for an hour, and a leader looks at them hundreds of times a second.
+/// One-move windows, counted on this leader's clock from when it first saw them: a new leader
+/// counts anew, so a window is never cut short. Kept by their ends, because after the loss of a
+/// site every ticket has one, for an hour, and a leader looks at them hundreds of times a second.
 #[derive(Debug, Default)]
 struct Windows {
     as_of: Option<LogIndex>,
@@ -373,7 +373,8 @@ impl FailoverController {
                 continue;
             }
             if t.policy.mode == Mode::Manual {
-                // Its site's agent was restarted. Nobody has revoked it, so it stays with that site.
+                // Its site's agent was restarted. Nobody has revoked it,
+                // so it stays with that site.
                 if let (FreeBecause::Released { by }, None) = (because, successor)
                     && let Ok(session) = self.eligible(scene, registry, t, by)
                     && session.0 > t.last_term.index().0
@@ -386,8 +387,8 @@ impl FailoverController {
                 FreeBecause::Lost { site, .. } | FreeBecause::Released { by: site } => Some(site),
                 FreeBecause::New => None,
             };
-            // A return to where it was is no move. Held in place it does nothing else; soon after a move
-            // it goes elsewhere only if that site cannot serve.
+            // A return to where it was is no move. Held in place it does nothing else; soon after a
+            // move it goes elsewhere only if that site cannot serve.
             let mut candidates: Vec<&MemberName> = match t.hold {
                 Some(_) => home.into_iter().collect(),
                 None => Vec::new(),

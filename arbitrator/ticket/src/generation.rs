@@ -6,8 +6,8 @@
 use crate::configuration::{Configuration, MemberInfo, Role};
 use crate::ids::{Generation, MemberId, RaftTerm};
 
-/// Indexes and Raft terms that each generation skips: the others may have used some that the founder
-/// never saw. The route metrics of `tierce-bgp` and `tierce-ospf` depend on this number.
+/// Indexes and Raft terms that each generation skips: the others may have used some that the
+/// founder never saw. The route metrics of `tierce-bgp` and `tierce-ospf` depend on this number.
 pub(crate) const GAP: u64 = 1 << 24;
 
 impl Generation {

@@ -207,7 +207,8 @@ number_type!(
     ConfigIndex(u64) up to limits::LAST_INDEX
 );
 number_type!(
-    /// How often this cluster was founded anew over older data (disaster recovery); prefix of terms.
+    /// How often this cluster was founded anew over older data (disaster recovery);
+    /// prefix of terms.
     Generation(u16)
 );
 number_type!(
@@ -248,7 +249,8 @@ impl Term {
     /// The term of a grant at `index`.
     ///
     /// # Panics
-    /// When the index does not fit into 48 bits: at a million decisions a second that is nine years away.
+    /// When the index does not fit into 48 bits: at a million decisions a second that is nine years
+    /// away.
     pub fn new(generation: Generation, index: LogIndex) -> Self {
         assert!(index.0 < 1 << Self::INDEX_BITS, "ledger index beyond 48 bits");
         Self(u64::from(generation.0) << Self::INDEX_BITS | index.0)

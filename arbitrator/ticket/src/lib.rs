@@ -1,8 +1,8 @@
 //! The ticket protocol: who may run a service, decided so that no two sites ever may at once.
 //!
-//! State machines without I/O, clock, thread, randomness or log call: inputs with a local time go in,
-//! effects come out. The same code runs in the daemons, the model checker and the simulator. The
-//! rules R1 to R21 and the inequalities I1 to I5 that comments cite are in docs/protocol.md.
+//! State machines without I/O, clock, thread, randomness or log call: inputs with a local time go
+//! in, effects come out. The same code runs in the daemons, the model checker and the simulator.
+//! The rules R1 to R21 and the inequalities I1 to I5 that comments cite are in docs/protocol.md.
 //!
 //! Begin with [`member`]: one member of one cluster, which puts the parts together:
 //!

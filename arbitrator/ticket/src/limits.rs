@@ -52,8 +52,8 @@ pub const MAX_PENDING_COMMANDS: usize = 4_096;
 pub const LOG_KEEP_ENTRIES: u64 = 1_024;
 /// Entries applied since the last snapshot that make the next one due.
 pub const SNAPSHOT_EVERY_ENTRIES: u64 = 4_096;
-/// Operations in the entries that are kept for followers; an operation of two bytes on the wire takes
-/// a hundred in memory.
+/// Operations in the entries that are kept for followers; an operation of two bytes on the wire
+/// takes a hundred in memory.
 pub const LOG_KEEP_OPS: usize = 2 * MAX_BATCH_OPS;
 /// Operations applied since the last snapshot that make the next one due.
 pub const SNAPSHOT_EVERY_OPS: usize = 2 * MAX_BATCH_OPS;

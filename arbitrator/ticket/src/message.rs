@@ -51,7 +51,8 @@ pub enum Message {
     Hello(Hello),
     /// The founder brings the founding configuration.
     Founding(Configuration),
-    /// The leader admits a member that was not in the cluster (R5): its number and a state to begin with.
+    /// The leader admits a member that was not in the cluster (R5):
+    /// its number and a state to begin with.
     Admitted {
         /// The receiver's number.
         you: MemberId,

@@ -2,8 +2,9 @@
 //!
 //! A promise is a timer on the voter's own clock, set from the *receipt* of a renewal. Nobody reads
 //! it but this voter. It is volatile: after a restart the voter has forgotten what it promised, and
-//! instead counts every session as promised for the largest T it ever gave (the quarantine, R2, R4).
-//! A fence vote is the opposite: durable before anybody hears of it, and never taken back (R3).
+//! instead counts every session as promised for the largest T it ever gave (the quarantine, R2,
+//! R4). A fence vote is the opposite: durable before anybody hears of it,
+//! and never taken back (R3).
 //!
 //! Invariants: `never_promise_fenced` (R3), `fence_only_after_timer` (R2), both asserted where the
 //! decision is made.
@@ -257,9 +258,9 @@ impl Promises {
         }
     }
 
-    /// Drops what a snapshot of this registry leaves behind. Only a snapshot may: after a restart the
-    /// registry begins there, so a vote on a session that is still open in it must be remembered
-    /// (R3), however long ago the session ended.
+    /// Drops what a snapshot of this registry leaves behind. Only a snapshot may: after a restart
+    /// the registry begins there, so a vote on a session that is still open in it must be
+    /// remembered (R3), however long ago the session ended.
     pub fn prune(&mut self, registry: &Registry) {
         let open = |s: SessionId| {
             s.0 > registry.applied().0

@@ -1,14 +1,14 @@
 //! Remote fencing: when a member switches off the machines of a site that no majority hears.
 //!
-//! A device's proof of power-off stands in for a voter's timer (R2) and for the operator's word where a
-//! ticket's policy asks for more than a lapse. Somebody has to give the order. This part says when that
-//! is worth it, and sees that the proof reaches the leader, whoever that is by then.
+//! A device's proof of power-off stands in for a voter's timer (R2) and for the operator's word
+//! where a ticket's policy asks for more than a lapse. Somebody has to give the order. This part
+//! says when that is worth it, and sees that the proof reaches the leader, whoever that is by then.
 //!
 //! No safety rests on when it speaks: the proof is what counts. What it prevents is that a site is
-//! switched off which still serves: a member that hears nothing of a site may itself be the one that is
-//! cut off. So it speaks when the ledger has expired the site's session and a ticket waits for proof; or,
-//! where that is wished, when a majority of voters has heard nothing for so long that the site has begun
-//! to stop by itself (R14).
+//! switched off which still serves: a member that hears nothing of a site may itself be the one
+//! that is cut off. So it speaks when the ledger has expired the site's session and a ticket waits
+//! for proof; or, where that is wished, when a majority of voters has heard nothing for so long
+//! that the site has begun to stop by itself (R14).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -176,7 +176,8 @@ impl RemoteFencing {
 }
 
 impl About {
-    /// Whether a majority has heard nothing of the site for so long that it stops; asks where that is not known.
+    /// Whether a majority has heard nothing of the site for so long that it stops;
+    /// asks where that is not known.
     fn no_majority_hears(&mut self, scene: &Scene<'_>, wishes: &mut Vec<Wish>) -> bool {
         let left = scene.promises.free_at(FenceTarget::Session(self.session)).since(scene.now);
         if left > lost_at(scene.timing) {

@@ -1,9 +1,9 @@
 //! Recordings of what happened to members, input by input, and members that live through it again.
 //!
-//! A member is a function of what it is told: settings, journal, inputs, clock readings. So a recording
-//! of those brings back every state that it was in, and a fault that took a thousand hours to show
-//! itself can be looked at as often as one likes. With each event goes a fingerprint of the effects
-//! that it had: where a replay's differ, it is another version of this code.
+//! A member is a function of what it is told: settings, journal, inputs, clock readings. So a
+//! recording of those brings back every state that it was in, and a fault that took a thousand
+//! hours to show itself can be looked at as often as one likes. With each event goes a fingerprint
+//! of the effects that it had: where a replay's differ, it is another version of this code.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -121,8 +121,8 @@ impl Stage {
     }
 }
 
-/// Fingerprint of effects: FNV-1a, 64 bits, over what they look like when printed. It tells versions
-/// apart, nothing more.
+/// Fingerprint of effects: FNV-1a, 64 bits, over what they look like when printed. It tells
+/// versions apart, nothing more.
 pub fn fingerprint(effects: &[Effect]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for e in effects {

@@ -53,7 +53,8 @@ enum Act {
     Change(Change, usize),
     Compact(usize),
     Checkpoint(usize),
-    /// Compacts, begins a fresh journal and restarts: the log's tail is gone, laggards need snapshots.
+    /// Compacts, begins a fresh journal and restarts: the log's tail is gone,
+    /// laggards need snapshots.
     Forget(usize),
     /// Some time without new faults; what is cut or down stays so.
     Run(u64),

@@ -1,8 +1,8 @@
 //! Transcripts: what a cluster does, line by line, as the recorded specification of its behaviour.
 //!
 //! Each file under `tests/ledger/` is one story. A block `run` holds commands, one a line; what
-//! follows `----` is the trace (`quietly` before a command: without it). After a wanted change of behaviour record anew with `REWRITE=1`,
-//! then read the difference.
+//! follows `----` is the trace (`quietly` before a command: without it). After a wanted change of
+//! behaviour record anew with `REWRITE=1`, then read the difference.
 
 use std::fmt::Write as _;
 use std::time::Duration;

@@ -19,7 +19,8 @@
 //! Data flow: [`init`] sets up log and recorder → `tracing` events and [`record`] are encoded
 //! (`encode`), stamped and stored (`ring`) → [`dump`] keeps a copy → [`Recording::read`] finds
 //! records again (`reading`) → [`Parcel`] takes those of many machines along, without
-//! what [`Redactor`] finds secret → [`merge`] orders those of many processes → [`Entry`] prints itself.
+//! what [`Redactor`] finds secret → [`merge`] orders those of many processes → [`Entry`] prints
+//! itself.
 
 pub mod limits;
 

@@ -1,7 +1,7 @@
 //! Files with names, packed as one: what a process gives away for a report, and the report itself.
 //!
-//! The form is a compressed tar, which opens everywhere. A parcel may come from another machine: what would lead out of its
-//! folder, is no plain file or swells beyond the bound is refused.
+//! The form is a compressed tar, which opens everywhere. A parcel may come from another machine:
+//! what would lead out of its folder, is no plain file or swells beyond the bound is refused.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -236,8 +236,8 @@ mod tests {
         file
     }
 
-    /// Whatever lies in the file or under a record's checksum, it is read, merged and shown; nothing
-    /// that a peer wrote steers the reader's terminal.
+    /// Whatever lies in the file or under a record's checksum, it is read, merged and shown;
+    /// nothing that a peer wrote steers the reader's terminal.
     #[test]
     fn any_file_is_a_recording_or_refused_and_can_be_shown() {
         let payload = payload();

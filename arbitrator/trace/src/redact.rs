@@ -3,8 +3,8 @@
 //! No list of names finds a secret: operators write them into addresses, command lines, notes and
 //! parameters called `config`. So a text shows what is known to be harmless: plain words, numbers,
 //! times, addresses and names of the cluster. Anything else becomes `[removed 3]`, with the same
-//! number wherever the same value stood. What was removed once is then looked for everywhere, in the
-//! forms in which programs quote it.
+//! number wherever the same value stood. What was removed once is then looked for everywhere, in
+//! the forms in which programs quote it.
 
 mod keywords;
 

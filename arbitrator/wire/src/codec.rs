@@ -1,9 +1,9 @@
 //! The envelope of every message between members.
 //!
-//! One message is: version (1 byte), hybrid logical time (8 bytes, little endian), then the envelope
-//! in postcard. The version is agreed by ALPN when a connection begins and repeated in each message,
-//! so that a recording can be read without its connection. A member speaks this version and the one
-//! before it: a rolling upgrade never splits a cluster.
+//! One message is: version (1 byte), hybrid logical time (8 bytes, little endian), then the
+//! envelope in postcard. The version is agreed by ALPN when a connection begins and repeated in
+//! each message, so that a recording can be read without its connection. A member speaks this
+//! version and the one before it: a rolling upgrade never splits a cluster.
 //!
 //! Decoding is total: any bytes give a message within its bounds or an error, never a panic, and
 //! never more memory than a small multiple of the input.

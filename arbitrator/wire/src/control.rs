@@ -1,8 +1,8 @@
 //! The control socket: what a local client asks of a daemon and what it hears.
 //!
-//! One JSON object a line, both ways, over a unix socket. A client sends one [`Request`]; the daemon
-//! answers with any number of [`Reply::Progress`] lines and one final line. Fields are only ever
-//! added; `apiVersion` names the format. The same views are what `tierce ... -o json` prints.
+//! One JSON object a line, both ways, over a unix socket. A client sends one [`Request`]; the
+//! daemon answers with any number of [`Reply::Progress`] lines and one final line. Fields are only
+//! ever added; `apiVersion` names the format. The same views are what `tierce ... -o json` prints.
 
 use std::collections::BTreeMap;
 
@@ -140,7 +140,8 @@ pub enum Reply {
 /// An error in its four parts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorView {
-    /// Exit code of the command (operator's list: 1, 64, 69, 75, 78, 102, 105, 106, 107, 110, 112, 113, 124).
+    /// Exit code of the command (operator's list: 1, 64, 69, 75, 78, 102, 105, 106, 107, 110,
+    /// 112, 113, 124).
     pub code: u8,
     /// What happened.
     pub error: String,

@@ -1,4 +1,5 @@
-//! What is wrong with a cluster. Status, doctor, screens, metrics and alerts all show this one list.
+//! What is wrong with a cluster. Status, doctor, screens,
+//! metrics and alerts all show this one list.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Durations and shares as people write them. A duration is a number and its unit: `300ms`, `1.5s`, `10s`, `5m`, `1h`, `2d`.
+//! Durations and shares as people write them. A duration is a number and its unit: `300ms`, `1.5s`,
+//! `10s`, `5m`, `1h`, `2d`.
 //!
 //! A bare number is refused: a file that says `10` leaves the reader to guess, and a lease time
 //! that is a thousand times too long looks like a working one until a site dies.

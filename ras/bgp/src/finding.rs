@@ -1,7 +1,7 @@
 //! What an operator should know about a peer or a request: what is, its effect, the next step.
 //!
-//! Running speakers collect findings in their status; [`crate::preflight()`] gives them for a prefix
-//! before a ticket depends on it.
+//! Running speakers collect findings in their status; [`crate::preflight()`] gives them for a
+//! prefix before a ticket depends on it.
 
 use std::fmt;
 use std::io::ErrorKind;

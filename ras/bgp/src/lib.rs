@@ -10,8 +10,8 @@
 //! - [`wire`] (core): framing, OPEN, UPDATE, NOTIFICATION over the netgauze codec.
 //! - [`session`] (core): one TCP connection's life, from OPEN to its end, for either side.
 //! - [`offer`] (core): holder, draining, standby, and what makes routers prefer the right one.
-//! - [`config`], [`speaker`] (core): the announce-only speaker; [`driver`] gives it a socket, a clock
-//!   and, where configured, BFD.
+//! - [`config`], [`speaker`] (core): the announce-only speaker; [`driver`] gives it a socket, a
+//!   clock and, where configured, BFD.
 //! - [`speakers`]: one to eight peers as one thing.
 //! - [`protect`]: signed segments and TTL security. [`finding`], [`preflight()`]: what an operator
 //!   should know, also before a ticket depends on it.

@@ -169,7 +169,8 @@ fn no_octets_make_the_speaker_panic_or_forget_how_to_begin_again() {
                     assert!(octets.len() <= 4_096);
                 }
             }
-            // Whatever it was, the session ends, and the speaker dials again when its pause is over.
+            // Whatever it was, the session ends, and the speaker dials again when its pause is
+            // over.
             speaker.step(now, Input::Closed);
             assert_eq!(speaker.state(), State::Idle);
             while let Some(due) = speaker.poll_deadline().filter(|_| speaker.state() == State::Idle)

@@ -8,8 +8,8 @@
 //! authority and not by the good will of the writer.
 //!
 //! - [`fence`] (core): the fence record's text and the one rule, *the newer term wins*.
-//! - [`prepared`]: [`Prepared`], read, decide, compare-and-set, read back when in doubt; all but the
-//!   last round trip before the grant. [`client`]: the same in one call.
+//! - [`prepared`]: [`Prepared`], read, decide, compare-and-set, read back when in doubt; all but
+//!   the last round trip before the grant. [`client`]: the same in one call.
 //! - [`propagation`]: what each authority serves after a write, and when clients follow.
 //! - [`mod@preflight`]: whether all of that will work, before it has to.
 //! - [`key`], [`key_file`]: TSIG keys.

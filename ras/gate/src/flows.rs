@@ -2,8 +2,8 @@
 //!
 //! An entry outlives the tenancy in which it was made. When the ticket comes back, a client that
 //! takes the same port again would be translated to a backend that is gone, or be taken for the
-//! middle of an old connection. So the entries go when the address is shut: while it is, no new ones
-//! are made, for the gate is before connection tracking. Attribute numbers are those of
+//! middle of an old connection. So the entries go when the address is shut: while it is, no new
+//! ones are made, for the gate is before connection tracking. Attribute numbers are those of
 //! `linux/netfilter/nfnetlink_conntrack.h`.
 
 use crate::gate::GateError;

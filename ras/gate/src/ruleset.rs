@@ -9,10 +9,10 @@
 //! }                                          }
 //! ```
 //! A is the destination where packets come in and the source where they go out. Before each drop
-//! stand two rules for the addresses in `refused`: the client of a shut one is told (a TCP reset, an
-//! ICMP error), and that word, which has the shut address as its source, is let out. The first hook is
-//! before connection tracking and address translation, the last one behind them, so translated
-//! flows are gated by the address that is on the wire. Attribute numbers are those of
+//! stand two rules for the addresses in `refused`: the client of a shut one is told (a TCP reset,
+//! an ICMP error), and that word, which has the shut address as its source, is let out. The first
+//! hook is before connection tracking and address translation, the last one behind them, so
+//! translated flows are gated by the address that is on the wire. Attribute numbers are those of
 //! `linux/netfilter/nf_tables.h`.
 
 use crate::gate::Scope;

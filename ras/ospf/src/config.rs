@@ -35,8 +35,8 @@ pub enum AreaKind {
 /// to any external route, whatever the metrics say.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
-    /// As external routes with a metric of type 2. The metric outweighs every way inside of OSPF, so
-    /// the newer term wins wherever its site is.
+    /// As external routes with a metric of type 2. The metric outweighs every way inside of OSPF,
+    /// so the newer term wins wherever its site is.
     External {
         /// Route tag, for the routers' filters.
         tag: u32,

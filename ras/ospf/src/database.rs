@@ -14,10 +14,10 @@
 //! comes from another router with our id. It is taken over as `foreign`, which is never what is
 //! wanted, and so the same rule replaces or flushes it.
 //!
-//! A new life cannot know the numbers of the earlier ones, and routers remember them for a while even
-//! after a flush (FRR for a minute): whoever begins at the first number is told off, and routers further
-//! away are told seconds later. So a life begins at a number made from its time of birth. Should the
-//! clock have been set back, the rule above still holds.
+//! A new life cannot know the numbers of the earlier ones, and routers remember them for a while
+//! even after a flush (FRR for a minute): whoever begins at the first number is told off, and
+//! routers further away are told seconds later. So a life begins at a number made from its time of
+//! birth. Should the clock have been set back, the rule above still holds.
 //!
 //! Invariant: a number is never used for two contents within one life.
 
@@ -98,8 +98,8 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// `epoch`: seconds, more than in any earlier life. LSAs change less often than once a second, so
-    /// no earlier life has used up the numbers up to there.
+    /// `epoch`: seconds, more than in any earlier life. LSAs change less often than once a second,
+    /// so no earlier life has used up the numbers up to there.
     pub(crate) fn new(change_interval: Duration, epoch: u32) -> Self {
         let first = FIRST.saturating_add_unsigned(epoch).min(LAST - 1);
         Self { change_interval, first, entries: BTreeMap::new() }
@@ -122,8 +122,8 @@ impl Database {
         self.entries.values_mut().for_each(|entry| entry.wanted = None);
     }
 
-    /// Whether one more LSA of an earlier life can be taken over. Entries that only remember a number
-    /// make room for it. What is wanted never has to ask.
+    /// Whether one more LSA of an earlier life can be taken over. Entries that only remember a
+    /// number make room for it. What is wanted never has to ask.
     fn has_room_for(&mut self, key: &LsaKey) -> bool {
         if !self.entries.contains_key(key) && self.entries.len() >= MAX_OLD_LSAS {
             self.entries.retain(|_, entry| entry.wanted.is_some() || entry.instance.is_some());
@@ -271,8 +271,8 @@ impl Database {
             }
             Some((Ordering::Greater, instance)) if !instance.foreign => {
                 entry.contested += 1;
-                // The first time it is an earlier life, and ours was never taken: the answer need not
-                // wait. After that it is a quarrel, and the intervals hold.
+                // The first time it is an earlier life, and ours was never taken: the answer need
+                // not wait. After that it is a quarrel, and the intervals hold.
                 if entry.contested == 1 {
                     (entry.originated, entry.flooded) = (None, None);
                 }

@@ -1,7 +1,8 @@
 //! A speaker's task: one raw socket, one clock, no policy.
 //!
-//! The hellos belong to the process. When it dies, however it dies, the routers drop its routes after
-//! the dead interval; nothing here tries to outlive it. A newer term elsewhere does not wait for that.
+//! The hellos belong to the process. When it dies, however it dies, the routers drop its routes
+//! after the dead interval; nothing here tries to outlive it.
+//! A newer term elsewhere does not wait for that.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -95,8 +96,8 @@ impl Speaker {
 }
 
 impl SpeakerHandle {
-    /// Announces a prefix with a term, now or as soon as there is a neighbour. Refuses terms outside
-    /// the metric's range; an older term than before is not sent and becomes a finding.
+    /// Announces a prefix with a term, now or as soon as there is a neighbour. Refuses terms
+    /// outside the metric's range; an older term than before is not sent and becomes a finding.
     pub fn announce(&self, prefix: Ipv4Net, term: Term) -> Result<(), OspfError> {
         let metric = self.config.metric(prefix, term)?;
         self.command(Command::Announce { prefix, term, metric })

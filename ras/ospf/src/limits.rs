@@ -19,13 +19,13 @@ pub const CHANGE_INTERVAL: Duration = Duration::from_secs(5);
 /// within `MinLSArrival`, one second, of the last one. The tenth is for their clocks.
 pub const ARRIVAL_GAP: Duration = Duration::from_millis(1_100);
 
-/// An LSA goes a second time after this long. Routers keep acknowledgements back to send many at once
-/// (FRR for 1 s, BIRD for up to 2.5 s), but answer a repeated LSA at once. So for one packet more we
-/// know early that they have it, and a lost packet does not hold up a move.
+/// An LSA goes a second time after this long. Routers keep acknowledgements back to send many at
+/// once (FRR for 1 s, BIRD for up to 2.5 s), but answer a repeated LSA at once. So for one packet
+/// more we know early that they have it, and a lost packet does not hold up a move.
 pub const SECOND_SEND: Duration = Duration::from_millis(100);
 
-/// Whatever else was not answered is sent again after this long. RFC 2328 suggests 5 s; but this heals
-/// what a router dropped for coming too early, and then a route waits for it.
+/// Whatever else was not answered is sent again after this long. RFC 2328 suggests 5 s; but this
+/// heals what a router dropped for coming too early, and then a route waits for it.
 pub const RETRANSMIT: Duration = Duration::from_millis(1_500);
 
 /// Our LSAs get a fresh instance at this age (`LSRefreshTime`).

@@ -1,7 +1,7 @@
 //! The raw socket on one interface: IP protocol 89, one hop, to the link's groups.
 //!
-//! The socket is tied to the interface, so that nothing of another link comes in and nothing goes out
-//! by a route. A full queue loses a packet, as any link may: the protocol repeats itself.
+//! The socket is tied to the interface, so that nothing of another link comes in and nothing goes
+//! out by a route. A full queue loses a packet, as any link may: the protocol repeats itself.
 
 use std::io;
 use std::net::Ipv4Addr;

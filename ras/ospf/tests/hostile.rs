@@ -16,8 +16,8 @@ const US: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 5);
 const HERE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 5);
 const AREA: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
-/// What a speaker holds in the scripts below, with what a packet needs while it is read. They know 88
-/// LSAs of 40 octets and five neighbours.
+/// What a speaker holds in the scripts below, with what a packet needs while it is read. They know
+/// 88 LSAs of 40 octets and five neighbours.
 const MOST: usize = 64 << 10;
 
 fn an_lsa(kind: u8, host: u8, advertiser: Ipv4Addr, sequence: i32) -> Lsa<'static> {
@@ -179,8 +179,8 @@ fn attach(speaker: &mut Speaker, now: Instant) {
 fn no_neighbours_make_the_speaker_panic_grow_or_spin() {
     let samples = samples(&[]);
     bolero::check!().with_max_len(4_096).for_each(|bytes: &[u8]| {
-        // Scripts of the ordinary run are short: each is played again and again from its next octet,
-        // where it says something else.
+        // Scripts of the ordinary run are short: each is played again and again from its next
+        // octet, where it says something else.
         let script: Vec<u8> = (0..8).flat_map(|n| bytes.iter().skip(n)).copied().collect();
         let mut script = Script { rest: &script, described: (0, 0), sent: vec![] };
         let mut now = Instant::now();

@@ -1,5 +1,5 @@
-//! Speakers against real routers, FRR and BIRD 2: a router and two sites, each in a network namespace
-//! of its own, joined by cables or by a shared link.
+//! Speakers against real routers, FRR and BIRD 2: a router and two sites, each in a network
+//! namespace of its own, joined by cables or by a shared link.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -278,7 +278,8 @@ fn bird_takes_stub_links_in_a_stub_area_on_a_shared_link() {
         config.area = Ipv4Addr::new(0, 0, 0, 1);
         config.area_kind = area_kind;
         config.method = Method::StubLink { step: 100 };
-        // Prefixes change the one router-LSA, which has just been sent. BIRD takes it again by then.
+        // Prefixes change the one router-LSA, which has just been sent.
+        // BIRD takes it again by then.
         config.change_interval = ARRIVAL_GAP;
         site.start(config)
     };

@@ -20,7 +20,8 @@ pub(crate) struct Speech {
     pub daemon: &'static str,
     /// What ends a command.
     pub end: u8,
-    /// Whether these octets are a whole answer. Looks at their end only, so that reading stays linear.
+    /// Whether these octets are a whole answer. Looks at their end only,
+    /// so that reading stays linear.
     pub whole: fn(&[u8]) -> bool,
 }
 

@@ -58,8 +58,8 @@ pub(crate) fn communities(route: &Route) -> String {
     pairs.collect::<Vec<_>>().join(" ")
 }
 
-/// An IPv6 route without a next hop cannot go to an IPv4 neighbour: the daemon's end of that session
-/// is no IPv6 address.
+/// An IPv6 route without a next hop cannot go to an IPv4 neighbour: the daemon's end of that
+/// session is no IPv6 address.
 pub(crate) fn needs_next_hop<'a>(
     daemon: &'static str,
     prefix: IpNet,
@@ -126,8 +126,8 @@ pub enum Check {
     Configuration,
     /// Neighbours are up.
     Peers,
-    /// Nobody keeps the route of a dead site. Neighbours do so only when our side has asked for it, so
-    /// our side is what is looked at.
+    /// Nobody keeps the route of a dead site. Neighbours do so only when our side has asked for it,
+    /// so our side is what is looked at.
     GracefulRestart,
     /// The way out lets the prefix pass.
     Policy,

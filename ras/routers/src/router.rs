@@ -73,8 +73,8 @@ impl Router {
         on_session!(self, until, session => session.announce(route, until))
     }
 
-    /// Takes a route back. One that is not there is a success; a daemon that is not there is an error,
-    /// because its neighbours may keep the route over a graceful restart.
+    /// Takes a route back. One that is not there is a success; a daemon that is not there is an
+    /// error, because its neighbours may keep the route over a graceful restart.
     pub async fn withdraw(&mut self, prefix: IpNet, until: Instant) -> Result<(), RouterError> {
         check_prefix(prefix)?;
         self.daemon.forget(prefix)?;

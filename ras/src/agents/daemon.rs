@@ -2,10 +2,10 @@
 //! there.
 //!
 //! A daemon goes on announcing when whoever told it to is dead. So more is looked at than with
-//! sessions of our own: a keeper that is gone is a failure and not a clean end, and a stop takes the
-//! route back by itself and has it proved. Where the daemon is gone too, the route is gone with it
-//! only if its neighbours keep nothing for a graceful restart; that was looked at when it started,
-//! and if it was not so, the stop fails and the node has to be fenced.
+//! sessions of our own: a keeper that is gone is a failure and not a clean end, and a stop takes
+//! the route back by itself and has it proved. Where the daemon is gone too, the route is gone with
+//! it only if its neighbours keep nothing for a graceful restart; that was looked at when it
+//! started, and if it was not so, the stop fails and the node has to be fenced.
 
 use std::net::IpAddr;
 

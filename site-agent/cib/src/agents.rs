@@ -1,8 +1,8 @@
 //! Whether resources fit the agents that they name: their names, and those of their parameters.
 //!
 //! Only the agents know, and which of them there are only the machine that asks: what they say of
-//! themselves is an argument ([`Installed`]). An agent that is not there is named, and nothing is said
-//! of its parameters.
+//! themselves is an argument ([`Installed`]). An agent that is not there is named, and nothing is
+//! said of its parameters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,8 +34,8 @@ pub struct Installed {
 }
 
 impl Installed {
-    /// The agent whose name was meant: of the same family with a letter or two changed, or of the same
-    /// name in another family. Another version's unit is none: that one is just not here.
+    /// The agent whose name was meant: of the same family with a letter or two changed, or of the
+    /// same name in another family. Another version's unit is none: that one is just not here.
     fn near(&self, agent: &str) -> Option<&str> {
         let letters = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
         let (family, kind) = agent.rsplit_once(':')?;

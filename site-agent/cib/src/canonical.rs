@@ -1,10 +1,10 @@
 //! The one spelling of a document that digests are made of, and the digests.
 //!
-//! Without line breaks or indentation, attributes in their order, comments kept, character data left
-//! out. Pacemaker has two digests of a CIB: the one beside the file on disk is of this text between a
-//! blank and a line break; the one in a patch is of the text itself without the attributes that say
-//! who wrote it when. The digest of an operation's parameters is of the first shape, with the
-//! attributes sorted.
+//! Without line breaks or indentation, attributes in their order, comments kept, character data
+//! left out. Pacemaker has two digests of a CIB: the one beside the file on disk is of this text
+//! between a blank and a line break; the one in a patch is of the text itself without the
+//! attributes that say who wrote it when. The digest of an operation's parameters is of the first
+//! shape, with the attributes sorted.
 
 use crate::xml::{Element, Node};
 use md5::{Digest, Md5};

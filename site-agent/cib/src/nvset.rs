@@ -1,9 +1,9 @@
 //! Attribute sets: which value of a name counts.
 //!
 //! An element may have several sets of one kind (`instance_attributes`, `meta_attributes`,
-//! `utilization`, `cluster_property_set`). A set counts if it has no rule or one of its rules holds.
-//! Of those that count, the one with the highest `score` has the first word on a name; of sets with
-//! the same score the *last* in the document; within one set the first pair. The set
+//! `utilization`, `cluster_property_set`). A set counts if it has no rule or one of its rules
+//! holds. Of those that count, the one with the highest `score` has the first word on a name; of
+//! sets with the same score the *last* in the document; within one set the first pair. The set
 //! `cib-bootstrap-options` comes before all others, whatever its score. A pair without a value, and
 //! one with the value `#default`, is as if it was not there.
 

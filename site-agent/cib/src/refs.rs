@@ -2,8 +2,8 @@
 //!
 //! Pacemaker is silent about much of this: a constraint on a resource that does not exist is left
 //! out, and a location on a misspelt node waits for a node that never comes. Here each is told with
-//! its line and the nearest name. What may well be meant, because nodes come and go (a location that
-//! names a node which is not listed), is a warning; the rest are errors.
+//! its line and the nearest name. What may well be meant, because nodes come and go (a location
+//! that names a node which is not listed), is a warning; the rest are errors.
 
 use crate::format;
 use crate::ids::Ids;

@@ -1,9 +1,10 @@
 //! Orderings that wait for each other in a ring: what they name can never be done together.
 //!
-//! Pacemaker takes such a configuration, and its transition ends when it comes to the ring; the scheduler here refuses
-//! the plan then. So it is a warning, before anything is to be done. Every kind of ordering but `Serialize` counts:
-//! an optional one is heeded when both are to be done. What a group, clone or bundle does begins before what is in it, and
-//! ends after it; a symmetrical ordering goes backwards for what undoes it.
+//! Pacemaker takes such a configuration, and its transition ends when it comes to the ring; the
+//! scheduler here refuses the plan then. So it is a warning, before anything is to be done. Every
+//! kind of ordering but `Serialize` counts: an optional one is heeded when both are to be done.
+//! What a group, clone or bundle does begins before what is in it, and ends after it; a symmetrical
+//! ordering goes backwards for what undoes it.
 
 use std::collections::HashMap;
 
@@ -224,8 +225,8 @@ impl<'a> Waits<'a> {
         }
     }
 
-    /// The constraints of each ring, each constraint once, and each set of constraints once: a ring of starts is one of
-    /// stops as well.
+    /// The constraints of each ring, each constraint once, and each set of constraints once: a ring
+    /// of starts is one of stops as well.
     fn rings(&self) -> Vec<Vec<usize>> {
         let mut part = vec![0; self.graph.node_count()];
         let parts = kosaraju_scc(&self.graph);

@@ -2,13 +2,13 @@
 //!
 //! Everything that a rule may ask about is in a [`Situation`]; what is not in it can not hold: a
 //! condition on node attributes is false where no node is meant (cluster options), even "ne". The
-//! same goes for conditions that are malformed, because a rule must not come into effect by mistake;
-//! the checks name them ([`crate::lint`]).
+//! same goes for conditions that are malformed, because a rule must not come into effect by
+//! mistake; the checks name them ([`crate::lint`]).
 //!
 //! Comparison: without a `type`, eq and ne compare strings, the others integers, or numbers if
-//! one of the values has a decimal point. Strings are compared without regard to case. If a value is no
-//! integer, number or version, both are compared as strings. If one side is missing, only "ne" holds;
-//! if both are, "eq" does.
+//! one of the values has a decimal point. Strings are compared without regard to case. If a value
+//! is no integer, number or version, both are compared as strings. If one side is missing, only
+//! "ne" holds; if both are, "eq" does.
 
 use crate::ids::Ids;
 use crate::time::{Fields, Moment, Span};
@@ -57,9 +57,9 @@ pub struct Situation<'s> {
     pub agent: Option<Agent<'s>>,
     /// The operation.
     pub operation: Option<Operation<'s>>,
-    /// Where it is noted when the answer of a date that was asked may change next: seconds since 1970,
-    /// the earliest of all. Dates given as a `date_spec` are not foreseen; the cluster's recheck
-    /// interval is for them.
+    /// Where it is noted when the answer of a date that was asked may change next: seconds since
+    /// 1970, the earliest of all. Dates given as a `date_spec` are not foreseen; the cluster's
+    /// recheck interval is for them.
     pub next_change: Option<&'s Cell<Option<i64>>>,
 }
 

@@ -1,8 +1,8 @@
 //! Moments, calendar spans and calendar fields, as rules use them.
 //!
 //! Nothing here reads a clock: "now" is an argument, with the offset of the cluster's local time,
-//! because a date without an offset and the fields of a `date_spec` are in local time. Dates are ISO
-//! 8601 in the forms that Pacemaker's own `iso8601` takes: calendar ("2019-09-24"), ordinal
+//! because a date without an offset and the fields of a `date_spec` are in local time. Dates are
+//! ISO 8601 in the forms that Pacemaker's own `iso8601` takes: calendar ("2019-09-24"), ordinal
 //! ("2005-020"), week ("2009-W53-7"), each alone or with a time and an offset after a blank or T.
 //! What is left over after a date is refused, where Pacemaker 2.1 reads over it. An offset right
 //! behind the time ("12:30:00+02:00") counts, as ISO 8601 says; 2.1 takes it only after a blank.
@@ -92,8 +92,8 @@ impl Moment {
         Some(Moment(PrimitiveDateTime::new(date, time).assume_offset(offset)))
     }
 
-    /// The moment that lies a span later: years and months by the calendar (a day that the month does
-    /// not have becomes its last), the rest by length.
+    /// The moment that lies a span later: years and months by the calendar (a day that the month
+    /// does not have becomes its last), the rest by length.
     pub fn plus(self, span: &Span) -> Option<Moment> {
         let months = span.years.checked_mul(12)?.checked_add(span.months)?;
         let here = i64::from(self.0.year()) * 12 + i64::from(u8::from(self.0.month())) - 1;

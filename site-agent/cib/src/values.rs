@@ -1,7 +1,7 @@
 //! Values as Pacemaker reads them in attributes: scores, booleans, durations.
 //!
-//! Each function says `None` for what is no such value; what then counts (a default, an error) is for
-//! the caller to say, because it differs from place to place.
+//! Each function says `None` for what is no such value; what then counts (a default, an error) is
+//! for the caller to say, because it differs from place to place.
 
 use crate::time::Span;
 
@@ -59,9 +59,9 @@ pub fn boolean(text: &str) -> Option<bool> {
 
 /// A duration in milliseconds: "10s", "1min", "2h", "500ms", "10" (seconds) or "PT5M".
 ///
-/// A fraction is read over, and so is what follows the unit. A result is at most `u32::MAX`, because
-/// Pacemaker keeps intervals in 32 bits. Days and longer exist only in the ISO form; a month counts
-/// as the first of 1970 and a year as 1970 itself.
+/// A fraction is read over, and so is what follows the unit. A result is at most `u32::MAX`,
+/// because Pacemaker keeps intervals in 32 bits. Days and longer exist only in the ISO form; a
+/// month counts as the first of 1970 and a year as 1970 itself.
 pub fn duration_ms(text: &str) -> Option<u64> {
     let text = text.trim_start();
     let limit = |ms: u64| ms.min(u64::from(u32::MAX));

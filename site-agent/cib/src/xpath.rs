@@ -2,8 +2,8 @@
 //!
 //! The part of XPath that configurations are asked with: `/cib/status`, `//primitive`, `*`,
 //! `[@id='a']`, `[@id='a' and @type!='b']`, `[not(@id)]`, `[2]`, `[nvpair/@name='x']`, and a last
-//! step `/@name` for the values of an attribute; several queries are joined by `|`. Anything else is
-//! refused by name, never read as something similar.
+//! step `/@name` for the values of an attribute; several queries are joined by `|`. Anything else
+//! is refused by name, never read as something similar.
 
 use crate::xml::Element;
 use std::collections::BTreeSet;

@@ -83,7 +83,8 @@ pub(crate) enum Command {
     /// Flight recordings of all members, in the order of cause and effect.
     #[command(subcommand)]
     Trace(trace::TraceCommand),
-    /// What all members can tell of what happened, in one file: recordings, logs, configurations, without secrets.
+    /// What all members can tell of what happened, in one file: recordings, logs, configurations,
+    /// without secrets.
     Report(report::ReportArgs),
     /// Advice on sizes.
     #[command(subcommand)]

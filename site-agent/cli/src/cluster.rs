@@ -89,7 +89,8 @@ pub(crate) enum ClusterCommand {
         #[arg(value_name = "NODE")]
         node: String,
     },
-    /// Has a node switched off and on again; what it runs goes elsewhere first as soon as it is off.
+    /// Has a node switched off and on again; what it runs goes elsewhere first as soon as it is
+    /// off.
     Fence {
         /// Its name.
         #[arg(value_name = "NODE")]

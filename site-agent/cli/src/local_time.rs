@@ -1,5 +1,5 @@
-//! The moment that it is, with the offset of this machine's local time: dates of a CIB that have no offset of their
-//! own are in it.
+//! The moment that it is, with the offset of this machine's local time: dates of a CIB that have no
+//! offset of their own are in it.
 
 use std::mem::MaybeUninit;
 use std::time::{SystemTime, UNIX_EPOCH};

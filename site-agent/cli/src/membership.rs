@@ -1,4 +1,5 @@
-//! `tierce membership`: who is in a site's ring, who is not and why, and by which ways nodes hear each other.
+//! `tierce membership`: who is in a site's ring, who is not and why,
+//! and by which ways nodes hear each other.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;

@@ -172,7 +172,8 @@ async fn collect(config: &Config, here: bool) -> (Parcel, Vec<Told>) {
 
 type Answer = (String, Option<String>, Result<Parcel, String>, u64);
 
-/// Each machine once, in a folder with its member's name, and its address where the member has several.
+/// Each machine once, in a folder with its member's name,
+/// and its address where the member has several.
 fn sort(config: &Config, answers: Vec<Answer>) -> (Parcel, Vec<Told>) {
     let (mut report, mut told, mut seen) = (Parcel::default(), Vec::new(), BTreeSet::new());
     let own = answers.first().and_then(|(.., parcel, _)| parcel.as_ref().ok()).and_then(machine);

@@ -33,7 +33,8 @@ pub(crate) const NODE: &str = "/etc/tierce/site.toml";
 /// What can be done with agents.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ResourceCommand {
-    /// Runs one action on this machine and shows all that came of it. The cluster does not hear of it.
+    /// Runs one action on this machine and shows all that came of it.
+    /// The cluster does not hear of it.
     Try(TryArgs),
 }
 
@@ -52,7 +53,8 @@ pub(crate) struct TryArgs {
     /// Show each line that the agent's shell runs (agents that use the OCF shell library).
     #[arg(long)]
     trace: bool,
-    /// Ask as a monitor that comes again after this time, not as a probe: some agents answer otherwise.
+    /// Ask as a monitor that comes again after this time, not as a probe:
+    /// some agents answer otherwise.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     every: Option<Duration>,
     /// End it after this time.
@@ -104,7 +106,8 @@ fn pair(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Runs it. The agent's own exit code decides: a monitor of something stopped is an answer, and no success.
+/// Runs it. The agent's own exit code decides: a monitor of something stopped is an answer,
+/// and no success.
 pub(crate) fn run(ctx: &Ctx, command: &ResourceCommand) -> Result<Exit, Failure> {
     let ResourceCommand::Try(args) = command;
     let node = node(&args.node)?;

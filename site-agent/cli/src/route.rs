@@ -1,8 +1,8 @@
 //! `tierce route`: whom a ticket's routes reach, and whether a switch would bring them out.
 //!
 //! A router takes one session from a host. So while an agent runs it is the one who knows, and is
-//! asked; where none runs, `test` makes the sessions itself, with the settings of the agent's file, and
-//! announces nothing.
+//! asked; where none runs, `test` makes the sessions itself, with the settings of the agent's file,
+//! and announces nothing.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;

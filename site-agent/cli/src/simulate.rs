@@ -1,4 +1,5 @@
-//! `tierce crm-simulate`: what a cluster would do, from its CIB, with the options of Pacemaker's `crm_simulate`.
+//! `tierce crm-simulate`: what a cluster would do, from its CIB,
+//! with the options of Pacemaker's `crm_simulate`.
 //!
 //! The scheduler is a pure function; reading and writing files, and the clock, are here.
 

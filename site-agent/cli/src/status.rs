@@ -21,8 +21,8 @@ use crate::table::{Cell, Paint, Table};
 /// What `status` is told.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// Print the sentence only. Exit code: 0 all is well, 190 it works but something is missing, 1 a
-    /// service is down, 112 not known here.
+    /// Print the sentence only. Exit code: 0 all is well, 190 it works but something is missing, 1
+    /// a service is down, 112 not known here.
     #[arg(long)]
     check: bool,
     /// Look again every second.

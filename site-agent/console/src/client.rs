@@ -72,7 +72,8 @@ impl Client {
         }
     }
 
-    /// The same from a site: an arbitrator knows of no tickets, and an empty list would be no truth.
+    /// The same from a site: an arbitrator knows of no tickets,
+    /// and an empty list would be no truth.
     pub fn status_of_site(&self) -> Result<StatusView, Failure> {
         let status = self.status(false)?;
         if status.role == "arbitrator" {

@@ -124,8 +124,8 @@ pub struct Target {
     /// Which lab.
     #[command(flatten)]
     pub which: Which,
-    /// A node, one of its interfaces (paris:eth0) or programs (core:bgpd); for cut and heal also two
-    /// nodes that lose each other alone (paris:zurich).
+    /// A node, one of its interfaces (paris:eth0) or programs (core:bgpd); for cut and heal also
+    /// two nodes that lose each other alone (paris:zurich).
     #[arg(value_name = "WHAT")]
     pub target: String,
 }

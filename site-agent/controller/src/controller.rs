@@ -98,8 +98,8 @@ pub enum Effect {
         /// Its interval, milliseconds.
         interval: u64,
     },
-    /// An operation under way stands against a release: its processes are to be ended. It answers as
-    /// failed.
+    /// An operation under way stands against a release: its processes are to be ended.
+    /// It answers as failed.
     Interrupt {
         /// The order that is interrupted.
         call: CallId,
@@ -191,7 +191,8 @@ struct Call {
 }
 
 impl Call {
-    /// Copies are told of something. No plan depends on how that ends, and it may take as long as a new leader takes.
+    /// Copies are told of something. No plan depends on how that ends, and it may take as long as a
+    /// new leader takes.
     fn only_tells(&self) -> bool {
         self.subject.as_ref().is_some_and(|(_, task)| task == "notify")
     }
@@ -201,7 +202,8 @@ impl Call {
         self.fences.as_ref().is_some_and(|(of, action)| of == node && action != "on")
     }
 
-    /// Whether the next plan waits for it. No plan waits for a fencing: a device may take minutes to fail.
+    /// Whether the next plan waits for it. No plan waits for a fencing:
+    /// a device may take minutes to fail.
     fn holds_plan(&self) -> bool {
         let fences = self.fences.as_ref().is_some_and(|(_, action)| action != "on");
         let slow = self.subject.is_some() && self.slow_at.is_none();
@@ -237,8 +239,8 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// One that begins with a plan. `first`: number of its first order, greater than any before it. `lost`: tickets
-    /// of which nobody has told yet that nothing runs under them any more.
+    /// One that begins with a plan. `first`: number of its first order, greater than any before it.
+    /// `lost`: tickets of which nobody has told yet that nothing runs under them any more.
     pub fn new(first: u64, lost: BTreeSet<String>) -> Self {
         Self {
             run: Run::Idle,
@@ -444,8 +446,9 @@ impl Controller {
         }
     }
 
-    /// Begins what may begin. Of a plan that does not hold any more that is only what follows from things that
-    /// are done already: copies hear of a promotion, whatever has changed meanwhile. Whether the graph is over.
+    /// Begins what may begin. Of a plan that does not hold any more that is only what follows from
+    /// things that are done already: copies hear of a promotion, whatever has changed meanwhile.
+    /// Whether the graph is over.
     fn regular(&mut self, now: Duration, mut graph: Graph) -> bool {
         let (holds, gone) = (self.stale.is_none(), self.gone.clone());
         let counts = |job: &Job| holds || is_owed(job, &gone);

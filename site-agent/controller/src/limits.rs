@@ -10,7 +10,8 @@ pub const BATCH: usize = 32;
 pub const PER_NODE: usize = 8;
 /// Each ticket has these two limits to itself, up to so many times the limits in all.
 pub const SHARES: usize = 4;
-/// Fencings of one node that may fail in a row before it waits for a change (`stonith-max-attempts`).
+/// Fencings of one node that may fail in a row before it waits for a change
+/// (`stonith-max-attempts`).
 pub const FENCINGS: u32 = 10;
 /// A node that has not answered so long after an operation's own timeout is not going to.
 pub const SLACK: Duration = Duration::from_secs(10);

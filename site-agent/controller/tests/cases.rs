@@ -1,8 +1,8 @@
-//! The shared cases, carried out: whatever the order in which nodes answer, a transition comes to the end
-//! that the scheduler's own simulation foretells.
+//! The shared cases, carried out: whatever the order in which nodes answer, a transition comes to
+//! the end that the scheduler's own simulation foretells.
 //!
-//! The cases are no part of this repository: the folder is named by `TIERCE_SCHEDULER_CASES`, by default
-//! it lies beside the repository. Where it is missing, this says so.
+//! The cases are no part of this repository: the folder is named by `TIERCE_SCHEDULER_CASES`, by
+//! default it lies beside the repository. Where it is missing, this says so.
 
 use std::path::{Path, PathBuf};
 

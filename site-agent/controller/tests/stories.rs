@@ -9,7 +9,8 @@ use tierce_cib::xml::Document;
 use tierce_controller::{Effect, Input, Told};
 use tierce_scheduler::history::{Change, Presence};
 
-/// Two nodes with a fencing device, the resource `web` under the ticket `t`, and what else is given.
+/// Two nodes with a fencing device, the resource `web` under the ticket `t`,
+/// and what else is given.
 fn site(more: &str, constraints: &str) -> Site {
     let state = |n: u32| {
         format!(

@@ -85,9 +85,9 @@ impl Executor {
         })))
     }
 
-    /// The same for the next process of a node: actions that the one before has left behind end before
-    /// anything else is done with their resources, at their timeout or after `patience` at the latest. Who
-    /// interrupts what waits for one, ends it.
+    /// The same for the next process of a node: actions that the one before has left behind end
+    /// before anything else is done with their resources, at their timeout or after `patience` at
+    /// the latest. Who interrupts what waits for one, ends it.
     pub fn resume(settings: Settings, patience: Duration) -> Result<Self> {
         let orphans = Orphan::all(&settings.rsctmp, &settings.node, patience);
         let executor = Self::new(settings)?;
@@ -129,7 +129,8 @@ impl Executor {
         Ran::look(&self.0.settings, resource).before
     }
 
-    /// What has run here since this node booted, and was not seen to have ended. Systemd knows its own units.
+    /// What has run here since this node booted, and was not seen to have ended.
+    /// Systemd knows its own units.
     pub fn started(&self) -> Vec<Started> {
         Ran::all(&self.0.settings)
     }

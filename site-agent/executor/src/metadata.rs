@@ -95,8 +95,8 @@ impl Metadata {
         })
     }
 
-    /// None: each change takes a restart. So it does where no parameter is said to need one, because then
-    /// nobody has thought about it.
+    /// None: each change takes a restart. So it does where no parameter is said to need one,
+    /// because then nobody has thought about it.
     pub fn reload(&self) -> Option<Reload<'_>> {
         let old = self.standard < (1, 1);
         let action = if old { Action::ReloadOld } else { Action::Reload };

@@ -1,9 +1,9 @@
 //! Actions that outlive the process that began them.
 //!
-//! When that process is killed in the middle of a start, the agent runs on. Whoever comes next and asks
-//! at once where the service runs is told "nowhere", and it is started on another node as well. So an
-//! action that changes something has a mark while it runs, and the next process lets it end before it
-//! believes anything of that resource.
+//! When that process is killed in the middle of a start, the agent runs on. Whoever comes next and
+//! asks at once where the service runs is told "nowhere", and it is started on another node as
+//! well. So an action that changes something has a mark while it runs, and the next process lets it
+//! end before it believes anything of that resource.
 //!
 //! The child completes its mark itself, between fork and exec: there is no moment at which an agent
 //! runs without one. A mark names the process and when it began, for numbers are used again.
@@ -49,8 +49,8 @@ impl Mark {
         let mark = Self(folder.join(format!("{}-{next}", std::process::id())));
         let mut file = File::create(&mark.0)?;
         writeln!(file, "{}\t{resource}\t{node}", uptime().saturating_add(within).as_millis())?;
-        // SAFETY: runs in the child between fork and exec; these are plain system calls that neither
-        // allocate nor take locks, and the file is owned by the closure.
+        // SAFETY: runs in the child between fork and exec; these are plain system calls that
+        // neither allocate nor take locks, and the file is owned by the closure.
         unsafe {
             command.pre_exec(move || {
                 // Without a mark it runs all the same: a stop must not fail because a disk is full.
@@ -89,8 +89,8 @@ pub(crate) struct Orphan {
 }
 
 impl Orphan {
-    /// All of this node, whose marks lie there; each may go on for so long. Marks without a process are
-    /// removed.
+    /// All of this node, whose marks lie there; each may go on for so long.
+    /// Marks without a process are removed.
     pub(crate) fn all(folder: &Path, node: &str, patience: Duration) -> Vec<Self> {
         let Ok(marks) = fs::read_dir(folder.join(FOLDER)) else { return Vec::new() };
         let (mut all, most) = (Vec::new(), uptime().saturating_add(patience));
@@ -123,8 +123,8 @@ impl Orphan {
         began(&stat) == Some(self.began)
     }
 
-    /// Lets it end. When its time is up, or `cancel` is, it is ended, as its own process would have done.
-    /// Whether it was cancelled.
+    /// Lets it end. When its time is up, or `cancel` is, it is ended, as its own process would have
+    /// done. Whether it was cancelled.
     pub(crate) async fn ends(self, grace: Duration, cancel: impl Future<Output = ()>) -> bool {
         // In this order the number is that of the process that was meant.
         let Ok(exit) = exit_of(self.pid) else { return false };
@@ -152,8 +152,8 @@ impl Orphan {
     }
 }
 
-/// When the process of this `/proc/PID/stat` began, the 22nd field; none if it has ended and is not fetched
-/// yet. The second field, its name, may have blanks and parentheses.
+/// When the process of this `/proc/PID/stat` began, the 22nd field; none if it has ended and is not
+/// fetched yet. The second field, its name, may have blanks and parentheses.
 fn began(stat: &str) -> Option<u64> {
     let (_, behind) = stat.rsplit_once(") ")?;
     let lives = !behind.starts_with(['Z', 'X']);

@@ -89,9 +89,9 @@ impl Ran {
         }
     }
 
-    /// What an action is told. Who ends what runs, or looks whether anything does, is told what it was
-    /// started with. Recurring monitors may have parameters of their own. What the cluster adds for its
-    /// agents is told as it is now.
+    /// What an action is told. Who ends what runs, or looks whether anything does, is told what it
+    /// was started with. Recurring monitors may have parameters of their own. What the cluster adds
+    /// for its agents is told as it is now.
     pub(crate) fn told<'a>(
         &self,
         settings: &Settings,
@@ -104,7 +104,8 @@ impl Ran {
             return Cow::Borrowed(spec);
         };
         let agent = before.agent.parse().unwrap_or_else(|_| spec.agent.clone());
-        // One that was replaced and is not installed any more can tell nothing: the new one is asked.
+        // One that was replaced and is not installed any more can tell nothing:
+        // the new one is asked.
         let gone = settings.program(&agent).is_some_and(|program| !program.exists());
         if gone && agent != spec.agent {
             return Cow::Borrowed(spec);

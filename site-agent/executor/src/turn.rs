@@ -11,8 +11,9 @@ use tokio::time::{Instant, sleep};
 /// Pause between two tries: `flock` cannot be awaited.
 const AGAIN: Duration = Duration::from_millis(10);
 
-/// The lock at this path, as soon as it is free. The one who holds it may be frozen, and what has to stop cannot wait
-/// for that: after `patience` it goes on without the lock, as it does where the file cannot be made.
+/// The lock at this path, as soon as it is free. The one who holds it may be frozen, and what has
+/// to stop cannot wait for that: after `patience` it goes on without the lock, as it does where the
+/// file cannot be made.
 pub async fn turn(path: &Path, patience: Duration) -> Option<Flock<File>> {
     let until = Instant::now() + patience;
     let mut options = OpenOptions::new();

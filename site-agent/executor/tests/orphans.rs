@@ -25,8 +25,8 @@ fn slow() -> ResourceSpec {
     ResourceSpec::new("slow", "ocf:test:Slow").unwrap()
 }
 
-/// A node whose process was killed in the middle of a start that takes as long as `start` says, and its next
-/// process.
+/// A node whose process was killed in the middle of a start that takes as long as `start` says, and
+/// its next process.
 async fn killed_in_a_start(start: &str, time: Duration) -> (Node, Executor) {
     let node = node();
     let monitor = "[ -e $dir/up ] && exit 0\nexit 7";

@@ -35,8 +35,8 @@ pub struct Settings {
     pub world: World,
 }
 
-/// Switches nodes off and says what proves it. Clones are the same fencer; it ends with the last, when what it has
-/// begun is done: a node that was switched off gets its power back.
+/// Switches nodes off and says what proves it. Clones are the same fencer; it ends with the last,
+/// when what it has begun is done: a node that was switched off gets its power back.
 #[derive(Clone, Debug)]
 pub struct Fencer {
     asks: mpsc::Sender<Ask>,
@@ -89,7 +89,8 @@ impl Fencer {
         self.ask(request, None).await
     }
 
-    /// The same, with every step on the way. Steps that nobody fetches are lost, the outcome is not.
+    /// The same, with every step on the way. Steps that nobody fetches are lost,
+    /// the outcome is not.
     pub async fn fence_and_tell(&self, request: Request, steps: mpsc::Sender<Step>) -> Outcome {
         self.ask(request, Some(steps)).await
     }

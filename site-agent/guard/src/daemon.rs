@@ -92,7 +92,8 @@ pub struct Daemon {
     guard: Guard,
     stopper: Stopper,
     resort: Box<dyn LastResort>,
-    /// Grown, within its capacity, as places are given out; without capacity unless groups are used.
+    /// Grown, within its capacity, as places are given out;
+    /// without capacity unless groups are used.
     groups: Vec<[Option<Group>; MAX_GROUPS]>,
     listener: OwnedFd,
     clients: [Option<Client>; MAX_CLIENTS],

@@ -1,9 +1,9 @@
 //! One line per event, built on the stack: to standard error, and to the event file if asked for.
 //!
 //! A line that cannot be written is lost, never waited for: the deadline matters more. A file on a
-//! disk that hangs, or a journal that does not read, would hold up whoever writes to it, so lines go
-//! through a pipe that never blocks, to a thread that does nothing else. What does not fit into the
-//! pipe is counted, and said when there is room again.
+//! disk that hangs, or a journal that does not read, would hold up whoever writes to it, so lines
+//! go through a pipe that never blocks, to a thread that does nothing else. What does not fit into
+//! the pipe is counted, and said when there is room again.
 
 use crate::sys::boot_now;
 use nix::fcntl::OFlag;

@@ -89,8 +89,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Joins the site's ring, on a thread of its own. `card`: what the others are told of this node's
-    /// application with the very first ring; see [`tierce_ring::Input::Card`].
+    /// Joins the site's ring, on a thread of its own. `card`: what the others are told of this
+    /// node's application with the very first ring; see [`tierce_ring::Input::Card`].
     pub fn start(settings: Settings, card: Bytes) -> Result<Self, MembershipError> {
         let (submissions, submitted) = mpsc::channel(ORDERS);
         let (orders, ordered) = mpsc::channel(ORDERS);
@@ -131,15 +131,16 @@ impl Membership {
         sent.map(|()| tag).map_err(|_| MembershipError::Ended)
     }
 
-    /// Whether this node may act for its site now. It costs nothing to ask, and is no more true when
-    /// this process has stood still for as long as others need to go on without it. Ask right before
-    /// whatever must not be done twice; a view is news, this is the present.
+    /// Whether this node may act for its site now. It costs nothing to ask, and is no more true
+    /// when this process has stood still for as long as others need to go on without it. Ask right
+    /// before whatever must not be done twice; a view is news, this is the present.
     pub fn quorate(&self) -> bool {
         now().as_nanos() < self.quorate.load(Ordering::Acquire)
     }
 
-    /// Until when (on `CLOCK_BOOTTIME`) another process on this machine may act for the site, and in which ring
-    /// that is: the other nodes wait for it, whatever happens to this one. See [`tierce_ring::Ring::lend`].
+    /// Until when (on `CLOCK_BOOTTIME`) another process on this machine may act for the site, and
+    /// in which ring that is: the other nodes wait for it, whatever happens to this one. See
+    /// [`tierce_ring::Ring::lend`].
     pub async fn lend(&self) -> Result<Option<(RingId, Duration)>, MembershipError> {
         let (answer, lent) = oneshot::channel();
         self.order(Order::Lend(answer)).await?;

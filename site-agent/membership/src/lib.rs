@@ -1,13 +1,14 @@
 //! Runs the ring on encrypted links between a site's nodes.
 //!
 //! The ring itself is `tierce-ring`, a state machine. This crate gives it datagrams that are
-//! authentic, evidence of who reaches whom, a number that survives restarts, and a thread of its own,
-//! so that neither a disk nor whatever else the program does can hold up the token: a node that is
-//! slow here is a node that the others give up.
+//! authentic, evidence of who reaches whom, a number that survives restarts, and a thread of its
+//! own, so that neither a disk nor whatever else the program does can hold up the token: a node
+//! that is slow here is a node that the others give up.
 //!
-//! The thread has no real-time priority, and needs none to stay in the ring on a busy machine. Where
-//! messages must be back within a millisecond on a machine whose CPUs are all taken, the unit of the
-//! service can give it one (`CPUSchedulingPolicy=`); a nicer `nice` was measured and changes nothing.
+//! The thread has no real-time priority, and needs none to stay in the ring on a busy machine.
+//! Where messages must be back within a millisecond on a machine whose CPUs are all taken, the unit
+//! of the service can give it one (`CPUSchedulingPolicy=`);
+//! a nicer `nice` was measured and changes nothing.
 //!
 //! - [`link`] (core): authenticated datagrams over one to eight networks. No I/O, no clock.
 //! - `store`: the ring's number on disk; `sockets`: UDP.

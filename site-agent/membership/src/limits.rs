@@ -21,8 +21,8 @@ pub const LARGER_DATAGRAMS: [usize; 2] = [1_452, 8_952];
 /// Pings of one size that stay without an answer before that size is given up.
 pub const SIZE_TRIES: u8 = 3;
 
-/// After so many pings the size in use is asked for again; at once where something large was sent since,
-/// so that a black hole is found within a second.
+/// After so many pings the size in use is asked for again; at once where something large was sent
+/// since, so that a black hole is found within a second.
 pub const SIZE_CHECK: u8 = 40;
 
 /// After this a size that did not arrive is tried again.
@@ -93,8 +93,8 @@ pub const MAX_SUBMITTED_BYTES: usize = tierce_ring::limits::MAX_QUEUE_BYTES / 2;
 /// Submissions and orders on their way to the membership's thread.
 pub const ORDERS: usize = 256;
 
-/// Turns of the membership whose events a listener may leave unread. One that is slower has lost its
-/// place and must begin anew.
+/// Turns of the membership whose events a listener may leave unread. One that is slower has lost
+/// its place and must begin anew.
 pub const MAX_UNREAD: usize = 1 << 14;
 
 /// Listeners.
@@ -103,6 +103,6 @@ pub const MAX_LISTENERS: usize = 64;
 /// Leaving takes one round of the ring; nobody waits longer than this for it.
 pub const LEAVE: Duration = Duration::from_secs(1);
 
-/// How often programs are told until when the ring is quorate; that holds for at least 58 ms from the
-/// last visit of the token, with the shortest token timeout.
+/// How often programs are told until when the ring is quorate; that holds for at least 58 ms from
+/// the last visit of the token, with the shortest token timeout.
 pub const QUORUM_NEWS: Duration = Duration::from_millis(25);

@@ -156,7 +156,8 @@ impl Task {
         links.min(ring).min(self.leaves_by.unwrap_or(links))
     }
 
-    // ---- a turn -----------------------------------------------------------------------------------
+    // ---- a turn
+    // -----------------------------------------------------------------------------------
 
     fn turn(&mut self) {
         self.carry_out();
@@ -289,7 +290,8 @@ impl Task {
         });
     }
 
-    // ---- orders -----------------------------------------------------------------------------------
+    // ---- orders
+    // -----------------------------------------------------------------------------------
 
     fn submit(&mut self, tag: u64, Message { group, payload, guarantee }: Message) {
         let mut next = Some((tag, Message { group, payload, guarantee }));

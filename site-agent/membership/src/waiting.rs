@@ -1,7 +1,7 @@
 //! Waiting until a descriptor can be read, and for nothing else.
 //!
-//! Tokio's own sockets also wake whenever something that was sent has left, which is with every token;
-//! its timers wake several times on their way. An idle node would do that all day.
+//! Tokio's own sockets also wake whenever something that was sent has left, which is with every
+//! token; its timers wake several times on their way. An idle node would do that all day.
 
 #![allow(unsafe_code)]
 

@@ -104,8 +104,8 @@ pub enum Finding {
         /// Their names.
         agents: Vec<String>,
     },
-    /// A resource does not fit its agent. Only a machine that has the agents can tell: whoever hands the
-    /// configuration over asks them (`tierce_cib::agents`).
+    /// A resource does not fit its agent. Only a machine that has the agents can tell: whoever
+    /// hands the configuration over asks them (`tierce_cib::agents`).
     Unfit {
         /// What is wrong, with its line.
         what: String,

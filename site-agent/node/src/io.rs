@@ -31,8 +31,8 @@ pub struct Held {
     pub ticket: String,
     /// Its term: an older one is refused.
     pub term: u64,
-    /// When what it allows begins to stop, unless this is said again; on [`Clock::since`]. Said and heard on one machine,
-    /// it does not matter how long that takes.
+    /// When what it allows begins to stop, unless this is said again; on [`Clock::since`]. Said and
+    /// heard on one machine, it does not matter how long that takes.
     pub until: Duration,
     /// How long after that the lease itself ends, and another site may begin.
     pub rest: Duration,
@@ -90,21 +90,24 @@ pub enum Input {
         /// Whatever speaks against it.
         force: bool,
     },
-    /// Something that belongs into the status: tickets, attributes. Answered when this node's copy has it.
+    /// Something that belongs into the status: tickets, attributes.
+    /// Answered when this node's copy has it.
     Status {
         /// The caller's number, given back with [`Effect::Answer`].
         number: u64,
         /// What.
         changes: Vec<Change>,
     },
-    /// Somebody requests the fencing of a node. Answered when the site knows it, or with the reason why not.
+    /// Somebody requests the fencing of a node. Answered when the site knows it,
+    /// or with the reason why not.
     RequestFencing {
         /// The caller's number, given back with [`Effect::Answer`].
         number: u64,
         /// Its name.
         node: String,
     },
-    /// A process on this node holds a ticket for the site, and may until then. Answered when the site has it.
+    /// A process on this node holds a ticket for the site, and may until then.
+    /// Answered when the site has it.
     Hold {
         /// The caller's number, given back with [`Effect::Answer`].
         number: u64,
@@ -130,8 +133,9 @@ pub enum Input {
         /// When the agent asked, on [`Clock::since`].
         at: Duration,
     },
-    /// An agent of the site is here and waits for its turn to act, with a random identity for a journal that has
-    /// none yet; or it is gone, and does nothing any more. One that is there again after its death is told as there.
+    /// An agent of the site is here and waits for its turn to act, with a random identity for a
+    /// journal that has none yet; or it is gone, and does nothing any more. One that is there again
+    /// after its death is told as there.
     Agent(Option<[u8; 16]>),
     /// The acting agent writes to its journal; [`Effect::Written`] follows.
     Write {

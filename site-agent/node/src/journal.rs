@@ -1,8 +1,9 @@
 //! What the site keeps for its agent: which node's agent acts, and the journal that it acts by.
 //!
-//! To other sites a site is one member of the ticket ledger, whose promises and votes outlive every node. So
-//! its journal is the site's: each write is a message that all nodes have before the agent counts it as
-//! durable, and an agent that takes over on another node goes on as if it had been started again.
+//! To other sites a site is one member of the ticket ledger, whose promises and votes outlive every
+//! node. So its journal is the site's: each write is a message that all nodes have before the agent
+//! counts it as durable, and an agent that takes over on another node goes on as if it had been
+//! started again.
 
 use serde::{Deserialize, Serialize};
 

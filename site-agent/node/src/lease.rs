@@ -1,10 +1,11 @@
 //! Time that tickets of other sites leave this one.
 //!
-//! A ticket that several sites compete for is held for a time, which its holder prolongs again and again. A
-//! process on one node of the site does that, and tells its node until when. The others *pull* what is left: they
-//! count from when they asked, on their own clock and a little faster than it, so that they end before the holder
-//! does, whatever the network did between (R16 of the ticket protocol). Nothing is ever pushed: a message that
-//! lay in a queue cannot bring time with it.
+//! A ticket that several sites compete for is held for a time, which its holder prolongs again and
+//! again. A process on one node of the site does that, and tells its node until when. The others
+//! *pull* what is left: they count from when they asked, on their own clock and a little faster
+//! than it, so that they end before the holder does, whatever the network did between (R16 of the
+//! ticket protocol). Nothing is ever pushed: a message that lay in a queue cannot bring time with
+//! it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

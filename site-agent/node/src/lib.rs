@@ -1,10 +1,10 @@
 //! One node of a site, without I/O: its copy of the CIB, and its part in carrying plans out.
 //!
-//! All nodes see the same messages in the same order ([`tierce_ring`]), and each applies them to its own
-//! copy of the CIB. So there is no master copy that could be lost, and no node that could know
-//! otherwise: who joins gets a copy from those who were there. One member coordinates: it plans, and
-//! tells the others what to do ([`tierce_controller`]). When it dies, the next one has the same CIB, and
-//! goes on.
+//! All nodes see the same messages in the same order ([`tierce_ring`]), and each applies them to
+//! its own copy of the CIB. So there is no master copy that could be lost, and no node that could
+//! know otherwise: who joins gets a copy from those who were there. One member coordinates: it
+//! plans, and tells the others what to do ([`tierce_controller`]). When it dies, the next one has
+//! the same CIB, and goes on.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -20,16 +20,17 @@
 //! | `lease` | how much of that time is left here |
 //!
 //! Invariants:
-//! - `same`: nodes that have delivered the same messages have the same CIB; they compare digests from
-//!   time to time, and who differs takes a copy;
+//! - `same`: nodes that have delivered the same messages have the same CIB; they compare digests
+//!   from time to time, and who differs takes a copy;
 //! - `acknowledged-stays`: a change of the configuration is told as done when every member has it;
-//! - `one-agent`: one agent acts for the site at a time, and it has every write that an earlier one was told of as durable;
-//! - `in-time`: nothing is started under a ticket that is held for a time unless this node knows of time left, and when
-//!   that is over it takes the ticket back, whoever else is there;
+//! - `one-agent`: one agent acts for the site at a time, and it has every write that an earlier one
+//!   was told of as durable;
+//! - `in-time`: nothing is started under a ticket that is held for a time unless this node knows of
+//!   time left, and when that is over it takes the ticket back, whoever else is there;
 //! - `names-are-the-rings`: nothing is ordered from, or done to, who is no node of the site;
 //! - `rest-has-quorum`: no plan switches so many members off that the others could not go on;
-//! - `own-lineage`: of two parts of a site that meet, the one that was quorate last goes on, and the
-//!   other takes its copy and is probed anew.
+//! - `own-lineage`: of two parts of a site that meet, the one that was quorate last goes on, and
+//!   the other takes its copy and is probed anew.
 
 #![forbid(unsafe_code)]
 

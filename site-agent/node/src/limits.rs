@@ -21,10 +21,12 @@ pub const PULL: std::time::Duration = std::time::Duration::from_millis(250);
 pub const QUICK_PULL: std::time::Duration = std::time::Duration::from_millis(50);
 /// Answers to so many of its last questions count.
 pub const OPEN_PULLS: usize = 32;
-/// A node's clock may be faster or slower than the holder's by a part in so many; it counts on its safe side.
+/// A node's clock may be faster or slower than the holder's by a part in so many;
+/// it counts on its safe side.
 pub const DRIFT: u32 = 50;
-/// An order waits so long for news of its ticket's time; much less than its coordinator waits for the answer.
+/// An order waits so long for news of its ticket's time;
+/// much less than its coordinator waits for the answer.
 pub const UNTIMELY: std::time::Duration = std::time::Duration::from_secs(1);
-/// What a ticket allows begins to stop so long before its guard would do it: as long as a change takes to come around the
-/// ring, be planned and ordered, also on a busy machine.
+/// What a ticket allows begins to stop so long before its guard would do it: as long as a change
+/// takes to come around the ring, be planned and ordered, also on a busy machine.
 pub const HEAD_START: std::time::Duration = std::time::Duration::from_millis(200);

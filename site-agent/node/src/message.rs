@@ -11,8 +11,8 @@ use crate::spare::Spared;
 /// A message to all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// A piece of a copy of the CIB, as it was when this ring began. One that comes around in a later
-    /// ring is of no use there.
+    /// A piece of a copy of the CIB, as it was when this ring began. One that comes around in a
+    /// later ring is of no use there.
     Copy { ring: u64, bytes: Vec<u8>, last: bool, stamp: Stamp },
     /// The status changes.
     Status(Vec<Change>),
@@ -38,8 +38,8 @@ pub(crate) enum Message {
     Remaining { to: String, question: u64, left: Vec<Left> },
     /// Nothing runs under a ticket any more, or something does not end, and why.
     Released { ticket: String, result: Result<(), String> },
-    /// A node's agent wants to act for the site. `store`: the journal's identity, if there is none yet; `ring`: where it
-    /// has seen that this ring is the site.
+    /// A node's agent wants to act for the site. `store`: the journal's identity, if there is none
+    /// yet; `ring`: where it has seen that this ring is the site.
     Acts { node: String, store: [u8; 16], ring: u64 },
     /// A piece of what the acting agent writes to its journal.
     Write { opened: u64, bytes: Vec<u8>, last: bool },

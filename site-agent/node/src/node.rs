@@ -192,7 +192,8 @@ impl Node {
                 self.submit(&Message::Answer { call, ok, changes }, Guarantee::Agreed);
             }
             Input::Done { call, ok } => match self.orders.remove(&call) {
-                // It was taken back before it had begun: its history must not have it under way for ever.
+                // It was taken back before it had begun: its history must not have it under way for
+                // ever.
                 Some(operation) if !ok => self.let_be(call, &operation),
                 _ => {
                     let changes = Vec::new();
@@ -341,8 +342,8 @@ impl Node {
         self.view.as_ref().map_or((0, false), |view| (view.ring.seq, view.quorum.quorate))
     }
 
-    /// Nodes meet in a new ring: whose copy goes on (own-lineage), who gives it, who coordinates. All of
-    /// them come to the same from the same cards.
+    /// Nodes meet in a new ring: whose copy goes on (own-lineage), who gives it, who coordinates.
+    /// All of them come to the same from the same cards.
     fn meet(&mut self) {
         let cards = self.cards();
         let with_copy = cards.iter().filter(|(_, _, card)| card.stamp.is_some());
@@ -540,7 +541,8 @@ impl Node {
                 if let Some(number) = own.and_then(|tag| self.asked.remove(&tag)) {
                     self.answer(number, Ok(()));
                 }
-                // What people may want to know of a fencing makes no plan outdated: what follows from it begins at once.
+                // What people may want to know of a fencing makes no plan outdated: what follows
+                // from it begins at once.
                 let (told, others): (Vec<_>, Vec<_>) =
                     changes.iter().partition(|change| matches!(change, Change::Fencing(_)));
                 if !told.is_empty() {
@@ -677,7 +679,8 @@ impl Node {
             Wanted::Interrupt { call, node } => (call, node, Order::Interrupt { call: call.0 }),
             Wanted::Leave { call, node } => (call, node, Order::Leave),
         };
-        // What nobody does any more is no part of the history: the next plan would take it for done.
+        // What nobody does any more is no part of the history:
+        // the next plan would take it for done.
         let pending = match &order {
             Order::Operation(operation) => operation.pending(clock.moment.epoch()),
             Order::Cancel { rsc, task, interval } => {

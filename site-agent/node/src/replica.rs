@@ -1,7 +1,7 @@
 //! This node's copy of the CIB.
 //!
-//! It changes by messages alone. A node that comes from another part of the site, or from nowhere, waits
-//! for a copy; what is told meanwhile waits with it, and is applied on top.
+//! It changes by messages alone. A node that comes from another part of the site, or from nowhere,
+//! waits for a copy; what is told meanwhile waits with it, and is applied on top.
 
 use tierce_cib::patch::apply;
 use tierce_cib::version::{Change as Part, Version};
@@ -170,8 +170,8 @@ impl Replica {
         });
     }
 
-    /// Makes the status say who is here. The same on every node, for it hangs on the members and the
-    /// copy alone. `others`: members that come from elsewhere; of them nothing is known.
+    /// Makes the status say who is here. The same on every node, for it hangs on the members and
+    /// the copy alone. `others`: members that come from elsewhere; of them nothing is known.
     pub(crate) fn presence(
         &mut self,
         members: &[(u32, String)],

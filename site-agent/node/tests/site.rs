@@ -1,4 +1,5 @@
-//! Nodes fail and are fenced, resources run on the next node, and nobody forgets what was acknowledged.
+//! Nodes fail and are fenced, resources run on the next node,
+//! and nobody forgets what was acknowledged.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod fences;
@@ -299,8 +300,8 @@ fn a_ticket_is_given_back_when_nothing_runs_under_it_whoever_coordinates() {
     }
 }
 
-/// Machines die and are cut off while one of them holds the ticket; nothing outlives its time. Whether anything
-/// ran at all.
+/// Machines die and are cut off while one of them holds the ticket; nothing outlives its time.
+/// Whether anything ran at all.
 fn timed(seed: u64) -> bool {
     let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     let mut site = with_ticket(5);

@@ -89,8 +89,8 @@ impl<'a> Graph<'a> {
         found.1
     }
 
-    /// Bron and Kerbosch, with a pivot: sets that contain `set`, may take from `open`, and were seen
-    /// already when they could take from `seen`.
+    /// Bron and Kerbosch, with a pivot: sets that contain `set`, may take from `open`, and were
+    /// seen already when they could take from `seen`.
     fn extend(
         &self,
         set: u32,

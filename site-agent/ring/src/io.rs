@@ -25,9 +25,9 @@ pub enum Input {
         bytes: Bytes,
     },
     /// The links' evidence: whether packets pass between this node and another in both directions.
-    /// Every change is reported; at the start nobody is reached. May be quick: a node that is silent
-    /// but holds up the token is not given up before the token timeout. When it goes on, its links
-    /// have a third of that time to say so.
+    /// Every change is reported; at the start nobody is reached. May be quick: a node that is
+    /// silent but holds up the token is not given up before the token timeout. When it goes on, its
+    /// links have a third of that time to say so.
     Reach {
         /// The other node.
         node: NodeId,
@@ -76,8 +76,8 @@ pub enum Input {
     /// CIB): they have it with every [`View`]. At most 1,024 bytes.
     Card(Bytes),
     /// The configuration was read again. Nodes are added and removed one at a time; with a tie
-    /// breaker or an arbitrator only while all are there, or those that are not are off: two sides that
-    /// count by different numbers need not share a node.
+    /// breaker or an arbitrator only while all are there, or those that are not are off: two sides
+    /// that count by different numbers need not share a node.
     Settings(Settings),
     /// An operator says that the nodes missing since the start are off (`wait_for_all`).
     StopWaitingForAll,

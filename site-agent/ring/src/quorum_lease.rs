@@ -14,12 +14,12 @@
 //! (`two_node`, `last_man_standing` and lists of tie breakers give this up; they are for sites with
 //! fencing.)
 //!
-//! A node may lend its belief (`Ring::lend`) to a process that would not hear of its end in time; then it says that it no
-//! longer believes only when that time is over.
+//! A node may lend its belief (`Ring::lend`) to a process that would not hear of its end in time;
+//! then it says that it no longer believes only when that time is over.
 //!
-//! While the next ring is being formed the belief in the last one goes on, as long as the members of
-//! the new one would be quorate themselves: the same argument holds, for the token of a ring that is
-//! being formed binds votes too. So a change that leaves a majority in place is one event.
+//! While the next ring is being formed the belief in the last one goes on, as long as the members
+//! of the new one would be quorate themselves: the same argument holds, for the token of a ring
+//! that is being formed binds votes too. So a change that leaves a majority in place is one event.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +67,8 @@ impl QuorumLease {
         }
     }
 
-    /// The ring is quorate, and all members were there at `proven`. False when that is too long ago.
+    /// The ring is quorate, and all members were there at `proven`.
+    /// False when that is too long ago.
     pub(crate) fn believe(&mut self, now: Time, proven: Time, timing: Timing) -> bool {
         let until = proven + timing.belief();
         self.belief = Some(self.belief.map_or(until, |b| b.max(until))).filter(|b| *b > now);

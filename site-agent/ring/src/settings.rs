@@ -122,7 +122,8 @@ pub enum SettingsError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// Without the token for so long, a node takes the ring for broken. Pauses of a node that are
-    /// shorter by a tenth change nothing. A death is a new, quorate view after at most 1.5 times as long.
+    /// shorter by a tenth change nothing. A death is a new,
+    /// quorate view after at most 1.5 times as long.
     pub token: Duration,
 }
 
@@ -140,13 +141,13 @@ impl Timing {
     /// Above, nobody waits for it.
     pub const LONGEST: Duration = Duration::from_mins(1);
 
-    /// How long the representative keeps the token of an idle ring. A node of such a ring wakes once
-    /// in this time, and that is most of what it costs.
+    /// How long the representative keeps the token of an idle ring. A node of such a ring wakes
+    /// once in this time, and that is most of what it costs.
     pub fn hold(self) -> Duration {
         self.token * 3 / 20
     }
-    /// After how long a node misses the token that it has passed on. The token may have rested before
-    /// somebody began to pause.
+    /// After how long a node misses the token that it has passed on. The token may have rested
+    /// before somebody began to pause.
     pub fn missed(self) -> Duration {
         self.token + self.hold() / 2
     }
@@ -198,7 +199,8 @@ pub struct VoteRules {
 }
 
 impl VoteRules {
-    /// Whether two rings are never quorate at one time: no rule lets a side go on that counts on fencing.
+    /// Whether two rings are never quorate at one time: no rule lets a side go on that counts on
+    /// fencing.
     pub fn is_exclusive(&self) -> bool {
         let listed = matches!(self.tie_breaker, Some(TieBreaker::List(_)));
         !self.two_node && self.last_man_standing.is_none() && !listed

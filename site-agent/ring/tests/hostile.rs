@@ -1,5 +1,5 @@
-//! Packets of a member that has gone mad, in every phase of a ring: no panic, no endless work, and the
-//! ring comes back.
+//! Packets of a member that has gone mad, in every phase of a ring: no panic, no endless work, and
+//! the ring comes back.
 
 use std::collections::VecDeque;
 

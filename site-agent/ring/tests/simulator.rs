@@ -54,8 +54,8 @@ fn plan(seed: u64) -> Plan {
 type Seen = BTreeMap<&'static str, u64>;
 
 fn disturb(w: &mut World, changed: &mut bool) -> &'static str {
-    // With half of the votes and a tie breaker, the sides before and after a change need not share a
-    // node: nodes come and go only where a majority decides.
+    // With half of the votes and a tie breaker, the sides before and after a change need not share
+    // a node: nodes come and go only where a majority decides.
     *changed |= w.plan.votes.tie_breaker.is_some() || w.plan.votes.arbitrator > 0;
     let all = w.all();
     let node = *w.rng.pick(&all).expect("there is a node");

@@ -1,7 +1,7 @@
 //! What people will see: how long a change takes, and what changes nothing.
 //!
-//! Times are virtual, so they are exact: packets take 50 to 150 µs, links notice a cut after 200 ms and
-//! a mended path after 80 ms.
+//! Times are virtual, so they are exact: packets take 50 to 150 µs, links notice a cut after 200 ms
+//! and a mended path after 80 ms.
 
 use crate::sim::{KIND, MS, Plan, World};
 use tierce_ring::{Absence, GroupName, Input, NodeId, Phase, Seat, VoteRules, Why};
@@ -216,8 +216,9 @@ fn with_wait_for_all_a_cold_start_waits_for_everybody_or_an_operator() {
     assert!(quorate(&w, 1) && quorate(&w, 2));
 }
 
-/// Node 3 says something that nobody hears, and dies. What 1 and 2 said after it stands behind a gap.
-/// They form a ring; one of them installs it and delivers the rest, the other never hears that it may.
+/// Node 3 says something that nobody hears, and dies. What 1 and 2 said after it stands behind a
+/// gap. They form a ring; one of them installs it and delivers the rest,
+/// the other never hears that it may.
 #[test]
 fn what_another_one_delivered_is_delivered_though_the_ring_was_never_finished_here() {
     const STAGE: usize = 22;
@@ -250,8 +251,8 @@ fn what_another_one_delivered_is_delivered_though_the_ring_was_never_finished_he
     assert!(w.oracle.transitional >= 4, "so does the other one");
 }
 
-/// Node 3 says something and dies. It comes to node 1 alone, when that has told node 2 what it has: had
-/// it counted, the two would go on with different histories.
+/// Node 3 says something and dies. It comes to node 1 alone, when that has told node 2 what it has:
+/// had it counted, the two would go on with different histories.
 #[test]
 fn a_message_that_comes_after_the_accounts_are_closed_counts_for_nobody() {
     let mut w = formed(Plan::quiet(3));

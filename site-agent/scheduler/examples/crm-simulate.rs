@@ -1,4 +1,5 @@
-//! `crm_simulate` alone, without the rest of the product: for working on the scheduler. Local time is UTC.
+//! `crm_simulate` alone, without the rest of the product: for working on the scheduler.
+//! Local time is UTC.
 
 use std::io::Read as _;
 use std::process::ExitCode;

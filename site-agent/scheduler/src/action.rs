@@ -1,7 +1,8 @@
 //! Actions and orderings: what may be done, and what must come before what.
 //!
-//! An action is *optional* until something requires it, and *runnable* until something forbids it. Orderings carry
-//! flags that say which of the two travels from one end to the other. Names of tasks are Pacemaker's.
+//! An action is *optional* until something requires it, and *runnable* until something forbids it.
+//! Orderings carry flags that say which of the two travels from one end to the other. Names of
+//! tasks are Pacemaker's.
 
 use std::borrow::Cow;
 
@@ -247,7 +248,8 @@ pub(crate) struct Action<'a> {
     pub reschedule: bool,
     /// Whether fencing is what makes it a pseudo action.
     pub by_fencing: bool,
-    /// It only stands for something that is not going to happen, so that others do not wait for it in vain.
+    /// It only stands for something that is not going to happen,
+    /// so that others do not wait for it in vain.
     pub phantom: bool,
     /// Whether it is a part of a migration.
     pub migration: bool,

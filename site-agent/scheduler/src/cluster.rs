@@ -1,7 +1,8 @@
 //! The state of one scheduling pass.
 //!
-//! `Cluster` is filled by `unpack`, given scores by `constraints` and `assign`, and gets its actions from `actions` and
-//! `order`. It holds everything by index, so a pass never searches a list by name.
+//! `Cluster` is filled by `unpack`, given scores by `constraints` and `assign`, and gets its
+//! actions from `actions` and `order`. It holds everything by index,
+//! so a pass never searches a list by name.
 
 use std::borrow::Cow;
 use std::cell::Cell;

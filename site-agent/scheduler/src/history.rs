@@ -1,8 +1,9 @@
 //! What the status of a CIB says of nodes, operations and failures, written as changes.
 //!
-//! A cluster has one status and many who add to it: nodes that have carried operations out, whoever sees
-//! nodes come and go, people. Each says what it knows as a [`Change`], and the same changes in the same
-//! order give the same bytes on every node. The simulator writes its results with the same words.
+//! A cluster has one status and many who add to it: nodes that have carried operations out, whoever
+//! sees nodes come and go, people. Each says what it knows as a [`Change`], and the same changes in
+//! the same order give the same bytes on every node.
+//! The simulator writes its results with the same words.
 
 use std::collections::HashMap;
 
@@ -365,8 +366,8 @@ fn clear_failures(doc: &mut Document, state: NodeId, rsc: &str, op: Option<&str>
         };
         of == rsc && op.is_none_or(|op| op == which)
     });
-    // The history keeps the last failure beside what came after it. If it stayed, a plan would find it
-    // again, with parameters that have changed since, and forget and try anew without end.
+    // The history keeps the last failure beside what came after it. If it stayed, a plan would find
+    // it again, with parameters that have changed since, and forget and try anew without end.
     let last = format!("{rsc}_last_failure_0");
     let of = op.map(|op| format!("{rsc}_{op}"));
     let gone: Vec<NodeId> = doc
@@ -441,7 +442,8 @@ fn resource_list(
     list
 }
 
-/// The history of a resource on a node: old ones go by the name of the instance, newer ones without its number.
+/// The history of a resource on a node: old ones go by the name of the instance,
+/// newer ones without its number.
 fn find_resource(
     doc: &Document,
     status: NodeId,

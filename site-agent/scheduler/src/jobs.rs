@@ -61,8 +61,8 @@ pub struct Operation {
     pub record: Record,
     /// Parameters as the agent gets them, `CRM_meta_` ones included.
     pub parameters: Vec<(String, String)>,
-    /// The agent takes changed parameters in while the resource runs. The history has it as the start
-    /// that it makes up for.
+    /// The agent takes changed parameters in while the resource runs. The history has it as the
+    /// start that it makes up for.
     pub reload: bool,
     /// Milliseconds.
     pub timeout: u64,
@@ -99,8 +99,8 @@ impl Operation {
         (record.task != "notify").then(|| Change::Result(Box::new(record)))
     }
 
-    /// Whether it ended as it was expected to. A probe that finds something else has done its work, but
-    /// the plan that it belongs to does not hold any more.
+    /// Whether it ended as it was expected to. A probe that finds something else has done its work,
+    /// but the plan that it belongs to does not hold any more.
     pub fn succeeded(&self, ending: &Ending) -> bool {
         matches!(ending.ended, None | Some(Ended::Done)) && ending.rc == self.record.target_rc
     }

@@ -1,8 +1,8 @@
 //! What the cluster is: nodes, resources and constraints, with everything named by index.
 //!
-//! The unpack stage fills these types from the document; the later stages read them and write only the
-//! fields that are theirs (`assigned`, `next_role`, the scores). Strings are borrowed from the document wherever
-//! they stand there; only names of clone instances are made.
+//! The unpack stage fills these types from the document; the later stages read them and write only
+//! the fields that are theirs (`assigned`, `next_role`, the scores). Strings are borrowed from the
+//! document wherever they stand there; only names of clone instances are made.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -375,7 +375,8 @@ pub(crate) struct Resource<'a> {
     pub migration_threshold: i32,
     /// Seconds until failures are forgotten; 0 is never.
     pub failure_timeout: i64,
-    /// A connection that waits for its failure to expire before it is tried again (`reconnect_interval`).
+    /// A connection that waits for its failure to expire before it is tried again
+    /// (`reconnect_interval`).
     pub reconnects: bool,
     /// When it is active more than once.
     pub multiple_active: MultipleActive,

@@ -1,10 +1,12 @@
 //! A cluster that was read once and is planned again whenever a ticket changes.
 //!
-//! Reading a CIB is most of a pass: its text, its resources, the history of each on each node. Nothing of that depends on tickets, which
-//! are the first thing that constraints ask for. So what was read is kept, and a change of a ticket begins there. The plan is the same,
-//! byte for byte, as of the CIB with that ticket changed.
+//! Reading a CIB is most of a pass: its text, its resources, the history of each on each node.
+//! Nothing of that depends on tickets, which are the first thing that constraints ask for. So what
+//! was read is kept, and a change of a ticket begins there. The plan is the same, byte for byte, as
+//! of the CIB with that ticket changed.
 //!
-//! What was read holds for one moment: it is read anew when the CIB changes, and when [`Plan::look_again`] says so.
+//! What was read holds for one moment: it is read anew when the CIB changes, and when
+//! [`Plan::look_again`] says so.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

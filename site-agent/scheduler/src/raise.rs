@@ -1,7 +1,9 @@
 //! Configurations of schemas before 3.0: raised, or refused with the reason.
 //!
-//! Between 2.10 and 3.0 names got other names and places. To read an old name as if nothing had been said, or as something else, would
-//! schedule what nobody configured. `tierce_cib::schema::upgrade` raises what means the same by 3.0; what does not is refused by line.
+//! Between 2.10 and 3.0 names got other names and places. To read an old name as if nothing had
+//! been said, or as something else, would schedule what nobody configured.
+//! `tierce_cib::schema::upgrade` raises what means the same by 3.0;
+//! what does not is refused by line.
 
 use tierce_cib::schema::{self, Schema, SchemaError};
 use tierce_cib::xml::Document;

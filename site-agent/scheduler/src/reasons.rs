@@ -1,8 +1,10 @@
-//! Why a resource is where it is, and why not elsewhere: what the pass itself noted, put into words.
+//! Why a resource is where it is, and why not elsewhere: what the pass itself noted,
+//! put into words.
 //!
-//! Nothing is worked out anew here. Scores come with the parts that they were made of (`row.rs`), the choice of a node with what put it
-//! before the others, an action with the action and the constraint that asked for it or held it. The parts of a node add up to the score
-//! by which it was compared.
+//! Nothing is worked out anew here. Scores come with the parts that they were made of (`row.rs`),
+//! the choice of a node with what put it before the others, an action with the action and the
+//! constraint that asked for it or held it. The parts of a node add up to the score by which it was
+//! compared.
 
 use std::fmt;
 
@@ -32,7 +34,8 @@ pub struct Explanation {
     pub assigned: Option<String>,
     /// Why it was assigned there, or nowhere, in a sentence.
     pub verdict: &'static str,
-    /// Of an instance of a promotable clone: its promotion score, and whether it is promoted or why not, in a sentence.
+    /// Of an instance of a promotable clone: its promotion score, and whether it is promoted or why
+    /// not, in a sentence.
     pub promotion: Option<(i32, &'static str)>,
     /// Every node, in the order of their names.
     pub nodes: Vec<NodeReason>,
@@ -45,7 +48,8 @@ pub struct Explanation {
 pub struct NodeReason {
     /// The node's name.
     pub node: String,
-    /// Whether the resource may use it at all: in a cluster that is not symmetrical only where a constraint says so.
+    /// Whether the resource may use it at all: in a cluster that is not symmetrical only where a
+    /// constraint says so.
     pub listed: bool,
     /// The score that decided; a million is INFINITY.
     pub score: i32,
@@ -56,7 +60,8 @@ pub struct NodeReason {
 }
 
 impl NodeReason {
-    /// What the parts add up to: the score. `None` if one does not follow from those before it, which would be a mistake in here.
+    /// What the parts add up to: the score. `None` if one does not follow from those before it,
+    /// which would be a mistake in here.
     pub fn sum(&self) -> Option<i32> {
         self.parts.iter().try_fold(0, |sum, part| {
             let left = matches!(part.why, Why::Wanted { .. }) && part.after == 1;
@@ -101,8 +106,9 @@ impl fmt::Display for Fate {
 pub struct Part {
     /// How much.
     pub score: i32,
-    /// What the score was then: the sum so far. Two kinds set it instead: a wish of another never takes a node away that is wanted
-    /// (it leaves 1), and what is inside of a container has no choice.
+    /// What the score was then: the sum so far. Two kinds set it instead: a wish of another never
+    /// takes a node away that is wanted (it leaves 1), and what is inside of a container has no
+    /// choice.
     pub after: i32,
     /// Why.
     pub why: Why,
@@ -251,7 +257,8 @@ pub struct ActionReason {
 }
 
 impl Plan<'_> {
-    /// Why a resource is where it is. `None` if there is no such resource. Of a clone, group or bundle the parts tell: see [`Plan::parts`].
+    /// Why a resource is where it is. `None` if there is no such resource. Of a clone, group or
+    /// bundle the parts tell: see [`Plan::parts`].
     pub fn explain(&self, resource: &str) -> Option<Explanation> {
         let c = &self.cluster;
         let rsc = c.rsc_by_id.get(resource).copied()?;
@@ -279,7 +286,8 @@ impl Plan<'_> {
         })
     }
 
-    /// The resources that a name stands for: itself if it is a primitive, else what is in it; of what is in a clone each instance.
+    /// The resources that a name stands for: itself if it is a primitive, else what is in it; of
+    /// what is in a clone each instance.
     pub fn parts(&self, resource: &str) -> Vec<String> {
         let c = &self.cluster;
         let mut found = Vec::new();

@@ -1,4 +1,5 @@
-//! What the loss of a ticket comes to: the steps that end what it allowed, and what they leave running.
+//! What the loss of a ticket comes to: the steps that end what it allowed,
+//! and what they leave running.
 //!
 //! A ticket may be given back, or counts as lost without harm, only when nothing remains active
 //! under it. Whoever carries a plan out does these steps before all others and waits for nothing
@@ -75,9 +76,9 @@ impl Plan<'_> {
         release
     }
 
-    /// How everything under a ticket ends on a node without the cluster, the last one first: for whoever has no time to
-    /// wait for it. What the cluster leaves alone (maintenance, a failed stop) is among it, and
-    /// what is not active there.
+    /// How everything under a ticket ends on a node without the cluster, the last one first: for
+    /// whoever has no time to wait for it. What the cluster leaves alone (maintenance, a failed
+    /// stop) is among it, and what is not active there.
     pub fn ends(&self, ticket: &str, node: &str) -> Vec<End> {
         let c = &self.cluster;
         let Some(here) = c.nodes.keys().find(|n| c.nodes[*n].name == node) else {
@@ -143,7 +144,8 @@ impl Plan<'_> {
 }
 
 impl Cluster<'_> {
-    /// The action of the graph that ends a resource (or its promotion) on a node; else why there is none.
+    /// The action of the graph that ends a resource (or its promotion) on a node;
+    /// else why there is none.
     pub(crate) fn end(&self, rsc: RscIx, node: NodeIx, promoted: bool) -> Result<ActIx, String> {
         let task = if promoted { Task::Demote } else { Task::Stop };
         let action = self.find_action(rsc, task, Some(node));

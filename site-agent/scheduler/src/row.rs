@@ -1,7 +1,8 @@
 //! What a resource thinks of each node, and why: a score per node, with all that it is the sum of.
 //!
-//! Whoever changes scores says so at the end with [`Row::tell`]. What differs from what was told before is noted under that cause. A
-//! copy of a row has its notes with it, so that a row that is put back has the notes that were true of it.
+//! Whoever changes scores says so at the end with [`Row::tell`]. What differs from what was told
+//! before is noted under that cause. A copy of a row has its notes with it, so that a row that is
+//! put back has the notes that were true of it.
 
 use std::ops::{Deref, DerefMut};
 

@@ -19,7 +19,8 @@ pub struct Step {
     pub resource: Option<String>,
     /// The node.
     pub node: Option<String>,
-    /// It does nothing but hold an order, or is done by something else (a stop on a node that is fenced).
+    /// It does nothing but hold an order, or is done by something else (a stop on a node that is
+    /// fenced).
     pub pseudo: bool,
     /// Numbers of the steps that must be done before.
     pub after: Vec<usize>,

@@ -1,4 +1,5 @@
-//! Input that nobody should have to reckon with: an error that names the place, or a plan; never a panic, and soon.
+//! Input that nobody should have to reckon with: an error that names the place, or a plan; never a
+//! panic, and soon.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ fn now() -> Moment {
     Moment::from_epoch(1_700_000_000, 0).expect("a moment")
 }
 
-/// What nothing may take longer than: a second on a machine of its own, with room for one that is shared.
+/// What nothing may take longer than: a second on a machine of its own,
+/// with room for one that is shared.
 const SOON: Duration = Duration::from_secs(4);
 
 /// A row of numbers that looks random, the same each time.

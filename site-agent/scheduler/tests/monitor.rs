@@ -1,7 +1,7 @@
 //! Nodes and resources of the shared cases, as `crm_mon` shows them and as we do.
 //!
-//! Agents look for their own line in it, so a state that is told otherwise is a service promoted twice, or
-//! never. The cases lie beside the repository, or where `TIERCE_SCHEDULER_CASES` says.
+//! Agents look for their own line in it, so a state that is told otherwise is a service promoted
+//! twice, or never. The cases lie beside the repository, or where `TIERCE_SCHEDULER_CASES` says.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -80,8 +80,9 @@ fn the_state_is_told_as_pacemaker_tells_it() {
             ));
         }
     }
-    // A tenth of the cases tell of things that Pacemaker 3.0 judges otherwise than the 2.1 that Debian 12 has:
-    // above all, whether a node that was never seen is to be fenced where there is nothing to fence with.
+    // A tenth of the cases tell of things that Pacemaker 3.0 judges otherwise than the 2.1 that
+    // Debian 12 has: above all, whether a node that was never seen is to be fenced where there is
+    // nothing to fence with.
     eprintln!("{} of {compared} differ", differ.len());
     assert!(differ.len() * 9 <= compared, "{}", differ.join("\n"));
 }

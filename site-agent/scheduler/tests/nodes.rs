@@ -1,4 +1,5 @@
-//! Nodes behind connections, bundles, unfencing, shutdown locks and old schemas, told by small clusters.
+//! Nodes behind connections, bundles, unfencing, shutdown locks and old schemas,
+//! told by small clusters.
 
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;

@@ -1,4 +1,5 @@
-//! Why a resource is where it is: the parts of a score add up to the score that decided, in every case there is.
+//! Why a resource is where it is: the parts of a score add up to the score that decided,
+//! in every case there is.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,8 @@ fn check(plan: &Plan<'_>, name: &str) {
     for resource in plan.resources() {
         *times.entry(resource).or_default() += 1;
     }
-    // What is left of an earlier resource may have the name of one that is configured: a name alone does not tell them apart.
+    // What is left of an earlier resource may have the name of one that is configured: a name alone
+    // does not tell them apart.
     for (resource, _) in times.into_iter().filter(|(_, times)| *times == 1) {
         let explained = plan.explain(resource).expect("it is a resource of the plan");
         for node in &explained.nodes {

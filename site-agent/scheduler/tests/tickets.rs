@@ -1,4 +1,5 @@
-//! A ticket is lost, in the cases that Pacemaker's suite has no words for: docs/scheduler.md, "When a ticket is lost".
+//! A ticket is lost, in the cases that Pacemaker's suite has no words for: docs/scheduler.md, "When
+//! a ticket is lost".
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ fn now() -> Moment {
     Moment::from_epoch(1_700_000_000, 0).expect("a moment")
 }
 
-/// A site of two nodes on which `a` and, by order after it, `b` run under ticket T; `other` is nobody's.
+/// A site of two nodes on which `a` and, by order after it, `b` run under ticket T;
+/// `other` is nobody's.
 #[derive(Clone)]
 struct Site {
     quorum: bool,
@@ -309,7 +311,8 @@ fn tickets(doc: &Document) -> Vec<String> {
     found
 }
 
-/// Planning again after a change of a ticket gives the bytes that a pass over the changed CIB gives.
+/// Planning again after a change of a ticket gives the bytes that a pass over the changed CIB
+/// gives.
 fn the_same_either_way(text: &str, name: &str) -> usize {
     let doc = Document::parse(text).expect("it is XML");
     let mut kept = doc.clone();

@@ -28,8 +28,8 @@ pub(crate) struct Agents {
 }
 
 impl Agents {
-    /// Makes the commands that they call, and tells them where these are. What the process before this one has
-    /// begun may go on for so long.
+    /// Makes the commands that they call, and tells them where these are. What the process before
+    /// this one has begun may go on for so long.
     pub(crate) fn new(file: &File, patience: Duration) -> Result<Self, SiteError> {
         let folder = file.folder.join("commands");
         let made = crate::commands::link(&folder);
@@ -64,8 +64,8 @@ impl Agents {
     }
 }
 
-/// Runs an action once as the node of this file would, for people who want to see what an agent does. The node
-/// does not hear of it.
+/// Runs an action once as the node of this file would, for people who want to see what an agent
+/// does. The node does not hear of it.
 pub async fn attempt(
     file: &File,
     spec: &ResourceSpec,
@@ -119,8 +119,8 @@ pub(crate) async fn run(agents: &Agents, operation: &Operation) -> Ending {
     Ending { noted, blameless: outcome.cancelled, ..told(&outcome) }
 }
 
-/// Beside the digest of all parameters the history has one of those whose change takes a restart, so
-/// that others can be changed while the resource runs.
+/// Beside the digest of all parameters the history has one of those whose change takes a restart,
+/// so that others can be changed while the resource runs.
 fn takes_a_restart(operation: &Operation, reload: &Reload<'_>) -> Vec<(String, String)> {
     let parameters =
         operation.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));

@@ -1,13 +1,15 @@
 //! The site's agent and its node: a connection on which one lets the other act for the site.
 //!
-//! On each node there may be an agent, a process of its own; one of them acts for the site. It connects and waits until
-//! its node says [`FromNode::Acts`], with the journal that the site has kept. Then it may act until the moment that
-//! it was told last ([`FromNode::Until`]) and no longer; what it writes to its journal is durable when its node says so
-//! ([`FromNode::Written`]). When the connection ends it has to end, too, and to begin anew.
+//! On each node there may be an agent, a process of its own; one of them acts for the site. It
+//! connects and waits until its node says [`FromNode::Acts`], with the journal that the site has
+//! kept. Then it may act until the moment that it was told last ([`FromNode::Until`]) and no
+//! longer; what it writes to its journal is durable when its node says so ([`FromNode::Written`]).
+//! When the connection ends it has to end, too, and to begin anew.
 //!
 //! Invariants:
-//! - `one-here`: one agent on a node, by a lock that it holds as long as it may act: whoever connects proves that the one
-//!   before has ended, and a node that starts waits until an agent that it does not know of has ended.
+//! - `one-here`: one agent on a node, by a lock that it holds as long as it may act: whoever
+//!   connects proves that the one before has ended, and a node that starts waits until an agent
+//!   that it does not know of has ended.
 
 use std::fs::File;
 use std::io;
@@ -140,7 +142,8 @@ fn lock(socket: &Path) -> io::Result<Option<Flock<File>>> {
     }
 }
 
-/// Waits until no agent lives here, or what one was told last must be over. An error is no proof that none does.
+/// Waits until no agent lives here, or what one was told last must be over.
+/// An error is no proof that none does.
 pub(crate) async fn wait_for_end(socket: &Path, longest: Duration) {
     let until = Instant::now() + longest;
     while !matches!(lock(socket), Ok(Some(_))) && Instant::now() < until {

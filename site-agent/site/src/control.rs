@@ -59,7 +59,8 @@ pub enum Question {
     Hold(Vec<Held>),
     /// Whether anything may run under a ticket, or still does: `true` or `false`.
     Uses(String),
-    /// Give a ticket back; answered when nothing runs under it any more. With a term: under a newer one it stays.
+    /// Give a ticket back; answered when nothing runs under it any more. With a term:
+    /// under a newer one it stays.
     Release(String, Option<u64>),
     /// The agent that acts may hold a ticket again under the term that it has released. With the
     /// time of the request, on `CLOCK_BOOTTIME`.

@@ -1,11 +1,12 @@
 //! The guard of this node (`tierce-guard`), for tickets that are held for a time.
 //!
-//! This process stops in time what tickets have allowed. When it is killed, frozen or starved, the guard does: it runs
-//! `tierce-site-node stop-ticket` at the moment that it was told last, and takes its last resort when that has not
-//! helped before the lease ends. So nothing begins under such a ticket before the guard knows of it.
+//! This process stops in time what tickets have allowed. When it is killed, frozen or starved, the
+//! guard does: it runs `tierce-site-node stop-ticket` at the moment that it was told last, and
+//! takes its last resort when that has not helped before the lease ends. So nothing begins under
+//! such a ticket before the guard knows of it.
 //!
-//! The node begins a little earlier than its guard (`HEAD_START` of the node), and what it is at is waited for: see
-//! `ticket_resources`.
+//! The node begins a little earlier than its guard (`HEAD_START` of the node), and what it is at is
+//! waited for: see `ticket_resources`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -151,7 +152,8 @@ impl fmt::Display for Undone {
     }
 }
 
-/// Something that is to begin when the guard knows of its ticket, and until when that is waited for.
+/// Something that is to begin when the guard knows of its ticket,
+/// and until when that is waited for.
 struct Waiting {
     ticket: String,
     tell: oneshot::Sender<Result<(), String>>,

@@ -1,10 +1,12 @@
 //! The journal of the site's agent on this node's disk.
 //!
-//! Every node keeps it, so that a site that has lost all its power is the same voter afterwards. Each write is a
-//! batch in a store of the node's own (`tierce-store`), and begins with how far the journal has come by it.
+//! Every node keeps it, so that a site that has lost all its power is the same voter afterwards.
+//! Each write is a batch in a store of the node's own (`tierce-store`), and begins with how far the
+//! journal has come by it.
 //!
-//! A write that fails ends the store (R6), and with it the agent here. The node itself still has the journal, as all
-//! nodes do: as soon as the disk takes it, it is written anew as a whole ([`Disk::mend`]).
+//! A write that fails ends the store (R6), and with it the agent here. The node itself still has
+//! the journal, as all nodes do: as soon as the disk takes it, it is written anew as a whole
+//! ([`Disk::mend`]).
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

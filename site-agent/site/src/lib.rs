@@ -1,8 +1,8 @@
 //! Runs one node of a site.
 //!
-//! The cores decide: who is in the ring (`tierce-ring`), what the CIB says and what is to be done about it
-//! (`tierce-node`, `tierce-controller`, `tierce-scheduler`). This crate gives them the world: the ring's
-//! thread, resource agents, fence devices, a disk.
+//! The cores decide: who is in the ring (`tierce-ring`), what the CIB says and what is to be done
+//! about it (`tierce-node`, `tierce-controller`, `tierce-scheduler`). This crate gives them the
+//! world: the ring's thread, resource agents, fence devices, a disk.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -23,9 +23,12 @@
 //! | [`view`] | the membership, as people and programs are shown it |
 //!
 //! Invariants:
-//! - `nothing-twice`: an operation runs once for each order; an order that was cancelled is answered;
-//! - `proof-or-nothing`: a fencing counts only when a device has proved that the machine has stopped;
-//! - `kept-first`: a change of the configuration is told as made when it is on this node's disk, too.
+//! - `nothing-twice`: an operation runs once for each order;
+//!   an order that was cancelled is answered;
+//! - `proof-or-nothing`: a fencing counts only when a device has proved that the machine has
+//!   stopped;
+//! - `kept-first`: a change of the configuration is told as made when it is on this node's disk,
+//!   too.
 
 pub mod agent;
 pub mod commands;

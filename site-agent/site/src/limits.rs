@@ -40,7 +40,8 @@ pub const SHORTEST_INTERVAL: Duration = Duration::from_millis(100);
 pub const MAX_WRITES: usize = 4_096;
 /// Longest word between agent and node: a whole journal.
 pub const MAX_FRAME: usize = 128 << 20;
-/// The acting agent hears so often until when it may act: several times while its ring may be silent.
+/// The acting agent hears so often until when it may act:
+/// several times while its ring may be silent.
 pub const AGENT_NEWS: Duration = Duration::from_millis(50);
 /// Pause between two looks whether an agent has ended.
 pub const AGENT_LOOK: Duration = Duration::from_millis(5);

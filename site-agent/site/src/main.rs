@@ -1,12 +1,13 @@
 //! `tierce-site-node`: one node of a site, by hand.
 //!
-//! `run FILE` runs it until SIGTERM, which stops everything here and leaves the site in order; with SIGHUP it reads the
-//! file again, for other nodes and keys.
-//! `ask FILE cib|state|membership` asks it; `ask FILE patch PATCHSET` changes the configuration; `ask FILE ticket NAME
-//! grant|revoke` gives or takes a ticket, `hold TERM MS` has it for a time, `release` gives it back when nothing runs
-//! under it any more; `stop-ticket FILE TICKET` stops on this machine what runs under it, without the node's process;
-//! `ask FILE forget-journal` gives up the journal of the site's agent, when the ledger's other members
-//! have found it to be an older copy. Under the names of Pacemaker's commands it is these, for agents.
+//! `run FILE` runs it until SIGTERM, which stops everything here and leaves the site in order; with
+//! SIGHUP it reads the file again, for other nodes and keys.
+//! `ask FILE cib|state|membership` asks it; `ask FILE patch PATCHSET` changes the configuration;
+//! `ask FILE ticket NAME grant|revoke` gives or takes a ticket, `hold TERM MS` has it for a time,
+//! `release` gives it back when nothing runs under it any more; `stop-ticket FILE TICKET` stops on
+//! this machine what runs under it, without the node's process; `ask FILE forget-journal` gives up
+//! the journal of the site's agent, when the ledger's other members have found it to be an older
+//! copy. Under the names of Pacemaker's commands it is these, for agents.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,8 +1,8 @@
-//! What the node tells a scraper: its site's nodes, resources and votes under the names that boards for
-//! Pacemaker know, and what only it has.
+//! What the node tells a scraper: its site's nodes, resources and votes under the names that boards
+//! for Pacemaker know, and what only it has.
 //!
-//! A scrape delays no step: the node's task copies its CIB, the text is made on another thread, and who asks
-//! again within a second gets the same.
+//! A scrape delays no step: the node's task copies its CIB, the text is made on another thread, and
+//! who asks again within a second gets the same.
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -114,7 +114,8 @@ fn text(file: &File, scene: Scene) -> String {
     page.text()
 }
 
-// ---- the ring ---------------------------------------------------------------------------------------
+// ---- the ring
+// ---------------------------------------------------------------------------------------
 
 fn votes(page: &mut Page, view: &MembershipView) {
     page.flag(&list::QUORATE, &[], view.quorate);
@@ -161,7 +162,8 @@ fn networks(page: &mut Page, file: &File, view: &MembershipView) {
     page.add(&list::RING_ERRORS, &[], faulty.into());
 }
 
-// ---- nodes and resources ----------------------------------------------------------------------------
+// ---- nodes and resources
+// ----------------------------------------------------------------------------
 
 fn cluster(page: &mut Page, mut cib: Document, dc: Option<u32>) -> Result<(), String> {
     page.flag(&list::STONITH, &[], devices::wanted(&cib));

@@ -73,8 +73,8 @@ pub struct File {
     pub nodes: Vec<One>,
 }
 
-/// The tenant's arbitrator, as the site's nodes ask it. It has a say while their votes are an even number: an odd one
-/// has no halves.
+/// The tenant's arbitrator, as the site's nodes ask it. It has a say while their votes are an even
+/// number: an odd one has no halves.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ArbitratorSettings {
@@ -90,9 +90,11 @@ pub struct ArbitratorSettings {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct GuardSettings {
-    /// What it does when a stop has not helped in time, as `tierce-guard` takes it; "off": there is no guard.
+    /// What it does when a stop has not helped in time, as `tierce-guard` takes it; "off":
+    /// there is no guard.
     pub last_resort: String,
-    /// It does that so long before the lease ends, and a watchdog device fires within this time; default 1000.
+    /// It does that so long before the lease ends,
+    /// and a watchdog device fires within this time; default 1000.
     pub margin_ms: u64,
 }
 
@@ -231,7 +233,8 @@ impl File {
         self.nodes.iter().map(|node| (node.id, node.name.clone())).collect()
     }
 
-    /// Whether a running node can go on with the new file: the ring takes in other nodes, keys and times.
+    /// Whether a running node can go on with the new file: the ring takes in other nodes,
+    /// keys and times.
     pub fn may_become(&self, new: &Self) -> Result<(), SettingsError> {
         let fixed = [
             ("node", self.node == new.node),

@@ -98,7 +98,8 @@ pub enum Ask {
     Push(Box<Document>, bool, oneshot::Sender<Result<(), String>>),
     /// Something that belongs into the status: tickets, attributes; answered when it is there.
     Status(Vec<Change>, oneshot::Sender<Result<(), String>>),
-    /// Somebody requests the fencing of a node. Answered when the site knows it, or with the reason why not.
+    /// Somebody requests the fencing of a node. Answered when the site knows it,
+    /// or with the reason why not.
     Fence(String, oneshot::Sender<Result<(), String>>),
     /// Switch a node on. Answered when a device has done it.
     PowerOn(String, oneshot::Sender<Result<(), String>>),
@@ -132,16 +133,16 @@ pub enum Ask {
     Leave(oneshot::Sender<()>),
 }
 
-/// A running node. It leaves the ring when all handles of it are dropped; what it runs is left to the
-/// others to fence or find.
+/// A running node. It leaves the ring when all handles of it are dropped; what it runs is left to
+/// the others to fence or find.
 #[derive(Clone, Debug)]
 pub struct Site {
     asks: mpsc::Sender<Ask>,
 }
 
 impl Site {
-    /// Joins the site. Needs a tokio runtime. A node without a CIB begins with an empty one, and takes
-    /// that of the others. `path`: where the file is, for the node's guard.
+    /// Joins the site. Needs a tokio runtime. A node without a CIB begins with an empty one, and
+    /// takes that of the others. `path`: where the file is, for the node's guard.
     pub async fn start(file: &File, path: &Path) -> Result<Self, SiteError> {
         let store = Store::open(&file.folder)?;
         let doc = match store.read()? {

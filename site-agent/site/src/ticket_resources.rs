@@ -1,9 +1,10 @@
 //! What runs under tickets on this node, for whoever has to stop it without the node's process.
 //!
-//! It is noted on disk before it begins. When a ticket's time is over, the node's process stops it, and the guard's
-//! `stop-ticket` looks whether that happens: it waits for the action that is under way, for a while, and stops what is
-//! left then. An agent whose resource somebody else stops beside it can wait for ever (a database that is to follow
-//! another one, and is gone), so an action of the node ends when that has happened.
+//! It is noted on disk before it begins. When a ticket's time is over, the node's process stops it,
+//! and the guard's `stop-ticket` looks whether that happens: it waits for the action that is under
+//! way, for a while, and stops what is left then. An agent whose resource somebody else stops
+//! beside it can wait for ever (a database that is to follow another one, and is gone), so an
+//! action of the node ends when that has happened.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,8 +26,8 @@ fn places(folder: &Path) -> (PathBuf, PathBuf) {
     (folder.join("under-tickets"), folder.join("turns"))
 }
 
-/// One for what has been started, and one for what has been promoted: this can end without the other. No id has a colon
-/// and then a letter.
+/// One for what has been started, and one for what has been promoted: this can end without the
+/// other. No id has a colon and then a letter.
 fn name(rsc: &str, promoted: bool) -> String {
     format!("{rsc}{}", if promoted { ":promoted" } else { "" })
 }
@@ -144,8 +145,8 @@ async fn until_gone(folder: &Path, agents: &Agents, operation: &Operation) -> En
     }
 }
 
-/// Stops everything that runs under a ticket on this node, without the node's process; an action of it that is under way
-/// has so long to end. The error says what may still run.
+/// Stops everything that runs under a ticket on this node, without the node's process; an action of
+/// it that is under way has so long to end. The error says what may still run.
 pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), String> {
     let agents = Agents::new(file, patience).map_err(|e| e.to_string())?;
     let (mut stopped, mut remains) = (Vec::new(), Vec::new());

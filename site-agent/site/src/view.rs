@@ -1,4 +1,5 @@
-//! What people and programs are shown: who is in the ring, who is not and why, by which ways; who was switched off.
+//! What people and programs are shown: who is in the ring, who is not and why, by which ways; who
+//! was switched off.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

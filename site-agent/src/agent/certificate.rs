@@ -1,6 +1,7 @@
-//! The member's certificate: renewed with a third of its life left, and an alarm when that fails. On each node: one that
-//! stands by for months must not come to its turn with a certificate that nobody takes any more. And the certificates
-//! that the authority has taken back: nobody who shows one is spoken to.
+//! The member's certificate: renewed with a third of its life left, and an alarm when that fails.
+//! On each node: one that stands by for months must not come to its turn with a certificate that
+//! nobody takes any more. And the certificates that the authority has taken back: nobody who shows
+//! one is spoken to.
 
 use std::time::{Duration, SystemTime};
 
@@ -69,8 +70,8 @@ impl Agent {
         self.revocations_at = Instant::now() + REVOKED_AFTER_CHANGE;
     }
 
-    /// Another member refuses this one's certificate. Only the authority's own list is believed. However
-    /// often that happens, the authority is asked once in ten seconds.
+    /// Another member refuses this one's certificate. Only the authority's own list is believed.
+    /// However often that happens, the authority is asked once in ten seconds.
     pub(super) fn is_said_to_be_revoked(&mut self) {
         self.revocations_at = self.revocations_at.min(Instant::now() + REVOKED_AFTER_CHANGE);
     }
@@ -97,8 +98,8 @@ fn stop_if_revoked(shared: &Shared) {
     }
 }
 
-/// Enforces what the authority has taken back. The old list stays in force while it does not answer. An
-/// error is for people: it does not pass by itself.
+/// Enforces what the authority has taken back. The old list stays in force while it does not
+/// answer. An error is for people: it does not pass by itself.
 pub(crate) async fn take_up_revocations(link: &Link, config: &Config) -> Result<(), String> {
     let tenant = tenant(config)?;
     let newer = if let Some(dir) = config.ca.clone() {

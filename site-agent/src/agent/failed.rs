@@ -139,8 +139,8 @@ fn back_off(failures: u32) -> Duration {
     RETRY_FIRST.saturating_mul(2u32.saturating_pow(failures)).min(RETRY_LONGEST)
 }
 
-/// The site that should take a ticket from this one. A ticket that does not move by itself only goes
-/// back to `from`, which undoes an operator's move.
+/// The site that should take a ticket from this one. A ticket that does not move by itself only
+/// goes back to `from`, which undoes an operator's move.
 fn taker(
     m: &Member,
     now: Now,

@@ -1,10 +1,10 @@
 //! The ends of an agent.
 //!
-//! *In order*: tickets are stopped and released, the session is closed, within a bound; another site
-//! can take over at once. *At once*: nothing is stopped here; the leases run out, and the guard stops
-//! what runs before that. *Fatal*: the member cannot go on (its disk failed, say): what runs is
-//! stopped here, because no lease will be renewed, and the guard stands behind it. *Moved*: at a site of many nodes
-//! another one goes on, and this process waits for its next turn.
+//! *In order*: tickets are stopped and released, the session is closed, within a bound; another
+//! site can take over at once. *At once*: nothing is stopped here; the leases run out, and the
+//! guard stops what runs before that. *Fatal*: the member cannot go on (its disk failed, say): what
+//! runs is stopped here, because no lease will be renewed, and the guard stands behind it. *Moved*:
+//! at a site of many nodes another one goes on, and this process waits for its next turn.
 
 use std::process::ExitCode;
 use std::time::Duration;

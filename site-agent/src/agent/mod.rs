@@ -6,9 +6,9 @@
 //!
 //! Reading order: `start` (parts, in order), this file (the loop), `orders` (holder → runner →
 //! member), `decided` (what the ledger's entries mean here), `tickets` (the file's tickets),
-//! `standby`, `uplink`, `report_listener` and `follow` (one of many nodes), `power` (other sites' machines), `failed`
-//! (failed starts), `publish` (faults, for the other sites), `trouble` (alarms, dumps), `losses`
-//! (many tickets lost at once), `leave` (ends).
+//! `standby`, `uplink`, `report_listener` and `follow` (one of many nodes), `power` (other sites'
+//! machines), `failed` (failed starts), `publish` (faults, for the other sites), `trouble` (alarms,
+//! dumps), `losses` (many tickets lost at once), `leave` (ends).
 
 mod certificate;
 mod decided;

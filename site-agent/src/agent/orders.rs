@@ -33,8 +33,9 @@ impl Agent {
                 let by = if frozen { by.max(now()) } else { by };
                 RunnerOrder::Stop { ticket, name, term, why, by }
             }
-            // The log of an agent that has just begun may not show the newest grant yet. What runs here is stopped
-            // with the lease of the agent before, if it is not this site's any more.
+            // The log of an agent that has just begun may not show the newest grant yet. What runs
+            // here is stopped with the lease of the agent before,
+            // if it is not this site's any more.
             Order::Forget { .. } if !self.has_session => return,
             Order::Forget { ticket, term } => {
                 let name = self.name(ticket).await;

@@ -1,8 +1,10 @@
-//! Other sites' machines: switched off when no majority hears their site and a ticket waits for the proof.
+//! Other sites' machines: switched off when no majority hears their site and a ticket waits for the
+//! proof.
 //!
-//! The member says when (`tierce_ticket::remote_fencing`), the fence devices of the file do it. The proof is for
-//! the whole site, so each machine is looked at twice: when all of them were seen off, none is left that
-//! could have switched another one on in between, and the second look would see one that was.
+//! The member says when (`tierce_ticket::remote_fencing`), the fence devices of the file do it. The
+//! proof is for the whole site, so each machine is looked at twice: when all of them were seen off,
+//! none is left that could have switched another one on in between,
+//! and the second look would see one that was.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -111,8 +113,9 @@ impl Agent {
 }
 
 impl Order {
-    /// One try. The member orders the next one, if no majority hears the site by then either: a site that has come
-    /// back is not switched off, though a ticket may still wait for a proof about its past.
+    /// One try. The member orders the next one, if no majority hears the site by then either: a
+    /// site that has come back is not switched off, though a ticket may still wait for a proof
+    /// about its past.
     async fn carry_out(&self) {
         let site = &self.site;
         if self.is_wanted().await != Some(true) {

@@ -1,4 +1,5 @@
-//! An agent that stands by is no member, and tells sites that ask for a report what its machine knows.
+//! An agent that stands by is no member, and tells sites that ask for a report what its machine
+//! knows.
 
 use std::thread::JoinHandle;
 
@@ -9,8 +10,8 @@ use super::certificate;
 use crate::config::Config;
 use crate::report;
 
-/// Listens where the site's member listens when this agent acts. The address is free again when it has been dropped: it has
-/// a thread and a runtime of its own, and all tasks end with them.
+/// Listens where the site's member listens when this agent acts. The address is free again when it
+/// has been dropped: it has a thread and a runtime of its own, and all tasks end with them.
 pub(super) struct ReportListener {
     end: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,

@@ -1,8 +1,8 @@
 //! A site of many nodes has an agent on each of them, and one of these acts for the site.
 //!
-//! An agent that has no turn holds no session, has no member and hears nobody but its node and people. When its turn
-//! comes it begins as after a restart, with the journal that the nodes have kept. When it ends it begins anew as
-//! a process, so that nothing of the turn is left.
+//! An agent that has no turn holds no session, has no member and hears nobody but its node and
+//! people. When its turn comes it begins as after a restart, with the journal that the nodes have
+//! kept. When it ends it begins anew as a process, so that nothing of the turn is left.
 
 use std::path::Path;
 

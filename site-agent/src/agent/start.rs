@@ -179,7 +179,8 @@ pub(super) fn certified(config: &Config) -> Result<(), StartError> {
     Err(StartError::Uncertified(why))
 }
 
-/// The file as it is now: an agent may have stood by for months. One that cannot be used is told of.
+/// The file as it is now: an agent may have stood by for months.
+/// One that cannot be used is told of.
 pub(super) fn newest(config: Config, path: &Path) -> Config {
     let keeps = |why: &str| tracing::error!("{why}; this agent goes on with the file it has read");
     match Config::load(path) {

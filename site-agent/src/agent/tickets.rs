@@ -1,8 +1,8 @@
 //! The tickets of the file and those of the ledger.
 //!
-//! Tickets that the file names and the ledger lacks are made by one site, the first by name, so that
-//! two files that differ do not take turns. A policy that differs is an alarm and nothing more: what
-//! holds is the ledger's word, and it is changed by a command or by a reload.
+//! Tickets that the file names and the ledger lacks are made by one site, the first by name, so
+//! that two files that differ do not take turns. A policy that differs is an alarm and nothing
+//! more: what holds is the ledger's word, and it is changed by a command or by a reload.
 //!
 //! The lease times follow the files as well, once all sites have the same ones.
 

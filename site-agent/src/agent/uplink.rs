@@ -1,7 +1,8 @@
 //! A node without a link to the other members leaves the site's turn to a node that has one.
 //!
 //! An agent that is cut off stops standing by, which its node reports in the CIB. One that acts
-//! yields only to an agent that still stands by. So the turn does not go round when all are cut off.
+//! yields only to an agent that still stands by. So the turn does not go round when all are cut
+//! off.
 
 use std::future::pending;
 use std::net::ToSocketAddrs;

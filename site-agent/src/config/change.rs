@@ -2,8 +2,8 @@
 //!
 //! Members, lease times and tenant belong to the whole cluster; changing them in one file would
 //! leave this member alone with its opinion, so a reload refuses them and names the command that
-//! changes them for all. Where a member is reached may change: this one then looks there, too. Paths
-//! and sockets are in use.
+//! changes them for all. Where a member is reached may change: this one then looks there, too.
+//! Paths and sockets are in use.
 
 use super::types::Config;
 

@@ -26,7 +26,8 @@ impl FenceConfig {
         self.devices.iter().map(|device| device.machine.clone()).collect()
     }
 
-    /// The devices, and which of them go together: all of one level must say that the machine is off.
+    /// The devices, and which of them go together: all of one level must say that the machine is
+    /// off.
     pub fn layout(&self) -> Result<(Vec<Device>, Vec<Level>), FencingError> {
         let mut levels: BTreeMap<(&str, u8), Vec<String>> = BTreeMap::new();
         let mut devices = Vec::new();

@@ -1,5 +1,5 @@
-//! Keys and certificates that the file names, and who may read them. They are no part of the file: a reload
-//! does not depend on them, and a start does.
+//! Keys and certificates that the file names, and who may read them. They are no part of the file:
+//! a reload does not depend on them, and a start does.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -13,8 +13,8 @@ use tierce_trace::is_secret_key;
 use super::check::{Finding, Level};
 use super::types::Config;
 
-/// Looks at the folders `pki` and `ca`, and at the file itself. What is not there yet, or is closed to
-/// who asks, is not judged.
+/// Looks at the folders `pki` and `ca`, and at the file itself. What is not there yet, or is closed
+/// to who asks, is not judged.
 pub fn check_keys(config: &Config, file: &Path) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut say = |level, place: &str, what: String, next: String| {

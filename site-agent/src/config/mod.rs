@@ -97,15 +97,16 @@ impl Config {
         if config.ca.is_none() {
             config.ca = Some(config.own_authority()).filter(|dir| dir.is_dir());
         }
-        // The nodes have guards of their own. One beside an agent that stands by would give the ticket back that the
-        // acting one holds.
+        // The nodes have guards of their own. One beside an agent that stands by would give the
+        // ticket back that the acting one holds.
         if matches!(config.cluster(), Some(Cluster::Nodes(_))) {
             config.guard.last_resort = Some("off".to_owned());
         }
         Ok(config)
     }
 
-    /// Service addresses in the settings that were in use before ([`Self::keep`]), and not in these.
+    /// Service addresses in the settings that were in use before ([`Self::keep`]),
+    /// and not in these.
     pub fn addresses_before(&self) -> Vec<IpAddr> {
         let Ok(before) = Self::load(&self.data.join(IN_USE)) else { return Vec::new() };
         let all = |config: &Self| {

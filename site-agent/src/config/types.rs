@@ -1,7 +1,8 @@
 //! The agent's file as types. Unknown keys are refused where the file is read (`mod.rs`).
 //!
-//! Durations are written with units ("300ms", "10s", "1h"). What must be equal at all sites (tenant,
-//! timing, members, tickets' names and policies) goes into the digest; the rest is each site's own.
+//! Durations are written with units ("300ms", "10s", "1h"). What must be equal at all sites
+//! (tenant, timing, members, tickets' names and policies) goes into the digest;
+//! the rest is each site's own.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -55,7 +56,8 @@ pub struct Config {
     pub recorder: Option<PathBuf>,
 }
 
-/// Lease times; each absent one comes from the profile. `tierce config check` refuses what would not be safe.
+/// Lease times; each absent one comes from the profile.
+/// `tierce config check` refuses what would not be safe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct TimingConfig {
@@ -99,8 +101,8 @@ pub struct MemberConfig {
 pub struct FenceConfig {
     /// Which site.
     pub site: String,
-    /// "proof" (default): when a ticket with `regrant = "fenced"` waits for it. "early": as soon as no majority
-    /// hears the site and it has to stop by itself.
+    /// "proof" (default): when a ticket with `regrant = "fenced"` waits for it. "early": as soon as
+    /// no majority hears the site and it has to stop by itself.
     pub when: Option<String>,
     /// Devices of all its machines: one that is missing here would go on.
     #[serde(default, rename = "device")]
@@ -117,7 +119,8 @@ pub struct FenceDeviceConfig {
     pub agent: String,
     /// Its plug, where the device has several.
     pub plug: Option<String>,
-    /// Devices of one level go off together; the next level is tried when one of them fails. 1 to 9, default 1.
+    /// Devices of one level go off together; the next level is tried when one of them fails.
+    /// 1 to 9, default 1.
     pub level: Option<u8>,
     /// The agent's parameters.
     #[serde(default)]
@@ -323,8 +326,8 @@ pub struct RouterConfig {
     pub prefix: String,
     /// "bgp" (default) or "ospf".
     pub speaks: Option<String>,
-    /// Where it is reached: BIRD's control socket, FRR's folder of sockets, `GoBGP`'s API, `ExaBGP`'s
-    /// pipes without their endings; default: where the daemon has it by default.
+    /// Where it is reached: BIRD's control socket, FRR's folder of sockets, `GoBGP`'s API,
+    /// `ExaBGP`'s pipes without their endings; default: where the daemon has it by default.
     pub socket: Option<String>,
     /// BIRD: names of the protocols towards the neighbours; default: all of that kind.
     #[serde(default)]
@@ -392,8 +395,9 @@ pub enum Cluster {
 pub struct GuardConfig {
     /// Its socket; default `data`/guard.sock.
     pub socket: Option<PathBuf>,
-    /// What ends this node's services if the agent does not: watchdog, sysrq, kill (default; it does not
-    /// reach systemd units, containers and mounts), record:PATH, or off (no guard: said in every status line).
+    /// What ends this node's services if the agent does not: watchdog, sysrq, kill (default; it
+    /// does not reach systemd units, containers and mounts), record:PATH, or off (no guard: said in
+    /// every status line).
     pub last_resort: Option<String>,
     /// Start it from the agent (default); else it runs as a service of its own.
     pub spawn: Option<bool>,

@@ -2,8 +2,9 @@
 //!
 //! "Done" is said when it is done: the ledger decided *and*, where a site was granted the ticket,
 //! its resources run there. For this site the runner says so; for another one its agent tells in an
-//! attribute (see [`crate::start_report`]). When the wait ends first, the client hears what was reached and
-//! gets no zero: booth's `grant` that returned 0 minutes before the real grant must not come back.
+//! attribute (see [`crate::start_report`]). When the wait ends first, the client hears what was
+//! reached and gets no zero: booth's `grant` that returned 0 minutes before the real grant must not
+//! come back.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Keeps a routing daemon at what is wanted of it.
 //!
-//! The runner says how a route shall be and goes on; a task of its own tells the daemon, at once and on
-//! an open connection. A daemon that is away does not keep a service down: it is told when it is
-//! back. One that was restarted has forgotten, so what its neighbours have been told is looked at again
-//! and again.
+//! The runner says how a route shall be and goes on; a task of its own tells the daemon, at once
+//! and on an open connection. A daemon that is away does not keep a service down: it is told when
+//! it is back. One that was restarted has forgotten, so what its neighbours have been told is
+//! looked at again and again.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! The routes that follow tickets, by whatever announces them at this site.
 //!
-//! A service's prefix goes out over the agent's own BGP or OSPF speaker, or through a routing daemon
-//! that runs already. To the rest of the agent there is no difference: a route is *announced* with a
-//! term, and *withdrawn*. Sessions and sockets are opened when the settings are read, long before a
-//! grant, so that on a grant there is one message left to send, without a fork.
+//! A service's prefix goes out over the agent's own BGP or OSPF speaker, or through a routing
+//! daemon that runs already. To the rest of the agent there is no difference: a route is
+//! *announced* with a term, and *withdrawn*. Sessions and sockets are opened when the settings are
+//! read, long before a grant, so that on a grant there is one message left to send, without a fork.
 //!
 //! Which of them it is matters when the agent dies. Its own sessions die with it, and the routers
 //! drop the route at once; a daemon goes on announcing. Neither is what keeps two sites apart: that
@@ -13,8 +13,8 @@
 //! - `daemon_route`: keeps a daemon at what is wanted.
 //! - `look`: what an operator sees of a route, and the test before a ticket depends on it.
 //!
-//! Invariant: *one session*: tickets whose settings differ in the prefix alone share a speaker, since a
-//! router takes one session from a host.
+//! Invariant: *one session*: tickets whose settings differ in the prefix alone share a speaker,
+//! since a router takes one session from a host.
 
 mod daemon_route;
 mod look;
@@ -88,8 +88,8 @@ impl Routes {
         }
     }
 
-    /// After a change of settings: takes back what no ticket has any more, a standby's route too, and
-    /// ends the sessions that serve none. A router would refuse the new ones beside them.
+    /// After a change of settings: takes back what no ticket has any more, a standby's route too,
+    /// and ends the sessions that serve none. A router would refuse the new ones beside them.
     pub(crate) fn leave(&mut self, gone: &[RouteConfig], used: &[&RouteConfig]) {
         for route in gone.iter().filter(|route| !used.contains(route)) {
             let (Some(announcer), Ok(prefix)) = (self.0.get(&route.speaker()), route.prefix())

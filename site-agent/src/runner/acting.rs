@@ -160,7 +160,8 @@ impl Service {
         words
     }
 
-    // ---- endpoints and names ----------------------------------------------------------------------
+    // ---- endpoints and names
+    // ----------------------------------------------------------------------
 
     fn open(&mut self, now: HolderTime, index: usize, serial: u64, term: Term) {
         let ready = self.full[index].dns.ready.take();
@@ -321,7 +322,8 @@ impl Service {
             self.scan_wanted.insert(self.full[index].setting.name.clone());
         }
         if self.guard.wants_groups() && started {
-            // Right after a start a daemon may not have the group yet that the last resort must reach.
+            // Right after a start a daemon may not have the group yet that the last resort must
+            // reach.
             self.tasks.spawn(async move {
                 tokio::time::sleep(SETTLED).await;
                 Done::Settled { ticket: index }

@@ -1,4 +1,5 @@
-//! A ticket at a site of many nodes: what depends on it is run by their cluster, which is told until when it may.
+//! A ticket at a site of many nodes: what depends on it is run by their cluster, which is told
+//! until when it may.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -53,7 +54,8 @@ async fn start(socket: &Path, held: Held, time: Duration) -> Verdict {
     let reopen =
         Question::Reopen(held.ticket.clone(), Duration::from_nanos(super::now().as_nanos()));
     let mut done = ask(socket, Action::Start, held.clone(), CLUSTER_ANSWER).await;
-    // After a short cut the service was stopped, and the site still has the ticket in the same term.
+    // After a short cut the service was stopped, and the site still has the ticket in the same
+    // term.
     if done != Verdict::Ok
         && matches!(timeout(CLUSTER_ANSWER, question(socket, &reopen)).await, Ok(Ok(_)))
     {
@@ -127,7 +129,8 @@ fn read(text: String, tickets: &[String], last: Look) -> Result<Look, String> {
     Ok(Look { version, tickets, concerns, names: concerns::names(&doc), ..last })
 }
 
-/// What is wrong in a cluster of Tierce's own nodes, by its CIB alone. Services that are down come first.
+/// What is wrong in a cluster of Tierce's own nodes, by its CIB alone.
+/// Services that are down come first.
 pub fn cluster_faults(doc: &Document) -> Vec<(Severity, Concern)> {
     let ties = doc.root().descendants().filter(|e| e.name() == "rsc_ticket");
     let tickets: BTreeSet<_> = ties.filter_map(|e| e.attr("ticket")).collect();

@@ -247,7 +247,8 @@ impl Endpoints {
         }
     }
 
-    /// Keeps open endpoints open: those of the session's lease in one transaction, the others alone.
+    /// Keeps open endpoints open: those of the session's lease in one transaction,
+    /// the others alone.
     pub(crate) fn renew(&mut self, open: &[(&Setting, HolderTime)]) {
         let mut by_time: BTreeMap<u64, Vec<&AddressConfig>> = BTreeMap::new();
         for (setting, until) in open {
@@ -338,7 +339,8 @@ impl Endpoints {
     }
 }
 
-/// Puts the addresses of all tickets under guard, as an agent does when it begins; what one holds open stays open.
+/// Puts the addresses of all tickets under guard, as an agent does when it begins; what one holds
+/// open stays open.
 pub(crate) fn shut(config: &Config) -> Result<Vec<IpAddr>, String> {
     let (mut endpoints, timing) = (Endpoints::new(&config.site), config.timing());
     let mut shut = Vec::new();

@@ -49,9 +49,9 @@ impl Memory {
     }
 }
 
-/// How long what runs here is let be while no order comes: never beyond the lease that an earlier agent had (R13),
-/// which is `before`. At a site of many nodes that is no agent's concern: the last one was on another machine, and the
-/// nodes end by themselves what has no lease any more.
+/// How long what runs here is let be while no order comes: never beyond the lease that an earlier
+/// agent had (R13), which is `before`. At a site of many nodes that is no agent's concern: the last
+/// one was on another machine, and the nodes end by themselves what has no lease any more.
 pub(super) fn grace(
     cluster: Option<&Cluster>,
     timing: &Timing,

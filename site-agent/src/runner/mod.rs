@@ -216,7 +216,8 @@ pub struct RunnerView {
 /// A fault of a site that does not stop a service now. Status shows it at every site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Concern {
-    /// One short sentence. It must not change while the fault lasts: the ledger records each change.
+    /// One short sentence. It must not change while the fault lasts:
+    /// the ledger records each change.
     pub what: String,
     /// The command that helps, typed at that site.
     pub next: String,

@@ -16,8 +16,8 @@ use crate::config::Config;
 /// Set in the environment of handlers, which are no dependents.
 pub(crate) const HANDLER_MARK: &str = "TIERCE_HANDLER";
 
-/// Whose processes: several clusters may have an agent on one machine, a lab perhaps, with sites and
-/// tickets of the same names.
+/// Whose processes: several clusters may have an agent on one machine, a lab perhaps, with sites
+/// and tickets of the same names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) tenant: String,
@@ -58,7 +58,8 @@ pub(crate) fn groups(processes: &[Process]) -> Vec<i32> {
     tag::groups(processes, tierce_guard::limits::MAX_GROUPS)
 }
 
-/// Process groups of actions under way that would bring one of these resources up, whoever has begun them.
+/// Process groups of actions under way that would bring one of these resources up,
+/// whoever has begun them.
 pub(crate) fn starts_of(resources: &BTreeSet<&str>) -> BTreeSet<i32> {
     let starts = |pid: &i32| {
         let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();

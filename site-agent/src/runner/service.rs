@@ -250,8 +250,8 @@ impl Service {
         }
     }
 
-    /// Stops what an agent before this one has started and the file does not have any more. Nobody else
-    /// would, and a service address would stay here while another site has it.
+    /// Stops what an agent before this one has started and the file does not have any more. Nobody
+    /// else would, and a service address would stay here while another site has it.
     async fn stop_left_over(&self) {
         let tickets: BTreeSet<String> =
             self.executor.started().into_iter().filter_map(|started| started.ticket).collect();

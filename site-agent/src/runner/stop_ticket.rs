@@ -147,8 +147,8 @@ pub(super) fn is_unusable(executor: &Executor, spec: &ResourceSpec, probe: &Outc
     }
 }
 
-/// What was started under a ticket and is not among these any more: the file has another name for it
-/// by now, or none.
+/// What was started under a ticket and is not among these any more: the file has another name for
+/// it by now, or none.
 pub(super) fn left_over(executor: &Executor, ticket: &str, known: &[Work]) -> Vec<ResourceSpec> {
     let started = executor.started().into_iter();
     let of_ticket = started.filter(|one| one.ticket.as_deref() == Some(ticket));

@@ -1,5 +1,6 @@
 //! The cluster of the site's nodes is looked at twice a second: services fail there and people stop
-//! them. In a Pacemaker they also grant and revoke tickets by hand, and nodes come up without a guard.
+//! them. In a Pacemaker they also grant and revoke tickets by hand,
+//! and nodes come up without a guard.
 
 use std::time::Duration;
 

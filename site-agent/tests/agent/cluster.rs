@@ -170,7 +170,8 @@ impl Cluster {
         let ticks = || {
             let stat = std::fs::read_to_string(proc.join("stat")).expect("it runs");
             let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split(' ').collect();
-            // utime and stime, the 14th and 15th field of the whole line, in hundredths of a second.
+            // utime and stime, the 14th and 15th field of the whole line,
+            // in hundredths of a second.
             [12, 13].iter().filter_map(|n| fields.get(*n)?.parse::<u64>().ok()).sum::<u64>()
         };
         let before = ticks();

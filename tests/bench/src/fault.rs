@@ -46,7 +46,8 @@ pub(crate) fn pause(ms: u64) {
 }
 
 impl Fault {
-    /// Done to the holder of ours, and watched. The network and the guard's victims stay as they are.
+    /// Done to the holder of ours, and watched. The network and the guard's victims stay as they
+    /// are.
     pub(crate) fn to_ours(
         self,
         cluster: &mut Cluster,

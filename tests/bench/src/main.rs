@@ -7,7 +7,8 @@
 //!
 //! Reading order: `row` (what is printed), `facts` (the machine), `ground` (what all share),
 //! `failover` (cut, power-off), `moves`, `fault`, `overlap`, `scale`, `tenants`; then `holes`;
-//! `membership` and `site` (nodes of one site); then `scheduler`, which needs none of these but `row`; then `switchover`, whose lab is the rig's.
+//! `membership` and `site` (nodes of one site); then `scheduler`, which needs none of these but
+//! `row`; then `switchover`, whose lab is the rig's.
 
 mod facts;
 mod failover;

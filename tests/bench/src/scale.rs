@@ -4,8 +4,9 @@
 //! Tickets have nothing to run: what is measured is holding them. CPU is of all processes of a
 //! machine, children included; packets and bytes are counted by the switch at the holder's cable,
 //! both ways; who leads the ledger has more of them, so that the bar is on all cables together. The
-//! last takeover is the moment at which the successor's status had shown all tickets. booth's fastest lease that carries so many tickets stands beside: it pays per ticket
-//! and renewal, so that a longer lease flatters it, as its note says.
+//! last takeover is the moment at which the successor's status had shown all tickets. booth's
+//! fastest lease that carries so many tickets stands beside: it pays per ticket and renewal, so
+//! that a longer lease flatters it, as its note says.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

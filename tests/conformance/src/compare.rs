@@ -2,7 +2,8 @@
 //!
 //! What is compared is neutral to how a scheduler works inside: the *acts* (resource, fencing and
 //! cluster actions with their nodes; numbers of anonymous instances left out), the *order* between
-//! them (the transitive closure through pseudo actions), and the *final* status after all succeeded.
+//! them (the transitive closure through pseudo actions),
+//! and the *final* status after all succeeded.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -1,7 +1,8 @@
 //! Differences that are known, each with its reason in docs/scheduler.md.
 //!
-//! None is believed for what it looks like. For each there is a change of the CIB that takes away what it comes from and leaves
-//! all else: only if the two agree on the changed CIB, and differed on the other, the difference is of that kind.
+//! None is believed for what it looks like. For each there is a change of the CIB that takes away
+//! what it comes from and leaves all else: only if the two agree on the changed CIB, and differed
+//! on the other, the difference is of that kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +16,11 @@ pub(crate) enum Known {
     TicketWithoutFencing,
     /// Of two orderings of one pair the peer keeps only one, the weaker or the stronger.
     OrderedTwice,
-    /// An interleaved clone that must not be with another clone is kept from one of its instances only.
+    /// An interleaved clone that must not be with another clone is kept from one of its instances
+    /// only.
     InterleavedApart,
-    /// A guest in maintenance whose host is lost can not be fenced: the peer stops the fence devices for good.
+    /// A guest in maintenance whose host is lost can not be fenced: the peer stops the fence
+    /// devices for good.
     MaintainedGuest,
 }
 
@@ -78,7 +81,8 @@ fn named<'d>(document: &'d Document, name: &'static str) -> impl Iterator<Item =
     document.root().descendants().filter(move |e| e.name() == name)
 }
 
-/// Of several orderings of one pair all but the first; or all but a set that orders the pair, for it orders others as well.
+/// Of several orderings of one pair all but the first; or all but a set that orders the pair, for
+/// it orders others as well.
 fn further_orders(document: &Document) -> Vec<NodeId> {
     let members = |order: Element<'_>| -> BTreeSet<String> {
         let all = order.descendants().filter(|e| e.name() == "resource_ref");

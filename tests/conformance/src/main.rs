@@ -1,13 +1,15 @@
-//! The scheduler beside the real one: random CIBs and clusters to which things happen, the same question to both.
+//! The scheduler beside the real one: random CIBs and clusters to which things happen, the same
+//! question to both.
 //!
 //! The cases of Pacemaker's own suite say what its developers thought of; this says what they did
-//! not. A CIB is drawn from a seed, both programs plan and simulate it, and the plans are compared by
-//! what happens, in which order, with which result. What they disagree on is made small and kept.
-//! Known differences are told by name and counted apart; their reasons are in docs/scheduler.md. What was learnt
-//! from a disagreement stays in `seen`, as small CIBs with what the peer does.
+//! not. A CIB is drawn from a seed, both programs plan and simulate it, and the plans are compared
+//! by what happens, in which order, with which result. What they disagree on is made small and
+//! kept. Known differences are told by name and counted apart; their reasons are in
+//! docs/scheduler.md. What was learnt from a disagreement stays in `seen`,
+//! as small CIBs with what the peer does.
 //!
-//! Reading order: `generate` (a CIB) or `events` (many) → `tools` (two answers) → `compare` → `known` → `shrink` →
-//! `tally` → here; `seen`.
+//! Reading order: `generate` (a CIB) or `events` (many) → `tools` (two answers) → `compare` →
+//! `known` → `shrink` → `tally` → here; `seen`.
 
 mod compare;
 mod draw;
@@ -43,7 +45,8 @@ use tools::{Answer, NoAnswer, Tool};
 enum Source {
     /// Random CIBs: each seed is one.
     Random,
-    /// Clusters as people have them, with events played on them: each seed is a story of ten states.
+    /// Clusters as people have them, with events played on them:
+    /// each seed is a story of ten states.
     Events,
 }
 
@@ -56,8 +59,8 @@ enum Source {
                   hung; 2 it could not be tried."
 )]
 struct Args {
-    /// Where the CIBs come from. `events` wants the same final state, and no second primary, missing fence or
-    /// missing stop.
+    /// Where the CIBs come from. `events` wants the same final state, and no second primary,
+    /// missing fence or missing stop.
     #[arg(long, value_enum, default_value = "random")]
     source: Source,
     /// How many seeds.
@@ -87,8 +90,8 @@ struct Args {
     /// Prints the CIB of --seed (and the first of --tiers), and ends.
     #[arg(long)]
     show: bool,
-    /// Asks the peer about each CIB (`NAME.xml`) in this folder, writes down what it does (`NAME.seen`),
-    /// and ends.
+    /// Asks the peer about each CIB (`NAME.xml`) in this folder, writes down what it does
+    /// (`NAME.seen`), and ends.
     #[arg(long, value_name = "FOLDER")]
     see: Option<PathBuf>,
     /// Threads.

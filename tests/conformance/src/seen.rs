@@ -1,4 +1,5 @@
-//! Small CIBs from which something was learnt of the peer, and what it did: `tests/conformance/seen`.
+//! Small CIBs from which something was learnt of the peer, and what it did:
+//! `tests/conformance/seen`.
 //!
 //! `--see FOLDER` asks the peer; the test asks ours, and needs no peer.
 

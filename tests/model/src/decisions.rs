@@ -25,8 +25,8 @@ impl World {
         known.map_or(self.log.len(), |n| n.min(self.log.len()))
     }
 
-    /// Whether this member may decide what its failover controller wants. A leader waits until its last
-    /// decision is final: two that wait are in no other order than two after each other.
+    /// Whether this member may decide what its failover controller wants. A leader waits until its
+    /// last decision is final: two that wait are in no other order than two after each other.
     pub fn may_decide(&self, i: usize, max_log: usize) -> bool {
         match &self.ledgers {
             None => self.log.len() < max_log,
@@ -102,8 +102,9 @@ impl World {
         }
     }
 
-    /// How far this member's registry had come is durable, with its vote. Without it a restarted voter
-    /// no longer knows of a session that it has fenced, and promises the one that it superseded.
+    /// How far this member's registry had come is durable, with its vote. Without it a restarted
+    /// voter no longer knows of a session that it has fenced,
+    /// and promises the one that it superseded.
     pub fn commit_durable(&mut self, i: usize) {
         if let Some(c) = &mut self.ledgers {
             let n = Arc::make_mut(c).node(i);

@@ -269,8 +269,8 @@ impl Member {
         }
     }
 
-    /// It starts again with what its disk holds: votes, the largest T, and the registry, either from
-    /// a snapshot at `applied` or from the log, entry by entry.
+    /// It starts again with what its disk holds: votes, the largest T, and the registry, either
+    /// from a snapshot at `applied` or from the log, entry by entry.
     pub fn restart(&mut self, log: &Log, from_snapshot: bool, mutant: Option<Mutant>) {
         let applied = self.applied;
         let mut disk = (*self.promises).clone();

@@ -88,8 +88,8 @@ mutants! {
     AnswerPairedWrong = "answer-paired-wrong" in "ledger-read", "R7";
     /// A snapshot holds the state before the entry that it names.
     SnapshotOfLess = "snapshot-of-less" in "ledger-snapshot", "R7";
-    /// A restarted voter's registry is older than the one under which it voted: it promises a session
-    /// that the one it fenced had superseded.
+    /// A restarted voter's registry is older than the one under which it voted: it promises a
+    /// session that the one it fenced had superseded.
     RegistryBehindVote = "registry-behind-vote" in "restart-on-ledger", "R3";
 }
 

@@ -1,7 +1,7 @@
 //! Named scopes: which ingredients are in the pot, each small enough to be explored completely.
 //!
-//! Not all at once: a state space is a product. Each scope has the protocol's core (renewals, votes,
-//! expiry, grants, two sites and an arbitrator) and one or two things that go wrong.
+//! Not all at once: a state space is a product. Each scope has the protocol's core (renewals,
+//! votes, expiry, grants, two sites and an arbitrator) and one or two things that go wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

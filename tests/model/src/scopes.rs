@@ -265,7 +265,8 @@ fn members(core: &Scope) -> Vec<Scope> {
 }
 
 /// With each member's own ledger in place of one log that is final at once. Few changes of leader
-/// and crashes (more in the large sizes); `max_log` bounds the decisions, first entries of Raft terms among them.
+/// and crashes (more in the large sizes); `max_log` bounds the decisions, first entries of Raft
+/// terms among them.
 fn on_ledger(core: &Scope) -> Vec<Scope> {
     let core = Scope {
         on_ledger: true,

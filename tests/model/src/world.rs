@@ -1,4 +1,5 @@
-//! The state: members, the log, messages on their way, votes that left, and what may still go wrong.
+//! The state: members, the log, messages on their way, votes that left,
+//! and what may still go wrong.
 
 use std::collections::BTreeSet;
 use std::fmt;

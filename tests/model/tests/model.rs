@@ -35,8 +35,8 @@ fn the_quick_scopes_of_the_ledger_hold_in_every_state() {
 
 #[test]
 fn the_same_states_are_found_in_whatever_order_they_are_looked_for() {
-    // Two states count as one when they look alike. If they had other futures, it would matter which
-    // of them came first.
+    // Two states count as one when they look alike. If they had other futures, it would matter
+    // which of them came first.
     for name in ["lapse", "restart", "pause", "restart-on-ledger", "ledger-elections"] {
         let scope = AnyScope::named(name).expect("it is in the table");
         let found = [BREADTH, DEPTH].map(|effort| {

@@ -84,13 +84,15 @@ struct Cli {
     /// Two faults in a row, in all orders of kinds; each outage must keep the predicted bound.
     #[arg(long, conflicts_with_all = ["sites", "canary"])]
     pairs: bool,
-    /// Sites of three machines each, on BMCs: machines die, freeze and are cut off, and whole sites are.
+    /// Sites of three machines each, on BMCs: machines die, freeze and are cut off,
+    /// and whole sites are.
     #[arg(long, conflicts_with_all = ["only", "previous", "no_guards", "canary"])]
     sites: bool,
     /// Sites that run a real Redis, too, with a client that remembers what was acknowledged.
     #[arg(long, requires = "sites")]
     database: bool,
-    /// Sites whose nodes are run by Debian's Pacemaker, two at each; people grant and revoke there by hand, too.
+    /// Sites whose nodes are run by Debian's Pacemaker, two at each;
+    /// people grant and revoke there by hand, too.
     #[arg(long, requires = "sites", conflicts_with = "database")]
     pacemaker: bool,
     /// Without guards: shows that the witness sees an overlap (the run is to fail).

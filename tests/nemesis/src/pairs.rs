@@ -1,8 +1,9 @@
 //! Two faults in a row, in all orders of kinds: does the service come back in time after each?
 //!
-//! Each fault hits the site that holds the ticket at that moment, and outlasts the bound. The second
-//! one comes as soon as the first site is healthy again, well within `one-move-per`. So a majority
-//! and a healthy site always exist. The bound is what `tierce status` showed before the fault.
+//! Each fault hits the site that holds the ticket at that moment, and outlasts the bound. The
+//! second one comes as soon as the first site is healthy again, well within `one-move-per`. So a
+//! majority and a healthy site always exist.
+//! The bound is what `tierce status` showed before the fault.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +31,8 @@ pub(crate) const KINDS: [Kind; 14] = [
     Kind::Restart,
     Kind::Move,
 ];
-/// For the start of the witness, and for a machine that also runs the rig. The demo allows the same.
+/// For the start of the witness, and for a machine that also runs the rig.
+/// The demo allows the same.
 const ALLOWANCE: Duration = Duration::from_millis(500);
 
 /// Goes through all pairs in a random order until the time is over; whether all was well.

@@ -1,9 +1,11 @@
 //! Sites of three machines each: their nodes die, freeze, are cut off and lie, and the sites do.
 //!
-//! A round begins with the ticket held and its witness running in one place. One fault comes and goes. The witness
-//! must run again within the bound that is known beforehand, nowhere twice, and under a term that is never smaller.
+//! A round begins with the ticket held and its witness running in one place. One fault comes and
+//! goes. The witness must run again within the bound that is known beforehand, nowhere twice, and
+//! under a term that is never smaller.
 //!
-//! The nodes of a site are run by Tierce, or by real Pacemakers, on which people grant and revoke by hand, too.
+//! The nodes of a site are run by Tierce, or by real Pacemakers,
+//! on which people grant and revoke by hand, too.
 //!
 //! With a database (`store`) nothing that it has acknowledged may be missing after any round.
 
@@ -99,11 +101,12 @@ impl fmt::Display for Kind {
 }
 
 impl Kind {
-    /// How long the service may be away at the most: by the lease times of the profile `lan`, and what a site needs to
-    /// miss a node (1 s), switch it off and start something elsewhere.
+    /// How long the service may be away at the most: by the lease times of the profile `lan`, and
+    /// what a site needs to miss a node (1 s), switch it off and start something elsewhere.
     fn bound(self) -> Duration {
         let within = Duration::from_secs(1 + 5);
-        // T, two round trips; of a site that is itself without power in the middle of that, once more.
+        // T, two round trips; of a site that is itself without power in the middle of that,
+        // once more.
         let across = Duration::from_millis(6_000 + 500) + within;
         match self {
             Kind::KillAgent | Kind::RevokeByHand => within,
@@ -229,7 +232,8 @@ pub(crate) fn run(
 }
 
 impl Rig {
-    /// What all machines and the arbitrator can tell, asked for at one of them: how many did, and how long it took.
+    /// What all machines and the arbitrator can tell, asked for at one of them: how many did, and
+    /// how long it took.
     fn report(&self) -> anyhow::Result<(usize, Duration)> {
         let (config, to) = (self.sites.file(0, "agent.toml"), self.sites.path("report.tar.gz"));
         let to = to.to_str().context("a path of ours")?;
@@ -250,7 +254,8 @@ impl Rig {
     fn round(&mut self, kind: Kind) -> anyhow::Result<Duration> {
         let (site, place) = self.in_order()?;
         let from = Mono::now();
-        // Half of the time the machine with the service, else any of its site, which may have the agent.
+        // Half of the time the machine with the service, else any of its site,
+        // which may have the agent.
         let nodes = self.manager.nodes(site);
         let n = if self.random.chance(0.5) { place } else { self.any(nodes) };
         match kind {
@@ -332,7 +337,8 @@ impl Rig {
         gaps.map(|two| two[1].from.since(two[0].to)).max().unwrap_or_default()
     }
 
-    /// Waits until both sites are whole and agree on the holder, and the witness runs there in one place.
+    /// Waits until both sites are whole and agree on the holder,
+    /// and the witness runs there in one place.
     fn in_order(&mut self) -> anyhow::Result<(usize, usize)> {
         let term = self.term;
         let found = until(ORDER, || {

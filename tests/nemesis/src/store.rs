@@ -1,7 +1,9 @@
-//! A client of a real Redis with two copies at each site: it writes numbers all the time and remembers which of them
-//! both copies had. None of these may ever be missing, whichever copy is asked for them later.
+//! A client of a real Redis with two copies at each site: it writes numbers all the time and
+//! remembers which of them both copies had. None of these may ever be missing, whichever copy is
+//! asked for them later.
 //!
-//! The sites do not copy from each other: what was written while one had the ticket is looked for there.
+//! The sites do not copy from each other: what was written while one had the ticket is looked for
+//! there.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,6 +1,6 @@
-//! A machine's power on a real BMC: `ipmi_sim` of OpenIPMI, which asks a script for everything that it
-//! does to a chassis. The script asks the rig, and the rig has the machine: a power-off ends every process
-//! on it, at once.
+//! A machine's power on a real BMC: `ipmi_sim` of OpenIPMI, which asks a script for everything that
+//! it does to a chassis. The script asks the rig, and the rig has the machine: a power-off ends
+//! every process on it, at once.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -51,7 +51,8 @@ impl Cluster {
         self.net.space(self.nodes.len())
     }
 
-    /// The nodes' fence devices with this agent, which takes `fence_ipmilan`'s parameters, as a CIB has them.
+    /// The nodes' fence devices with this agent, which takes `fence_ipmilan`'s parameters,
+    /// as a CIB has them.
     pub fn fence_devices(&self, agent: &str) -> String {
         fence_devices(0..self.nodes.len(), self.nodes.len(), agent)
     }

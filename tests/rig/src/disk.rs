@@ -122,8 +122,8 @@ impl Disk {
         thaw(&self.at);
     }
 
-    /// Gives the room back, for good: a removal that the next [`Disk::cut`] undoes leaves a disk that
-    /// is full for ever.
+    /// Gives the room back, for good: a removal that the next [`Disk::cut`] undoes leaves a disk
+    /// that is full for ever.
     pub fn empty(&self) -> Result<()> {
         let what = || RigError::system(format!("emptying {}", self.at.display()));
         match fs::remove_file(self.at.join(FILLER)) {

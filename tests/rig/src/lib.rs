@@ -2,11 +2,11 @@
 //!
 //! What Tierce promises can only be believed of the programs that people run. So benchmarks, the
 //! nemesis and the lab run those programs, unmodified (but for an upgrade's other build,
-//! [`Programs::held_back`]), each member on a *machine*: network, process numbers, mounts and `/run`
-//! of its own. Machines are joined by a *switch* in user space, which delays, loses, repeats,
-//! reorders and cuts each direction as told, at run time, and counts what passes. A peer product
-//! runs on the same machines behind the same switch, so that both have the same network, the same
-//! faults and the same clock.
+//! [`Programs::held_back`]), each member on a *machine*: network, process numbers, mounts and
+//! `/run` of its own. Machines are joined by a *switch* in user space, which delays, loses,
+//! repeats, reorders and cuts each direction as told, at run time, and counts what passes. A peer
+//! product runs on the same machines behind the same switch, so that both have the same network,
+//! the same faults and the same clock.
 //!
 //! The failure it prevents is the flattering measurement: a daemon that *says* that it has stopped.
 //! Here a *witness* is the resource; it notes when it really began and when it was last alive.
@@ -19,10 +19,10 @@
 //! * *Same for both.* No rule of the switch knows which product's packets it carries; the only look
 //!   into a packet is [`net::Look`], for a peer whose datagrams are not encrypted.
 //!
-//! Reading order: `net` (namespaces, switch) → `machine` (power on, processes, power off), `bmc`, `cluster`, `sites`, `disk`,
-//! `freezer` → `witness` (what really ran), `shared` (what a fenced store took) → `tierce`, `booth`,
-//! `pacemaker` (the products), `redis` (what they run); `lab` (routers, name servers and sites, from one file) → `acts` (what a program is
-//! on a machine).
+//! Reading order: `net` (namespaces, switch) → `machine` (power on, processes, power off), `bmc`,
+//! `cluster`, `sites`, `disk`, `freezer` → `witness` (what really ran), `shared` (what a fenced
+//! store took) → `tierce`, `booth`, `pacemaker` (the products), `redis` (what they run); `lab`
+//! (routers, name servers and sites, from one file) → `acts` (what a program is on a machine).
 
 mod acts;
 pub mod bmc;

@@ -1,9 +1,9 @@
 //! A machine: network, process numbers, mounts and `/run` of its own, which can lose its power.
 //!
-//! Its first process (`tierce-rig-tool init`) mounts `/proc` and a fresh `/run` and then only reaps.
-//! Power-off is SIGKILL to that process: the kernel ends every other process of the machine with
-//! it, at once, whatever they have made of themselves. That is also how a rig that is killed takes
-//! its machines along, for the kernel tells the first process to die with the rig.
+//! Its first process (`tierce-rig-tool init`) mounts `/proc` and a fresh `/run` and then only
+//! reaps. Power-off is SIGKILL to that process: the kernel ends every other process of the machine
+//! with it, at once, whatever they have made of themselves. That is also how a rig that is killed
+//! takes its machines along, for the kernel tells the first process to die with the rig.
 //!
 //! Processes are started by a thread of the machine's own, since the choice of process numbers is
 //! a property of the thread that forks.

@@ -10,7 +10,8 @@ use crate::cluster::Cluster;
 use crate::error::{Result, RigError};
 use crate::machine::Machine;
 
-/// Places that they write to are each machine's own. What Pacemaker keeps is on its disk; the rest is fresh.
+/// Places that they write to are each machine's own. What Pacemaker keeps is on its disk;
+/// the rest is fresh.
 const START: &str = r#"
 set -e
 for place in /dev/shm /var/lib/corosync /var/log; do mount -t tmpfs own $place; done

@@ -1,5 +1,6 @@
-//! Two sites of three machines each, and an arbitrator: every machine of a site hangs on a BMC, runs a node of its
-//! site's cluster and an agent of the site, and has what it needs to be started again whenever it gets power.
+//! Two sites of three machines each, and an arbitrator: every machine of a site hangs on a BMC,
+//! runs a node of its site's cluster and an agent of the site, and has what it needs to be started
+//! again whenever it gets power.
 
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
@@ -39,7 +40,8 @@ pub const THIRD: usize = 2 * NODES;
 const BMCS: usize = THIRD + 1;
 const TENANT: &str = "rig";
 
-/// Runs node and agent as a service manager does, after the time that a boot takes but for the first one.
+/// Runs node and agent as a service manager does, after the time that a boot takes but for the
+/// first one.
 const BOOT: &str = r#"cd "$1" || exit 1
 mkdir -p data; ln -sfn "$1/data" /run/data
 # What the kernel of a real machine does when its guard resets it, but for the new start.
@@ -76,7 +78,8 @@ pub enum Manager {
     /// Tierce's own.
     #[default]
     Tierce,
-    /// Debian's pacemaker on corosync, on the first two machines. The agent of the first acts for the site.
+    /// Debian's pacemaker on corosync, on the first two machines.
+    /// The agent of the first acts for the site.
     Pacemaker,
 }
 
@@ -99,7 +102,8 @@ pub struct Plan {
     /// The first machine of each site has two votes, so that the others have as many; the
     /// arbitrator lets one half go on.
     pub halves: bool,
-    /// A ticket leaves a lost site only with a proof that its machines are off, for which the other one has devices.
+    /// A ticket leaves a lost site only with a proof that its machines are off, for which the other
+    /// one has devices.
     pub proof: bool,
     /// Each machine has a disk of its own, which can be filled; needs `own_mounts`.
     pub disks: bool,
@@ -226,7 +230,8 @@ impl Sites {
         Ok(())
     }
 
-    /// Cuts a site off from the other one and the arbitrator, or ends that. Its machines hear each other, and all BMCs.
+    /// Cuts a site off from the other one and the arbitrator, or ends that. Its machines hear each
+    /// other, and all BMCs.
     pub fn cut(&self, site: usize, cut: bool) {
         let inside = machines(site);
         self.net.switch().change(|a, b, rule| {
@@ -264,7 +269,8 @@ impl Sites {
         Some(String::from_utf8_lossy(&out.stdout).into_owned())
     }
 
-    /// Waits until a site has all its nodes, and gives it power switches, these resources and constraints.
+    /// Waits until a site has all its nodes, and gives it power switches,
+    /// these resources and constraints.
     pub fn configure(&self, site: usize, resources: &str, constraints: &str) -> Result<()> {
         let first = machines(site).start;
         if self.manager == Manager::Pacemaker {
@@ -343,8 +349,8 @@ impl Sites {
         self.nodes[n].power_on()
     }
 
-    /// A resource of no ticket that keeps Pacemaker busy for so many seconds when it is to start ([`Self::keep_busy`]):
-    /// nothing else begins there meanwhile.
+    /// A resource of no ticket that keeps Pacemaker busy for so many seconds when it is to start
+    /// ([`Self::keep_busy`]): nothing else begins there meanwhile.
     pub fn slow(seconds: u64) -> String {
         let value = |name: &str, value: &str| {
             format!(r#"<nvpair id="slow-{name}" name="{name}" value="{value}"/>"#)
@@ -370,7 +376,8 @@ impl Sites {
         said
     }
 
-    /// Whether a node is in a quorate ring with all others of its site, and has its copy of the CIB.
+    /// Whether a node is in a quorate ring with all others of its site,
+    /// and has its copy of the CIB.
     pub fn is_whole(&self, n: usize) -> bool {
         if self.manager == Manager::Pacemaker {
             let nodes = self.manager.nodes(n / NODES);
@@ -459,8 +466,8 @@ impl Sites {
         (resource, constraint)
     }
 
-    /// A real Redis with a copy on the first two machines of a site, as a CIB has it: it takes writes where the
-    /// ticket is. What it has lies on the machines' disks.
+    /// A real Redis with a copy on the first two machines of a site, as a CIB has it: it takes
+    /// writes where the ticket is. What it has lies on the machines' disks.
     pub fn store(&self, ticket: &str, site: usize) -> Result<(String, String)> {
         let file = self.path("redis.conf");
         std::fs::write(&file, REDIS).map_err(RigError::system("writing the file of Redis"))?;

@@ -1,8 +1,8 @@
 //! A node's disk: what is durable, what is on its way, and how it fails.
 //!
 //! The journal makes a write atomic and cuts an unacknowledged torn tail (proved on real disks by
-//! the store's own tests); so a crash leaves a prefix of the writes that were under way, whole ones.
-//! Rot is found by checksum when the journal is opened, and the store is refused (R5).
+//! the store's own tests); so a crash leaves a prefix of the writes that were under way, whole
+//! ones. Rot is found by checksum when the journal is opened, and the store is refused (R5).
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,8 @@
 //! A leader forges entries (R21). It has its own key and no other.
 //!
 //! The members have no code for lying. So the leader appends a placeholder that has no effect, and
-//! the network swaps it for the forgery. If the forgery has any effect, the registries differ (HIST).
+//! the network swaps it for the forgery. If the forgery has any effect,
+//! the registries differ (HIST).
 
 use tierce_ticket::command::Command;
 use tierce_ticket::entry::{FenceTarget, FenceVote, Op, Payload, Proof, SiteState};

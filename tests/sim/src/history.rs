@@ -1,8 +1,8 @@
 //! What clients were told, and what the members decided: HIST and linearizability.
 //!
-//! The ledger gives every decision a place. So the history of clients is linearizable when that order
-//! keeps to real time: a command that was asked after another had ended has a later place, and a
-//! read sees everything that had ended before it was asked.
+//! The ledger gives every decision a place. So the history of clients is linearizable when that
+//! order keeps to real time: a command that was asked after another had ended has a later place,
+//! and a read sees everything that had ended before it was asked.
 
 use std::collections::BTreeMap;
 

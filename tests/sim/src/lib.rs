@@ -3,9 +3,10 @@
 //! One seed, one thread, one order of events: a seed that fails replays exactly. The members are
 //! the ones of the daemons ([`tierce_ticket::member::Member`]), and every message passes the real
 //! codec. Around them the world is made of [`clock`]s that run wrong within ρ (or beyond it, for
-//! the audit to find), a network ([`weather`]) that delays, loses, doubles, reorders and cuts, [`disk`]s that
-//! forget what was not synced, fill up, fail and rot, nodes that crash, freeze, lose power or are
-//! paused from outside together with their clocks, and guards that stop dependents at D − W.
+//! the audit to find), a network ([`weather`]) that delays, loses, doubles, reorders and cuts,
+//! [`disk`]s that forget what was not synced, fill up, fail and rot, nodes that crash, freeze, lose
+//! power or are paused from outside together with their clocks,
+//! and guards that stop dependents at D − W.
 //!
 //! After every event the world asserts what must never break:
 //! - EXCL: at most one site physically runs anything under one ticket ([`physical`]);

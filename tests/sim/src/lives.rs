@@ -100,8 +100,8 @@ impl World {
         }
     }
 
-    /// The process dies and loses everything that is not durable. What runs keeps running: the guard
-    /// is another process.
+    /// The process dies and loses everything that is not durable. What runs keeps running: the
+    /// guard is another process.
     pub fn crash(&mut self, i: usize) {
         note!(self, "{:<6} crashes", self.nodes[i].name);
         self.nodes[i].disk.crash(&mut self.lots);

@@ -368,9 +368,9 @@ impl Conductor {
         true
     }
 
-    /// Nodes that have found their way back are lost no more: their admission is final, for while it is
-    /// not, a majority may be counted without them; and nobody's log has a removal that may become final.
-    /// Who is down may have one.
+    /// Nodes that have found their way back are lost no more: their admission is final, for while
+    /// it is not, a majority may be counted without them; and nobody's log has a removal that may
+    /// become final. Who is down may have one.
     pub fn notice(&mut self, w: &World) {
         let sound = |n: &usize| w.nodes[*n].member.is_some() || self.lost.contains_key(n);
         if !(0..w.nodes.len()).all(|n| sound(&n)) {

@@ -71,7 +71,8 @@ fn a_member_that_was_removed_while_it_heard_nothing_learns_it_when_it_is_back() 
     assert!(removed(&w, 4), "{}", tail(&w.log));
 }
 
-/// It has the entry, and whoever leads does not speak to it any more: it hears of no leader, and asks.
+/// It has the entry, and whoever leads does not speak to it any more: it hears of no leader,
+/// and asks.
 #[test]
 fn a_member_that_was_removed_over_a_standing_connection_learns_it() {
     for seed in 0..20 {

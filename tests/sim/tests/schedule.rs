@@ -26,9 +26,9 @@ fn whatever_happens_no_ticket_has_two_homes_nothing_acknowledged_is_lost_and_lif
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
-/// A member whose admission was not final yet, and one whose removal stood in the log of a member that
-/// was down, were taken for voters that are back, and another store was spoilt: nobody could decide any
-/// more, which was the plans' fault.
+/// A member whose admission was not final yet, and one whose removal stood in the log of a member
+/// that was down, were taken for voters that are back, and another store was spoilt: nobody could
+/// decide any more, which was the plans' fault.
 #[test]
 fn plans_never_take_the_majority_of_the_final_configuration() {
     for seed in [10_028_776, 10_058_142] {

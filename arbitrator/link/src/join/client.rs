@@ -1,4 +1,5 @@
-//! Joining and renewing, from the member's side. No daemon is needed: a socket is made for the call.
+//! Joining and renewing, from the member's side. No daemon is needed:
+//! a socket is made for the call.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

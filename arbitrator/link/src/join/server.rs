@@ -1,7 +1,7 @@
 //! Serving joins and renewals: one request, one answer, then the connection ends.
 //!
-//! Whoever has no certificate cannot keep others from asking: a place at the authority is taken when
-//! a request has been read, and of those who say nothing the oldest gives way.
+//! Whoever has no certificate cannot keep others from asking: a place at the authority is taken
+//! when a request has been read, and of those who say nothing the oldest gives way.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64;

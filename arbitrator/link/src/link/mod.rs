@@ -2,15 +2,16 @@
 //!
 //! A daemon binds a [`Link`], adds tenants (each a member's folder), registers the peers that it
 //! dials, and reads one bounded queue of [`LinkEvent`]s. A site dials its arbitrators and the other
-//! sites; an arbitrator dials nobody. The link dials and re-dials by itself, whether or not there is
-//! anything to say: a connection that is first missed when a renewal is due is missed too late.
+//! sites; an arbitrator dials nobody. The link dials and re-dials by itself, whether or not there
+//! is anything to say: a connection that is first missed when a renewal is due is missed too late.
 //!
 //! Flow: `transport` (quinn's settings) → `accept` (strangers become members or go) and `dial`
 //! (addresses become a connection) → `hello` (which connection stays) → `table` (who is connected)
 //! → `conn` (bytes in, bytes out) → `watch` (is the peer still there).
 //!
 //! Rules for the reader of events:
-//! - an `Up` for a peer that is up already replaces its connection; no `Down` comes for the old one;
+//! - an `Up` for a peer that is up already replaces its connection;
+//!   no `Down` comes for the old one;
 //! - a `Down` always names the connection of the last `Up`;
 //! - frames come in order and once within one connection; a frame sent before a `Down` may be lost;
 //! - a certificate that ends while its connection is up does not end the connection (that would be
@@ -54,7 +55,8 @@ use crate::tls::{self, TenantTable, TenantTls};
 
 use table::Inner;
 
-/// What a node speaks while another one acts for its site. Who dials it goes on to the next address at once.
+/// What a node speaks while another one acts for its site. Who dials it goes on to the next address
+/// at once.
 pub(crate) const STANDBY_ALPN: &[u8] = b"tierce-standby/1";
 
 /// Names one connection for as long as the process runs.
@@ -178,7 +180,8 @@ impl Link {
         Self::open(addr, settings)
     }
 
-    /// For a node that stands by, as the member whose folder this is: it answers who asks for a report, and no member.
+    /// For a node that stands by, as the member whose folder this is: it answers who asks for a
+    /// report, and no member.
     pub fn stand_by(addr: SocketAddr, dir: &Path, teller: Teller) -> Result<Self, LinkError> {
         let settings = Settings { alpns: vec![STANDBY_ALPN.to_vec()], ..Settings::default() };
         let (link, _) = Self::open(addr, settings)?;
@@ -268,8 +271,8 @@ impl Link {
         Ok(self.reload_tenant(tenant)?)
     }
 
-    /// Asks the authority, at one of these addresses, for the list of certificates that it has taken
-    /// back, and enforces it. Gives whether the list is a newer one.
+    /// Asks the authority, at one of these addresses, for the list of certificates that it has
+    /// taken back, and enforces it. Gives whether the list is a newer one.
     pub async fn update_revocations(
         &self,
         tenant: &Tenant,

@@ -483,8 +483,8 @@ impl Ca {
         Ok(self.settled(None)?.1.map(|list| list.der.to_vec()))
     }
 
-    /// Gives a member's folder on the same machine the list of what was taken back; whether it is newer
-    /// than the one there.
+    /// Gives a member's folder on the same machine the list of what was taken back; whether it is
+    /// newer than the one there.
     pub fn publish_crl(&self, member_dir: &Path) -> Result<bool, PkiError> {
         self.has_made(member_dir)?;
         let theirs = readable(Crl::load(&member_dir.join(CRL_FILE), &self.der))?;
@@ -496,8 +496,9 @@ impl Ca {
         Ok(self.settled(None)?.0)
     }
 
-    /// The ledger and the list, each with all that the other one and a member's list take back. They
-    /// differ after a crash between two writes, and after an older copy of the folder was restored.
+    /// The ledger and the list, each with all that the other one and a member's list take back.
+    /// They differ after a crash between two writes, and after an older copy of the folder was
+    /// restored.
     fn settled(&self, theirs: Option<&Crl>) -> Result<(Ledger, Option<Crl>), PkiError> {
         let mut ledger = Ledger::open(&self.dir)?;
         let ours = readable(Crl::load(&self.dir.join(CRL_FILE), &self.der))?;

@@ -2,9 +2,9 @@
 //!
 //! A list is believed only after its signature has been checked against the tenant's authority, and
 //! only one with all its entries and more replaces it: neither who can copy files about nor an
-//! authority that was restored from an older copy must bring back a list from before a revocation. An
-//! old list goes on being enforced: that it is old is a reason to fetch a new one, not a reason to stop
-//! a cluster.
+//! authority that was restored from an older copy must bring back a list from before a revocation.
+//! An old list goes on being enforced: that it is old is a reason to fetch a new one, not a reason
+//! to stop a cluster.
 
 use std::collections::BTreeSet;
 use std::path::Path;

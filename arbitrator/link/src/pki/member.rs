@@ -52,8 +52,8 @@ impl MemberDir {
         self.crl.as_ref().is_some_and(|crl| crl.revokes(&self.info))
     }
 
-    /// The same as [`Self::load`], and refuses a certificate that the folder's own authority has not signed: its
-    /// member would wait for peers for ever.
+    /// The same as [`Self::load`], and refuses a certificate that the folder's own authority has
+    /// not signed: its member would wait for peers for ever.
     pub fn load_signed(dir: &Path) -> Result<Self, PkiError> {
         let member = Self::load(dir)?;
         if member.key.cert.iter().all(|cert| is_signed_by(cert, &member.ca)) {
@@ -128,8 +128,8 @@ pub(crate) fn write_member(
     }
 }
 
-/// Replaces the list if the authority has signed the new one and takes more back now. Gives whether it
-/// did. Without a list the authority says that it has taken nothing back.
+/// Replaces the list if the authority has signed the new one and takes more back now. Gives whether
+/// it did. Without a list the authority says that it has taken nothing back.
 pub(crate) fn take_up_crl(dir: &Path, ca_der: &[u8], der: Option<&[u8]>) -> Result<bool, PkiError> {
     // Lists come from several peers at once, and an older one must not overwrite a newer one.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());

@@ -6,7 +6,8 @@
 //! authority: it cannot make members, and one tenant's authority counts for nothing in another.
 //!
 //! Reading order: [`cert`](self) (what a certificate says), `crl` (what is revoked), `ledger` (what
-//! the authority remembers), `ca` (issue, invite, redeem, revoke), `member` (a member's own folder).
+//! the authority remembers), `ca` (issue, invite, redeem, revoke),
+//! `member` (a member's own folder).
 //!
 //! Invariants:
 //! - *one use*: an invitation is marked used, durably, before the certificate that it buys exists;

@@ -1,12 +1,14 @@
 //! Which half of a site goes on when its nodes do not hear each other.
 //!
-//! A site with an even number of votes may break into two rings of which neither has a majority. Both ask the tenant's
-//! arbitrator, and it decides for one ring at a time, for [`LEASE`]: another ring of that site waits until this
-//! is over. So one that is not renewed has stopped before another begins.
+//! A site with an even number of votes may break into two rings of which neither has a majority.
+//! Both ask the tenant's arbitrator, and it decides for one ring at a time, for [`LEASE`]: another
+//! ring of that site waits until this is over. So one that is not renewed has stopped before
+//! another begins.
 //!
-//! The arbitrator counts from its answer; who asks counts from before he asked, and a little less, for the clocks
-//! ([`Verdict::until`]). Decisions are on no disk: an arbitrator that has just begun decides nothing new until what it may
-//! have said before is over, but goes on with the ring that has its verdict still.
+//! The arbitrator counts from its answer; who asks counts from before he asked, and a little less,
+//! for the clocks ([`Verdict::until`]). Decisions are on no disk: an arbitrator that has just begun
+//! decides nothing new until what it may have said before is over, but goes on with the ring that
+//! has its verdict still.
 //!
 //! Reading order: `tie_breaker` (the rule), `server`, [`Arbiter`] (who asks).
 
@@ -56,8 +58,8 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Until when the ring may go on, asked at this time of a clock that is wrong by a hundredth at the most, as the
-    /// arbitrator's may be.
+    /// Until when the ring may go on, asked at this time of a clock that is wrong by a hundredth at
+    /// the most, as the arbitrator's may be.
     pub fn until(self, asked: Duration) -> Option<Duration> {
         match self {
             Self::Yes(time) => Some(asked + time * 98 / 100),
@@ -86,7 +88,8 @@ pub struct Arbiter {
 }
 
 impl Arbiter {
-    /// `dir`: the folder of the site's certificate. `addresses`: of this one arbitrator, `host:port`.
+    /// `dir`: the folder of the site's certificate. `addresses`:
+    /// of this one arbitrator, `host:port`.
     pub fn open(dir: &Path, arbitrator: Name, addresses: Vec<String>) -> Result<Self, PkiError> {
         let asker = Asker::open(dir)?;
         let tenant = asker.identity().tenant.clone();
@@ -94,7 +97,8 @@ impl Arbiter {
         Ok(Self { asker, arbitrator, addresses })
     }
 
-    /// Asks for a ring. `renews` says whether it has a verdict that still holds, at the moment when it is called.
+    /// Asks for a ring. `renews` says whether it has a verdict that still holds,
+    /// at the moment when it is called.
     pub async fn ask(
         &mut self,
         ring: &str,

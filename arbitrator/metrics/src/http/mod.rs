@@ -1,10 +1,10 @@
 //! The one listener behind every address that a scraper, a health check or a browser asks.
 //!
-//! Anybody on this machine may connect, so connections cost little and end soon. Each has one request,
-//! a deadline for it and one for the answer. When all places are taken, the connection that has been
-//! silent for longest goes. None goes before `GRACE` is over, so an honest request comes through a flood,
-//! and a flood gets no more than `CONNECTIONS / GRACE` connections a second of the daemon's time.
-//! What may be asked, and under which names, is `head`'s.
+//! Anybody on this machine may connect, so connections cost little and end soon. Each has one
+//! request, a deadline for it and one for the answer. When all places are taken, the connection
+//! that has been silent for longest goes. None goes before `GRACE` is over, so an honest request
+//! comes through a flood, and a flood gets no more than `CONNECTIONS / GRACE` connections a second
+//! of the daemon's time. What may be asked, and under which names, is `head`'s.
 
 mod head;
 
@@ -117,8 +117,8 @@ impl Answer {
     }
 }
 
-/// Serves until it is dropped, and every connection with it. `names`: what browsers may call us beside
-/// `localhost` and our addresses.
+/// Serves until it is dropped, and every connection with it. `names`: what browsers may call us
+/// beside `localhost` and our addresses.
 pub async fn serve<A>(
     listener: TcpListener,
     names: Vec<String>,

@@ -1,8 +1,8 @@
 //! What a holder's future depends on, for whoever compares holders: the model checker.
 //!
 //! Instants count relative to now, and those that have passed count as passed: two holders with the
-//! same facts do the same from here on. A new field must be put here or be said to be without effect:
-//! that is why the fields are named one by one.
+//! same facts do the same from here on. A new field must be put here or be said to be without
+//! effect: that is why the fields are named one by one.
 
 use std::hash::{Hash, Hasher};
 

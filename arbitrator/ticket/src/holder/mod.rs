@@ -1,10 +1,11 @@
-//! The holder: a site's session, its leases, and when dependents may run and must stop (R12 to R18).
+//! The holder: a site's session, its leases, and when dependents may run and must stop (R12 to
+//! R18).
 //!
 //! The holder counts from when it *sent* a renewal, a voter from when it *received* it: so the
 //! holder always ends first (I1). For each voter it keeps the end of the newest answered renewal's
 //! lease; the deadline D is the largest instant that a majority of those reaches (R12). One answer
-//! serves all tickets; a ticket being taken back keeps, for each voter, the lease it had before that
-//! voter first named it.
+//! serves all tickets; a ticket being taken back keeps, for each voter, the lease it had before
+//! that voter first named it.
 //!
 //! It decides, the node obeys: `Run` and `Stop` go to the runner of resources, `Lease` to the guard
 //! and the kernel gate, which enforce D without this code (docs/protocol.md, layers L0 to L2).
@@ -321,8 +322,8 @@ impl Holder {
         voters: BTreeSet<MemberId>,
         timing: Timing,
     ) {
-        // A second voter has promised nothing yet. The deadline stays valid meanwhile: each majority
-        // of the two includes the first one.
+        // A second voter has promised nothing yet. The deadline stays valid meanwhile: each
+        // majority of the two includes the first one.
         if self.voters.len() == 1 && voters.len() == 2 && self.voters.is_subset(&voters) {
             self.cap_frozen();
             self.inherited = self.deadline;

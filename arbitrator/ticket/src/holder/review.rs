@@ -183,8 +183,8 @@ impl Holder {
         let reason = reason.or_else(|| self.withheld.contains(&id).then_some(StopReason::Handover));
         let session = self.session;
         let Some(h) = self.tickets.get_mut(&id) else { return false };
-        // R17: a release that was asked for may come at any time, even after the handover was called
-        // off. So this term never runs again: it is released, and granted anew.
+        // R17: a release that was asked for may come at any time, even after the handover was
+        // called off. So this term never runs again: it is released, and granted anew.
         let asked = h.release_asked.is_some() && !is_active(Bug::ReleasedRunsAgain);
         let going = !h.frozen.is_empty();
         match (phase, reason) {
@@ -196,7 +196,8 @@ impl Holder {
             }
             (Phase::Stopped, _) if asked => {}
             // It is being taken back, which this member's own log may not show yet. Started anew it
-            // would run under the session's deadline where its own has been forgotten with the stop.
+            // would run under the session's deadline where its own has been forgotten with the
+            // stop.
             (Phase::Stopped | Phase::Inherited, None) if going && !is_active(Bug::TakenStarted) => {
             }
             (Phase::Stopped | Phase::Inherited, None) if !registry.may_start(id) => {}

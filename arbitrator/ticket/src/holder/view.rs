@@ -10,8 +10,8 @@ use crate::registry::{Holding, Registry, Ticket, Touched};
 use crate::time::HolderTime;
 
 impl Holder {
-    /// Takes in the registry after applied entries (R13: only the own log view counts). `touched`: the
-    /// tickets that they may have changed.
+    /// Takes in the registry after applied entries (R13: only the own log view counts). `touched`:
+    /// the tickets that they may have changed.
     pub fn registry_changed(&mut self, now: HolderTime, registry: &Registry, touched: &Touched) {
         self.note_final(registry);
         let other_session = self.find_session(now, registry);

@@ -2,9 +2,9 @@
 //!
 //! Voters change one at a time, so that any majority before a change and any after it share a
 //! voter. For that to hold over several changes, each waits until the last is committed and an
-//! entry of the leader's own Raft term is committed: else two leaders could each take a step from the
-//! same configuration in different directions. The time T after each change of voters is there for
-//! the promises: a lease counted over the old voters must have ended before the voters change
+//! entry of the leader's own Raft term is committed: else two leaders could each take a step from
+//! the same configuration in different directions. The time T after each change of voters is there
+//! for the promises: a lease counted over the old voters must have ended before the voters change
 //! again. Learners, addresses and timing may change without it.
 
 use std::time::Duration;

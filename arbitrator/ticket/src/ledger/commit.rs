@@ -1,7 +1,8 @@
 //! What has become final, and what may be forgotten.
 //!
 //! An entry is committed when a majority of the newest configuration holds it durably and it is of
-//! the leader's own Raft term; everything before it is committed with it. Followers learn it at once.
+//! the leader's own Raft term; everything before it is committed with it.
+//! Followers learn it at once.
 
 use std::sync::Arc;
 

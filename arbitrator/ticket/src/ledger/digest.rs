@@ -1,9 +1,9 @@
 //! What the future of a ledger depends on, for a model that compares states.
 //!
 //! Instants are said only as far as they change what a call does, and only by whether their time
-//! is up: a leader heard lately, R11's wait, a snapshot's part that is overdue. The instants at which
-//! a member would speak by itself are left out: a model lets that happen at any moment. Counts of
-//! records are said from the last durable one.
+//! is up: a leader heard lately, R11's wait, a snapshot's part that is overdue. The instants at
+//! which a member would speak by itself are left out: a model lets that happen at any moment.
+//! Counts of records are said from the last durable one.
 
 use std::hash::{Hash, Hasher};
 

@@ -6,8 +6,8 @@
 //! memory any more (R5), so every broken order is refused with its numbers instead of repaired.
 //!
 //! Invariants of the result: entries are without gaps and begin at most [`LOG_KEEP_ENTRIES`] before
-//! the snapshot's end; Raft terms never fall along the log; hard state never goes back; nothing that
-//! was known to be committed is ever replaced.
+//! the snapshot's end; Raft terms never fall along the log; hard state never goes back; nothing
+//! that was known to be committed is ever replaced.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,10 @@
 //! Who leads: silence, PreVote, votes, and stepping down.
 //!
 //! A member that has not heard a leader for a while first asks whether a campaign would succeed
-//! (PreVote); only then does it open a new Raft term. So a member that was cut off, or removed without
-//! its knowledge, cannot unseat a working leader by counting Raft terms up. A voter refuses both kinds
-//! of question while it has heard a leader within the shortest silence, and a leader refuses them
-//! for as long as it leads (it steps down by itself when it loses its majority).
+//! (PreVote); only then does it open a new Raft term. So a member that was cut off, or removed
+//! without its knowledge, cannot unseat a working leader by counting Raft terms up. A voter refuses
+//! both kinds of question while it has heard a leader within the shortest silence, and a leader
+//! refuses them for as long as it leads (it steps down by itself when it loses its majority).
 //!
 //! A vote is written before it is said. The candidate's own vote counts when it is durable.
 
@@ -83,7 +83,8 @@ impl Ledger {
         self.restart_election_timer();
         let (last_raft_term, last_index) = self.log_end();
         let message = LedgerMessage::Vote { raft_term, last_index, last_raft_term, transfer };
-        // A request is sworn too: were the Raft term forgotten in a crash, it could be opened twice.
+        // A request is sworn too: were the Raft term forgotten in a crash,
+        // it could be opened twice.
         self.ask_voters(|ledger, to| ledger.send_sworn(to, message.clone()));
     }
 

@@ -1,8 +1,8 @@
 //! The log in memory: entries after a base, the newest snapshot, and the configurations in both.
 //!
 //! It knows nothing of Raft terms being won or entries being committed. It keeps three things true:
-//! indices have no gaps, Raft terms never fall, and the list of configurations says exactly what the
-//! entries say. The last is what makes a configuration take effect when it is appended and be
+//! indices have no gaps, Raft terms never fall, and the list of configurations says exactly what
+//! the entries say. The last is what makes a configuration take effect when it is appended and be
 //! gone when its entry is truncated (R11) without anybody having to remember it.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -19,20 +19,23 @@
 //! goes out), `follower` (the log comes in), `commit` (what has become final, snapshots), `read`
 //! and `transfer`; below them `log` (in memory) and `durable` (what the journal gives back).
 //!
-//! Differences from the textbook: what Raft calls term is *Raft term*, because *term* is the fencing
-//! token here. Entry 1 is the founding configuration and the same at all founders. **Founding
-//! rule**: while a candidate's log holds nothing but entry 1, it needs the votes of *all* voters, so
-//! that a cluster comes to life only when every founding voter has been there once.
+//! Differences from the textbook: what Raft calls term is *Raft term*, because *term* is the
+//! fencing token here. Entry 1 is the founding configuration and the same at all founders.
+//! **Founding rule**: while a candidate's log holds nothing but entry 1, it needs the votes of
+//! *all* voters, so that a cluster comes to life only when every founding voter has been there
+//! once.
 //!
 //! Invariants, asserted in release builds and by [`Ledger::invariants`]:
-//! - *one vote*: no two votes in one Raft term, across restarts (the vote is durable before it leaves);
+//! - *one vote*: no two votes in one Raft term,
+//!   across restarts (the vote is durable before it leaves);
 //! - *own durability*: a leader counts itself only for entries that its journal holds;
 //! - *commit forward*: the commit index never falls and a committed entry is never truncated. A
 //!   message that would make it so is refused and raised as an alarm: one of the two is broken;
 //! - *newest configuration*: every count is taken over the newest configuration in the log.
 //!
 //! Further reading: Ongaro's dissertation on Raft (2014), chapters 3, 4, 6 and 9; his note of 2015
-//! on single-server changes, the reason why a change waits for an entry of the leader's own Raft term.
+//! on single-server changes, the reason why a change waits for an entry of the leader's own Raft
+//! term.
 
 mod change;
 mod commit;
@@ -305,8 +308,8 @@ impl Ledger {
         !self.effects.is_empty()
     }
 
-    /// Something else goes to everybody now: a leader's heartbeat that would follow soon goes along,
-    /// in the same packets.
+    /// Something else goes to everybody now: a leader's heartbeat that would follow soon goes
+    /// along, in the same packets.
     pub fn beat_along(&mut self, now: VoterTime) {
         self.begin(now);
         self.ride();

@@ -2,8 +2,8 @@
 //!
 //! The leader notes the commit index, asks everybody in a new round whether it still leads, and
 //! answers when a majority has answered that round or a later one. Had another leader been elected
-//! before the read was asked, a majority would have left this Raft term, and this one would not find
-//! a majority still in it. No clock takes part.
+//! before the read was asked, a majority would have left this Raft term, and this one would not
+//! find a majority still in it. No clock takes part.
 
 use super::message::Round;
 use super::{Ledger, LedgerEffect, NotLeader, State};

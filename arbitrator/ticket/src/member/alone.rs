@@ -229,7 +229,8 @@ impl Member {
     /// Asks the leader to record the revokes that this site has carried out alone.
     pub(super) fn record_revokes(&mut self, now: Now) {
         let (Some(registry), Some(holder)) = (self.registry(), self.holder()) else { return };
-        // A leader of a newer generation may have forced the ticket. The revoke would hit that grant.
+        // A leader of a newer generation may have forced the ticket.
+        // The revoke would hit that grant.
         let leaders = self.ledger().map(|ledger| ledger.raft_term().generation());
         if leaders > Some(registry.configuration().generation) {
             return;

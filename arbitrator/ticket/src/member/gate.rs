@@ -118,8 +118,8 @@ impl Formed {
         Some(opened.site == *site || is_active(Bug::SpeaksForOthers))
     }
 
-    /// An arbitrator wants nothing decided, and an agent speaks for its own site only. A session that
-    /// this leader does not know may be anybody's; its own site asks again.
+    /// An arbitrator wants nothing decided, and an agent speaks for its own site only. A session
+    /// that this leader does not know may be anybody's; its own site asks again.
     fn may_ask(&self, from: &MemberName, site: bool, command: &Command) -> Result<(), Refusal> {
         let (what, own) = match command {
             Command::Read => return Ok(()),

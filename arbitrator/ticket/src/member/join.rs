@@ -2,8 +2,8 @@
 //!
 //! *Founding*: the first site by name waits until every planned member has said hello with a store
 //! that has no cluster yet; it writes the founding configuration, with all their stores in it, and
-//! brings it to them. The ledger's first leader needs the vote of every founding voter, so a cluster
-//! comes to life only when all of them have it on disk.
+//! brings it to them. The ledger's first leader needs the vote of every founding voter, so a
+//! cluster comes to life only when all of them have it on disk.
 //!
 //! *Admission*: a member whose store is not in the configuration (lost, or new) waits. The leader,
 //! on an operator's word, removes the old store's number, adds the new one as a learner, brings it
@@ -154,7 +154,8 @@ impl Member {
             }
             self.try_to_found(now); // first: the answer below leaves with the standing after it
         }
-        // What a hello tells is remembered, be it an answer or not: what is said next may rest on it.
+        // What a hello tells is remembered, be it an answer or not:
+        // what is said next may rest on it.
         let reply = self.judge(from, cluster, id, written, hello);
         match hello.reply {
             None => {
@@ -185,8 +186,8 @@ impl Member {
         }
     }
 
-    /// A peer does not know this store, by its final configuration nor by one that may become it. If
-    /// that is as new as all that is known here, this member was removed while it heard nothing.
+    /// A peer does not know this store, by its final configuration nor by one that may become it.
+    /// If that is as new as all that is known here, this member was removed while it heard nothing.
     fn hear_of_removal(&mut self, cluster: ClusterId, at: ConfigIndex) {
         let known = |f: &Formed| f.cluster == cluster && at >= f.ledger.configuration().1;
         // A member that has just started must not form a majority of an older generation first.
@@ -484,8 +485,8 @@ impl Member {
         None
     }
 
-    /// A leader ends, is removed or replaced: hands the lead to the connected voter that has most of
-    /// the ledger. Whoever asked asks that one.
+    /// A leader ends, is removed or replaced: hands the lead to the connected voter that has most
+    /// of the ledger. Whoever asked asks that one.
     pub(super) fn hand_the_lead_over(&mut self, now: Now) {
         let heir = self.heirs().max_by_key(|(has, ..)| *has).map(|(_, id, _)| id);
         if let (Some(heir), Some(f)) = (heir, &mut self.formed) {

@@ -1,12 +1,13 @@
-//! One member of one cluster: ledger, promises, registry, failover controller and holder put together.
+//! One member of one cluster: ledger, promises, registry,
+//! failover controller and holder put together.
 //!
-//! Inputs come in with the clocks as read by the driver; effects go out in order. The driver's duty:
-//! carry out `Persist` and `Checkpoint` in order and report them with `Persisted`; let no `Send`
-//! leave whose `after` is not yet reported; stop the process when a persist fails (R6).
+//! Inputs come in with the clocks as read by the driver; effects go out in order. The driver's
+//! duty: carry out `Persist` and `Checkpoint` in order and report them with `Persisted`; let no
+//! `Send` leave whose `after` is not yet reported; stop the process when a persist fails (R6).
 //!
-//! Where to look: this file has the state and what comes in and goes out; `work.rs` the order of work
-//! in a step; `join.rs` how a member finds its place (founding, admission); `rollback.rs` older copies of
-//! stores; `commands.rs` what operators and agents ask.
+//! Where to look: this file has the state and what comes in and goes out; `work.rs` the order of
+//! work in a step; `join.rs` how a member finds its place (founding, admission); `rollback.rs`
+//! older copies of stores; `commands.rs` what operators and agents ask.
 
 mod alarm;
 mod alone;
@@ -207,7 +208,8 @@ pub enum Effect {
     Leader(Option<MemberName>),
     /// Somebody should look.
     Alarm(Alarm),
-    /// Switch all machines of a site off, and bring the proof: `Input::DeviceProof` for each of these.
+    /// Switch all machines of a site off, and bring the proof:
+    /// `Input::DeviceProof` for each of these.
     SwitchOff {
         /// Which site.
         site: MemberName,
@@ -441,8 +443,8 @@ impl Member {
     pub fn peer_hello(&self, name: &MemberName) -> Option<&Hello> {
         self.peers.get(name).filter(|p| p.up).and_then(|p| p.hello.as_ref())
     }
-    /// Whether a device's proof that this session's nodes are down would change anything: a ticket waits for
-    /// it, or nobody has heard of the session for so long that its site stops by itself.
+    /// Whether a device's proof that this session's nodes are down would change anything: a ticket
+    /// waits for it, or nobody has heard of the session for so long that its site stops by itself.
     pub fn wants_proof(&self, now: Now, session: SessionId) -> bool {
         let Some(f) = &self.formed else { return false };
         let voters = f.ledger.configuration().0.voter_ids();

@@ -1,5 +1,5 @@
-//! From a command to the operations of one entry, checked against the leader's registry: what stands
-//! against it is told before anything is appended.
+//! From a command to the operations of one entry, checked against the leader's registry: what
+//! stands against it is told before anything is appended.
 
 use std::collections::BTreeSet;
 
@@ -78,8 +78,9 @@ impl Member {
         }
     }
 
-    /// R10 for one ticket: the grant to the named successor goes into the same batch as the release;
-    /// after a handover that was called off too late, that is the site itself, under a new term.
+    /// R10 for one ticket: the grant to the named successor goes into the same batch as the
+    /// release; after a handover that was called off too late, that is the site itself,
+    /// under a new term.
     pub(super) fn successor(&self, now: Now, ticket: TicketId, term: Term) -> Option<Op> {
         let t = self.registry()?.ticket(ticket)?;
         let Holding::Held { term: held, handover, site, taking_back, .. } = &t.holding else {

@@ -198,8 +198,8 @@ impl Member {
         self.send(from, Lane::Stream, reply, sworn);
     }
 
-    /// Writes a vote down together with how far the registry had come under which it was given. Else
-    /// this member might stand before that after a restart, see a session open again that the
+    /// Writes a vote down together with how far the registry had come under which it was given.
+    /// Else this member might stand before that after a restart, see a session open again that the
     /// fenced one had superseded, and promise it (R3; found by `tests/model`, scope
     /// restart-on-ledger).
     pub(super) fn write_vote(&mut self, now: Now, vote: FenceVote) {

@@ -91,8 +91,8 @@ impl Member {
         }
     }
 
-    /// Who has not said whether this store is the newest is asked again: the word may have been lost with a connection, or
-    /// have come while another node could have had this member (R19).
+    /// Who has not said whether this store is the newest is asked again: the word may have been
+    /// lost with a connection, or have come while another node could have had this member (R19).
     pub(super) fn ask_again(&mut self, now: Now) {
         let (Some(f), Standing::Confirming) = (&self.formed, &self.standing) else { return };
         let pause = f.config_seen.timing.election / 4;
@@ -122,8 +122,8 @@ impl Member {
 
     /// Takes part once it is sure that nothing is missing from this store. Who could know of what
     /// is missing is another voter, so all of them are asked. The word of one is enough where the
-    /// machine itself knows, and after T: by then every promise that a newer copy may have given has
-    /// run out, so a voter that is down for long keeps nobody from starting.
+    /// machine itself knows, and after T: by then every promise that a newer copy may have given
+    /// has run out, so a voter that is down for long keeps nobody from starting.
     pub(super) fn confirm(&mut self, now: Now) {
         let Some(f) = &self.formed else { return };
         if self.standing != Standing::Confirming || self.stores.vouched.is_empty() {
@@ -141,8 +141,8 @@ impl Member {
         }
     }
 
-    /// Somebody has seen this store further on. That is written into it: after its next start the one
-    /// who knows may be out of reach.
+    /// Somebody has seen this store further on. That is written into it: after its next start the
+    /// one who knows may be out of reach.
     pub(super) fn found_older(&mut self, seen: Age, by: MemberName) {
         let own = Age { written: self.written, ..self.settings.age };
         let news = !matches!(self.standing, Standing::Out(Alarm::OlderStore { .. }));
@@ -158,8 +158,8 @@ impl Member {
     /// Remembers how far a peer's store has come, by what it says with each message.
     /// That is written down with the next record, or after a moment. A message may come late, from
     /// before its sender lost its store: the number that it had then is another one. A store that
-    /// was admitted over a standing connection is met here first: its hello was a stranger's. What the
-    /// process before said comes late as well, and tells nothing of this one.
+    /// was admitted over a standing connection is met here first: its hello was a stranger's. What
+    /// the process before said comes late as well, and tells nothing of this one.
     pub(super) fn sight(&mut self, now: Now, from: &MemberName, id: MemberId, told: Age) {
         let Some(f) = &self.formed else { return };
         let Some(hello) = self.peers.get(from).and_then(|p| p.hello.as_ref()) else { return };
@@ -194,7 +194,8 @@ impl Member {
     }
 
     /// Writes down how far other stores have come since that was last done. What a peer says may
-    /// make something of ours durable that rests on it (an expiry on its vote), so both go together.
+    /// make something of ours durable that rests on it (an expiry on its vote),
+    /// so both go together.
     pub(super) fn note_sightings(&mut self) {
         if self.standing != Standing::TakingPart {
             self.stores.note_at = None; // later, if ever
@@ -241,8 +242,8 @@ impl Member {
             self.stores.seen.insert(store, Sighting { age, boot, noted });
             self.note_sightings();
         }
-        // A founding or admitted member may not have its configuration yet: it is on its way. Else a
-        // good store names its own number.
+        // A founding or admitted member may not have its configuration yet: it is on its way. Else
+        // a good store names its own number.
         let on_its_way = in_it && cluster == ClusterId::default();
         if ours || on_its_way { HelloReply::Known } else { HelloReply::Stranger }
     }

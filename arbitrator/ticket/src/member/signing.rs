@@ -204,7 +204,8 @@ impl Member {
         self.sign(Statement::Vote(vote)).map_or(plain, Message::Signed)
     }
 
-    /// Signs what a fence device of this site has confirmed, and gives it to the failover controller.
+    /// Signs what a fence device of this site has confirmed,
+    /// and gives it to the failover controller.
     pub(super) fn own_device_proof(&mut self, session: SessionId) {
         let signed = self.sign(Statement::Down { session, proof: Proof::Fenced });
         if let Some(f) = &mut self.formed {

@@ -352,8 +352,8 @@ impl Member {
         }
     }
 
-    /// Whether this member's registry has all that the present leader had made final when it was last
-    /// heard.
+    /// Whether this member's registry has all that the present leader had made final when it was
+    /// last heard.
     fn knows_the_present(&self) -> bool {
         self.formed.as_ref().is_some_and(|f| {
             let told = self.leader_told.filter(|(leader, _)| f.ledger.leader() == Some(*leader));

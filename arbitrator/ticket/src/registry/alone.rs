@@ -1,4 +1,5 @@
-//! The registry of a site that decides without a majority, and the grants that need a person's word.
+//! The registry of a site that decides without a majority,
+//! and the grants that need a person's word.
 
 use std::collections::BTreeMap;
 

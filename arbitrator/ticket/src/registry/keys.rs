@@ -1,7 +1,7 @@
 //! The members' public keys, and which signature each operation needs (R21).
 //!
-//! Signatures are enforced once the registry has keys. A key is never replaced or dropped, even when
-//! its member is removed. So no entry can switch the rule off.
+//! Signatures are enforced once the registry has keys. A key is never replaced or dropped, even
+//! when its member is removed. So no entry can switch the rule off.
 
 use std::collections::BTreeMap;
 

@@ -21,8 +21,8 @@ pub struct Session {
     pub incarnation: Incarnation,
     /// Open, or how it ended.
     pub state: SessionState,
-    /// What was taken back from it while it was open. Its site may not know yet, however long ago that
-    /// was: every answer names these as long as the session is open.
+    /// What was taken back from it while it was open. Its site may not know yet, however long ago
+    /// that was: every answer names these as long as the session is open.
     pub taken: BTreeSet<(TicketId, Term)>,
 }
 

@@ -2,9 +2,9 @@
 //! network that loses, doubles and reorders; and the oracle that watches all of them.
 //!
 //! After every event the oracle checks, over the members together:
-//! election safety (one leader per Raft term), one vote per Raft term, log matching, leader completeness,
-//! state machine safety (all apply the same entries), commit never back, reads never stale, no
-//! alarm between working members. A broken one panics with the invariant's name.
+//! election safety (one leader per Raft term), one vote per Raft term, log matching, leader
+//! completeness, state machine safety (all apply the same entries), commit never back, reads never
+//! stale, no alarm between working members. A broken one panics with the invariant's name.
 
 mod oracle;
 

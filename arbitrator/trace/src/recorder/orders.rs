@@ -1,8 +1,8 @@
 //! The recorder under threads, in many orders of their meeting.
 //!
-//! Two readers look: a dump, which takes the lock, and somebody who reads the file, which is what is
-//! left after SIGKILL at that very moment. A switch may come at every lock and atomic, and between
-//! the two halves of a record.
+//! Two readers look: a dump, which takes the lock, and somebody who reads the file, which is what
+//! is left after SIGKILL at that very moment. A switch may come at every lock and atomic, and
+//! between the two halves of a record.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -102,7 +102,8 @@ fn check(recording: &Recording, since: [u64; WRITERS.len()], size: usize) {
     }
 }
 
-/// Two writers, somebody who dumps and somebody who reads the file; counts what that one found torn.
+/// Two writers, somebody who dumps and somebody who reads the file;
+/// counts what that one found torn.
 fn written_and_read(records: u64, size: usize, torn: &Count) {
     let scene = &Scene::new();
     thread::scope(|s| {

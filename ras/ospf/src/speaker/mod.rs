@@ -5,8 +5,8 @@
 //! LSA of others, so an area gone mad cannot reach the host through it, nor fill its memory.
 //!
 //! Vocabulary: [`Speaker::step`], [`Speaker::poll_effect`], [`Speaker::poll_deadline`]. Each step
-//! takes one input (`receive.rs` has those from the link) and then *settles*: who is designated, who
-//! is worth an adjacency, what has to be told.
+//! takes one input (`receive.rs` has those from the link) and then *settles*: who is designated,
+//! who is worth an adjacency, what has to be told.
 //!
 //! We speak only when *attached*: when a neighbour passes on what we say, and the area can find the
 //! way back to us. Before that, routers would take an LSA without links for our last word, and drop
@@ -126,8 +126,8 @@ impl fmt::Display for Lost {
 pub enum InterfaceState {
     /// It cannot be used.
     Down,
-    /// Up, with nobody yet who would pass on what we say. On a link with several routers that may be
-    /// because they have not chosen a designated one: they wait a dead interval for that.
+    /// Up, with nobody yet who would pass on what we say. On a link with several routers that may
+    /// be because they have not chosen a designated one: they wait a dead interval for that.
     Waiting,
     /// What we say reaches the area.
     Attached,
@@ -189,9 +189,9 @@ pub struct Speaker {
 }
 
 impl Speaker {
-    /// A speaker without a link; see [`Input::LinkUp`]. `epoch` begins the numbers by which others tell
-    /// new packets and LSAs from old ones: it has to be higher than in any earlier life, as the seconds
-    /// since 1970 are. Nothing else is decided by it.
+    /// A speaker without a link; see [`Input::LinkUp`]. `epoch` begins the numbers by which others
+    /// tell new packets and LSAs from old ones: it has to be higher than in any earlier life, as
+    /// the seconds since 1970 are. Nothing else is decided by it.
     pub fn new(config: OspfConfig, now: Instant, epoch: u32) -> Result<Self, OspfError> {
         config.check()?;
         Ok(Self {

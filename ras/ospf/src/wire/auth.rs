@@ -137,7 +137,8 @@ pub fn verify(header: &Header, octets: &[u8], keys: &[Key]) -> Result<Option<u32
     }
 }
 
-/// The Internet checksum over a packet without its own field and the eight octets of authentication.
+/// The Internet checksum over a packet without its own field and the eight octets of
+/// authentication.
 fn checksum(packet: &[u8]) -> u16 {
     let parts = [&packet[..12], &packet[14..16], &packet[HEADER..]];
     let words = parts.iter().flat_map(|part| part.chunks(2));

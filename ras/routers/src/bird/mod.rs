@@ -2,11 +2,11 @@
 //! filter makes their window the MED or the E2 metric. The control socket is only looked through.
 //!
 //! BIRD has no command that changes a route. The usual way, a generated file and `configure soft`,
-//! reads the *whole* configuration at the moment of a switch-over: whatever somebody has half edited
-//! would go live with it, or a typing error would keep the service from moving. A route in a table
-//! is data. BIRD is told of it by the kernel at once, replaces it in place, and finds it again after
-//! its own restart. The price: the kernel route outlives an agent that died, as the gate and newer
-//! terms must allow for anyway; and communities and next hops are set in the filter.
+//! reads the *whole* configuration at the moment of a switch-over: whatever somebody has half
+//! edited would go live with it, or a typing error would keep the service from moving. A route in a
+//! table is data. BIRD is told of it by the kernel at once, replaces it in place, and finds it
+//! again after its own restart. The price: the kernel route outlives an agent that died, as the
+//! gate and newer terms must allow for anyway; and communities and next hops are set in the filter.
 
 mod kernel;
 pub mod reply;

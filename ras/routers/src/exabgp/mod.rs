@@ -1,7 +1,7 @@
 //! ExaBGP 4.2: routes announced over its named pipes.
 //!
-//! Announcing a prefix again replaces it in place. ExaBGP forgets its routes when it restarts, keeps
-//! them when the agent dies, and says why it refuses something in its log only.
+//! Announcing a prefix again replaces it in place. ExaBGP forgets its routes when it restarts,
+//! keeps them when the agent dies, and says why it refuses something in its log only.
 
 mod pipes;
 pub mod text;
@@ -75,8 +75,8 @@ impl Session {
         self.ask(&command, until).await.map(drop)
     }
 
-    /// ExaBGP takes its own end of the session for the next hop. When that is of the other family it
-    /// says "done", lists the route as announced, and sends nothing.
+    /// ExaBGP takes its own end of the session for the next hop. When that is of the other family
+    /// it says "done", lists the route as announced, and sends nothing.
     async fn can_be_next_hop(&mut self, prefix: IpNet, until: Instant) -> Result<(), RouterError> {
         if prefix.addr().is_ipv4() {
             return Ok(());

@@ -180,8 +180,8 @@ fn parent_of(doc: &Document, node: NodeId) -> Option<NodeId> {
     doc.element(node).parent().map(Element::node_id)
 }
 
-/// Gives an element the attributes of the change's result, in that order; or, without a result, does
-/// what its list says.
+/// Gives an element the attributes of the change's result, in that order; or, without a result,
+/// does what its list says.
 fn modify(doc: &mut Document, id: NodeId, change: Element<'_>) -> Result<(), ApplyError> {
     if let Some(result) = change.child("change-result").and_then(|result| result.children().next())
     {

@@ -4,8 +4,9 @@
 //! with what came and went between them. 3.10 is read as 3.9, and 4.0 without what its release took
 //! away. A configuration of an older schema is translated first ([`crate::upgrade`]).
 //!
-//! The check goes on after an error as if what is wrong was not there, and as if what is missing was:
-//! one mistake is told once. The content of `status` is not checked here, as it is not by Pacemaker.
+//! The check goes on after an error as if what is wrong was not there, and as if what is missing
+//! was: one mistake is told once. The content of `status` is not checked here,
+//! as it is not by Pacemaker.
 
 mod grammar;
 mod pattern;

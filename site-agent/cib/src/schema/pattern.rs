@@ -1,8 +1,8 @@
 //! Content of elements as patterns, and what is left of a pattern after an attribute or a child.
 //!
 //! This is how RELAX NG is commonly checked: the derivative of a pattern by what was met is the
-//! pattern for the rest. An element is complete when what is left may be empty. Patterns are interned
-//! in an arena, so that equal ones are one, and a derivative by a child is computed once.
+//! pattern for the rest. An element is complete when what is left may be empty. Patterns are
+//! interned in an arena, so that equal ones are one, and a derivative by a child is computed once.
 
 use super::types::Kind;
 use std::collections::HashMap;
@@ -172,8 +172,8 @@ impl Arena {
         }
     }
 
-    /// What is left when no more attributes come. With `forgive`, those that are missing are taken as
-    /// if they were there.
+    /// What is left when no more attributes come. With `forgive`, those that are missing are taken
+    /// as if they were there.
     pub(super) fn without_attrs(&mut self, id: Id, forgive: bool) -> Id {
         match self.get(id) {
             Pattern::Attr { .. } if forgive => EMPTY,

@@ -4,7 +4,8 @@
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Text,
-    /// A name that no other element has: letters, digits, `_`, `-`, `.`, not beginning with a digit.
+    /// A name that no other element has: letters, digits, `_`, `-`, `.`,
+    /// not beginning with a digit.
     Id,
     /// A name of the same shape.
     IdRef,

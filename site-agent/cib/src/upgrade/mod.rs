@@ -1,8 +1,9 @@
 //! Configurations of schemas before 3.0, as ones of schema 3.
 //!
-//! Access rights are written otherwise since 2.0, and many names have another name or place since 3.0.
-//! Pacemaker translates both while it reads, and so do we, with the same result down to the ids of what
-//! is new: a file may go through either. `tests/oracle/upgrade.rs` asks `cibadmin --upgrade`.
+//! Access rights are written otherwise since 2.0, and many names have another name or place since
+//! 3.0. Pacemaker translates both while it reads, and so do we, with the same result down to the
+//! ids of what is new: a file may go through either. `tests/oracle/upgrade.rs` asks
+//! `cibadmin --upgrade`.
 //!
 //! What schema 3.0 accepts as it stands is not translated: there it means what it always meant.
 

@@ -1,8 +1,8 @@
 //! What is done when a ticket is lost, and how long that takes at the most.
 //!
 //! A ticket ends what it names and all that can not run without that ([`ties`]). Each of these is
-//! demoted, stopped or both, in the opposite order of how it came up; what nothing orders ends at the
-//! same time. So the time is that of the longest chain.
+//! demoted, stopped or both, in the opposite order of how it came up; what nothing orders ends at
+//! the same time. So the time is that of the longest chain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -65,7 +65,8 @@ pub fn endings<'a>(doc: &'a Document) -> BTreeMap<&'a str, Ending<'a>> {
         for (ticket, hold) in tied.tickets {
             let (names, steps) = steps.entry(ticket).or_default();
             names.insert(tied.top);
-            // What a policy freezes is not stopped by the cluster, but ends with the ticket all the same.
+            // What a policy freezes is not stopped by the cluster,
+            // but ends with the ticket all the same.
             let acts =
                 if hold == Hold::Promoted { &[Act::Demote][..] } else { &[Act::Demote, Act::Stop] };
             steps.extend(acts.iter().map(|act| (id, *act)).filter(|s| all.times.contains_key(s)));

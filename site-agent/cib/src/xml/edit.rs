@@ -1,7 +1,7 @@
 //! Editing a document.
 //!
-//! Each edit marks the node and all that it stands in as no longer like the source; the way up stops
-//! at the first that is marked already, so many edits in one place cost little.
+//! Each edit marks the node and all that it stands in as no longer like the source; the way up
+//! stops at the first that is marked already, so many edits in one place cost little.
 
 use super::{Attr, Document, Element, IN_EXTRA, NONE, Node, NodeId, Record, flag};
 
@@ -17,8 +17,8 @@ impl Document {
         self.insert(Record::created(name, NONE), parent, before)
     }
 
-    /// A new comment as a child of `parent`. Two hyphens in a row can not stand in a comment and are
-    /// written with a space between.
+    /// A new comment as a child of `parent`. Two hyphens in a row can not stand in a comment and
+    /// are written with a space between.
     pub fn create_comment(&mut self, parent: NodeId, before: Option<NodeId>, text: &str) -> NodeId {
         let mut text = text.to_owned();
         while text.contains("--") {
@@ -117,7 +117,8 @@ impl Document {
         }
     }
 
-    /// Puts a node with all that is in it elsewhere: into `parent`, before its child `before` or last.
+    /// Puts a node with all that is in it elsewhere: into `parent`,
+    /// before its child `before` or last.
     ///
     /// # Panics
     /// If `parent` is the node itself or stands in it.

@@ -1,11 +1,11 @@
 //! XML documents that are read fast, edited in place and written back byte for byte.
 //!
-//! A CIB is edited by people: their comments, quotes and line breaks are theirs. So a document keeps
-//! its source text, and an element remembers where in the text it stands. Writing copies the source
-//! of everything that was not edited; only start tags with changed attributes and created elements
-//! are spelled anew. A CIB is also large (a status of 32 nodes with 5,000 resources is 72 MiB): nodes
-//! and attributes are flat arenas of fixed-size records, names are interned, and a value is a range
-//! of the source unless it had to be decoded or was set later.
+//! A CIB is edited by people: their comments, quotes and line breaks are theirs. So a document
+//! keeps its source text, and an element remembers where in the text it stands. Writing copies the
+//! source of everything that was not edited; only start tags with changed attributes and created
+//! elements are spelled anew. A CIB is also large (a status of 32 nodes with 5,000 resources is 72
+//! MiB): nodes and attributes are flat arenas of fixed-size records, names are interned, and a
+//! value is a range of the source unless it had to be decoded or was set later.
 //!
 //! Invariants:
 //! - `parse(x).write() == x`, always.
@@ -58,7 +58,8 @@ mod flag {
     pub(super) const TEXT: u16 = 16;
 }
 
-/// One element or comment. All links are indices of the arena, all places are offsets of the source.
+/// One element or comment. All links are indices of the arena,
+/// all places are offsets of the source.
 #[derive(Clone, Debug)]
 struct Record {
     name: u32,

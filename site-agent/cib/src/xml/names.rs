@@ -1,8 +1,8 @@
 //! Names of elements and attributes, each kept once.
 //!
 //! A CIB has a hundred names and millions of uses. A tree keeps the look-up deterministic and safe
-//! from chosen collisions; the parser rarely asks it, because after one name nearly always comes the
-//! name that came there last time ([`Names::follow`]).
+//! from chosen collisions; the parser rarely asks it, because after one name nearly always comes
+//! the name that came there last time ([`Names::follow`]).
 
 use std::collections::BTreeMap;
 

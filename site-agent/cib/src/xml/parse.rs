@@ -78,8 +78,9 @@ struct Parser<'t> {
 impl<'t> Parser<'t> {
     fn new(text: &'t str) -> Parser<'t> {
         let bytes = text.as_bytes();
-        // Upper bounds, so that the arenas never move: no node without '<', no attribute without '='. A CIB
-        // has fewer for its size than the second bounds; of what has more, not all is reserved.
+        // Upper bounds, so that the arenas never move: no node without '<', no attribute without
+        // '='. A CIB has fewer for its size than the second bounds; of what has more,
+        // not all is reserved.
         let (mut nodes, mut attrs) = (0, 0);
         for byte in bytes {
             nodes += usize::from(*byte == b'<');

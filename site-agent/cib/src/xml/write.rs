@@ -199,7 +199,8 @@ fn break_of(gap: &str) -> Option<String> {
     blank.then(|| gap[at..].to_owned())
 }
 
-/// A value as it stands between double quotes. Characters that XML can not carry at all are replaced.
+/// A value as it stands between double quotes. Characters that XML can not carry at all are
+/// replaced.
 pub fn escape(out: &mut String, value: &str) {
     let mut plain = 0;
     for (at, byte) in value.bytes().enumerate() {

@@ -1,8 +1,8 @@
 //! Our answers against those of the real tools, on many documents that a seeded mutator makes.
 //!
 //! The tools are `xmllint` with Pacemaker's installed schemas, and `crm_diff` and `cibadmin` of
-//! Pacemaker 2.1. A test says so and does nothing where they are not installed. `CIB_ORACLE_SEED` and
-//! `CIB_ORACLE_ROUNDS` choose the seed and the number of documents.
+//! Pacemaker 2.1. A test says so and does nothing where they are not installed. `CIB_ORACLE_SEED`
+//! and `CIB_ORACLE_ROUNDS` choose the seed and the number of documents.
 
 mod mutator;
 mod patch;

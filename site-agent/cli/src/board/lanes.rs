@@ -190,7 +190,8 @@ impl Board {
         Window::around(bars, shown.iter().flat_map(|t| &t.overlaps), now_ms)
     }
 
-    /// Sites that have a track: all that are members, and those that held one of these tickets once.
+    /// Sites that have a track: all that are members,
+    /// and those that held one of these tickets once.
     pub(crate) fn lane_sites<'a>(&'a self, shown: &[&'a TicketRow]) -> Vec<&'a str> {
         let members = self.sites.iter().filter(|s| s.role == "site").map(|s| s.name.as_str());
         let mut sites: Vec<&str> = members.collect();

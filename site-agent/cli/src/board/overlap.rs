@@ -5,8 +5,8 @@
 //! counts only when two looks in a row saw it at both, under one term: nothing moved in between.
 //!
 //! Times of starts and stops, told by the agents, would not show shorter ones: one that stood still
-//! learns late that the guard has stopped its service, and cannot say since when it does not run. Only
-//! the service's own answers can, and drills ask for these.
+//! learns late that the guard has stopped its service, and cannot say since when it does not run.
+//! Only the service's own answers can, and drills ask for these.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Files with a CIB, as they lie about: as text, or packed as Pacemaker packs what it has planned with
-//! (`pe-input-7.bz2`) and people what they send.
+//! Files with a CIB, as they lie about: as text, or packed as Pacemaker packs what it has planned
+//! with (`pe-input-7.bz2`) and people what they send.
 
 use std::io::{self, Read};
 use std::path::Path;

@@ -110,7 +110,8 @@ pub(super) fn verify(ctx: &Ctx, args: &VerifyArgs) -> Result<Exit, Failure> {
 pub(crate) struct UpgradeArgs {
     #[command(flatten)]
     source: Source,
-    /// The schema that it is to declare, as pacemaker-3.9 [default: the oldest of today's that accepts it].
+    /// The schema that it is to declare, as pacemaker-3.9 [default:
+    /// the oldest of today's that accepts it].
     #[arg(long, value_name = "SCHEMA")]
     to: Option<String>,
 }

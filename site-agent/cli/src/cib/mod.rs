@@ -39,13 +39,16 @@ pub(crate) enum CibCommand {
     Patch(change::PatchCommand),
     /// Checks a CIB and puts it into a store.
     Push(change::PushArgs),
-    /// Checks schema, references, orderings, values and this machine's agents; every problem has its line.
+    /// Checks schema, references, orderings, values and this machine's agents;
+    /// every problem has its line.
     Verify(look::VerifyArgs),
-    /// Translates a configuration of an older schema, and shows it; all other commands do so while they read.
+    /// Translates a configuration of an older schema, and shows it;
+    /// all other commands do so while they read.
     Upgrade(look::UpgradeArgs),
     /// Lists the resources, with agent and operations.
     Resources(Source),
-    /// Says why a resource is where it is, or why not there: constraints, scores, tickets, failures.
+    /// Says why a resource is where it is, or why not there: constraints, scores,
+    /// tickets, failures.
     Explain(explain::ExplainArgs),
     /// Draws resources and constraints as a graph for Graphviz (dot).
     Graph(Source),
@@ -54,7 +57,8 @@ pub(crate) enum CibCommand {
 /// Which CIB.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Source {
-    /// The file, packed or not (cib.xml, pe-input-7.bz2); - is standard input [default: what the store holds].
+    /// The file, packed or not (cib.xml, pe-input-7.bz2); - is standard input [default:
+    /// what the store holds].
     #[arg(value_name = "FILE", conflicts_with = "store")]
     file: Option<PathBuf>,
     /// The folder of a store.

@@ -1,8 +1,8 @@
 //! `tierce doctor`: is this site set up as it should be?
 //!
-//! `status` says how the cluster is; this looks at what would only show on a bad day: a disk that is slower than the
-//! lease allows, one line that leads to everybody, a certificate that ends, a fence device with a wrong password.
-//! Nothing is changed, and no machine is switched.
+//! `status` says how the cluster is; this looks at what would only show on a bad day: a disk that
+//! is slower than the lease allows, one line that leads to everybody, a certificate that ends, a
+//! fence device with a wrong password. Nothing is changed, and no machine is switched.
 //!
 //! `look` does the looking, this file says what it means.
 

@@ -121,8 +121,8 @@ pub(crate) struct SwitchArgs {
     /// How often a probe asks.
     #[arg(long, value_name = "DURATION", value_parser = every, default_value = PROBE_EVERY)]
     every: Duration,
-    /// A name server that clients elsewhere ask: the probes of the service go by its word, too. May be
-    /// repeated.
+    /// A name server that clients elsewhere ask: the probes of the service go by its word, too.
+    /// May be repeated.
     #[arg(long = "resolver", value_name = "ADDRESS:PORT")]
     resolvers: Vec<SocketAddr>,
     /// End it when the service is without an answer for this long [default: twice the predicted

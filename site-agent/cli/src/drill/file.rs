@@ -55,7 +55,8 @@ pub(super) struct Drill {
     pub(super) probes: Vec<Target>,
     /// How often.
     pub(super) probe_every: Option<Span>,
-    /// Name servers that clients elsewhere ask: each probe of the service is done by each of them, too.
+    /// Name servers that clients elsewhere ask: each probe of the service is done by each of them,
+    /// too.
     #[serde(default)]
     pub(super) resolvers: Vec<SocketAddr>,
     /// What ends it.
@@ -540,7 +541,8 @@ mod tests {
         }
     }
 
-    /// Whatever somebody saved as the file: a drill that can be planned, or an error that says what.
+    /// Whatever somebody saved as the file: a drill that can be planned,
+    /// or an error that says what.
     #[test]
     fn any_text_is_a_drill_or_an_error_that_says_what() {
         let files: Vec<Vec<u8>> = samples().into_iter().map(String::into_bytes).collect();

@@ -93,8 +93,8 @@ pub(crate) enum DrillCommand {
     Schedule(library::Place),
     /// What is due now.
     Due(library::DueArgs),
-    /// Shows the last report of a drill and how its runs went, or any report: -o table (text), json,
-    /// junit, html.
+    /// Shows the last report of a drill and how its runs went, or any report: -o table (text),
+    /// json, junit, html.
     Report(library::ReportArgs),
 }
 

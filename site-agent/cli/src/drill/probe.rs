@@ -1,10 +1,10 @@
 //! Questions to the service itself: does somebody answer at its address?
 //!
 //! `tcp://host:port` connects; `http://host:port/path` asks and wants a 2xx or 3xx. A name is
-//! resolved anew for every question, as a client that follows DNS would: by this machine's resolver,
-//! or by one that is named, because clients elsewhere ask others, which follow a move sooner or later.
-//! `SITE=tcp://…` speaks for one site: its own address, not the service's; two such sites that answer
-//! at once are an overlap.
+//! resolved anew for every question, as a client that follows DNS would: by this machine's
+//! resolver, or by one that is named, because clients elsewhere ask others, which follow a move
+//! sooner or later. `SITE=tcp://…` speaks for one site: its own address, not the service's; two
+//! such sites that answer at once are an overlap.
 
 use std::fmt;
 use std::io::{Error, ErrorKind};

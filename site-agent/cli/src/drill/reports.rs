@@ -49,8 +49,8 @@ impl Run {
     }
 }
 
-/// Takes a folder for this process alone until the answer is dropped; none: another has it. A killed
-/// process leaves nothing taken.
+/// Takes a folder for this process alone until the answer is dropped; none: another has it. A
+/// killed process leaves nothing taken.
 pub(super) fn claim(folder: &Path) -> Result<Option<Flock<File>>> {
     match Flock::lock(File::open(folder)?, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(Some(lock)),

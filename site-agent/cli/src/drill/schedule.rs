@@ -2,9 +2,9 @@
 //! before and a moment in, the next moment out.
 //!
 //! A schedule counts in days and not in hours: the next run is so many days after the last one, at
-//! the hour that the file names, so it does not wander through the day. What was missed, because the
-//! machine was off or the day was blocked, is made up for at the same hour of the next day that is
-//! free, and never at night.
+//! the hour that the file names, so it does not wander through the day. What was missed, because
+//! the machine was off or the day was blocked, is made up for at the same hour of the next day that
+//! is free, and never at night.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! `switch-over` (L4): a real move of a real ticket, there and back: scope, preflight, consent, and
-//! the report. The course itself is in `switchover`. A canary (L3) is the same for a ticket that is marked
-//! as one; to observe (L2) is the same without the moves.
+//! the report. The course itself is in `switchover`. A canary (L3) is the same for a ticket that is
+//! marked as one; to observe (L2) is the same without the moves.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -131,8 +131,8 @@ fn refusal(ticket: &str, checks: &[Check]) -> Failure {
 pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {
     let client = local::client(ctx);
     let folder = client.socket().parent().unwrap_or(Path::new("."));
-    // Two conductors would take each other's moves for faults. Where there is no such folder there is
-    // no daemon either, which the question to it says better.
+    // Two conductors would take each other's moves for faults. Where there is no such folder there
+    // is no daemon either, which the question to it says better.
     let alone = claim(folder);
     if let Ok(None) = alone {
         return Err(taken());

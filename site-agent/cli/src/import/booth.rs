@@ -39,7 +39,8 @@ pub(crate) struct BoothArgs {
     /// The site that the new file is for: its name, or its address.
     #[arg(long, value_name = "SITE")]
     site: Option<String>,
-    /// The name of a member; once for each [default: a comment beside the address, its host name, or a number].
+    /// The name of a member; once for each [default: a comment beside the address,
+    /// its host name, or a number].
     #[arg(long = "name", value_name = "ADDRESS=NAME", value_parser = pair)]
     names: Vec<(String, String)>,
     /// Who runs what depends on the tickets at this site.
@@ -241,8 +242,8 @@ fn sooner(tickets: &[Compared], profile: Profile) -> Option<Finding> {
     (!names.is_empty()).then(|| Finding::new(None, "longest cut", Level::Warning, what))
 }
 
-/// What a ticket's `acquire-after` leaves for stopping. booth counts it from when others take the lease
-/// for ended, up to a renewal early; our own export adds that renewal.
+/// What a ticket's `acquire-after` leaves for stopping. booth counts it from when others take the
+/// lease for ended, up to a renewal early; our own export adds that renewal.
 fn time_to_stop(ticket: &Ticket, ours: bool) -> Duration {
     let renewal = if ours { ticket.renewal() } else { Duration::ZERO };
     ticket.acquire_after.saturating_sub(renewal)

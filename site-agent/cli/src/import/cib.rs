@@ -1,4 +1,5 @@
-//! The `rsc_ticket` constraints of a CIB → tickets, with the time that what depends on them takes to stop.
+//! The `rsc_ticket` constraints of a CIB → tickets, with the time that what depends on them takes
+//! to stop.
 
 use std::path::PathBuf;
 

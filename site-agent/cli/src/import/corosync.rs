@@ -32,7 +32,8 @@ pub(crate) struct CorosyncArgs {
     /// The node that the new file is for.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// The name of a node; once for each that the file gives no name, or no address, or does not list.
+    /// The name of a node; once for each that the file gives no name, or no address,
+    /// or does not list.
     #[arg(long = "name", value_name = "ADDRESS=NAME", value_parser = pair)]
     names: Vec<(String, String)>,
     #[command(flatten)]

@@ -1,9 +1,9 @@
 //! agent.toml → booth.conf, for those who want to go back.
 //!
-//! booth's leases are made of guesses; these are safe ones. `expire` is at least T. Others may take a lease for
-//! ended a whole renewal before its holder does (they hear of renewals later), and the holder has yet to stop:
-//! so `acquire-after` is a renewal and the stop budget. One time is no whole number of seconds, for booth
-//! rounds what is left of a lease down to seconds otherwise.
+//! booth's leases are made of guesses; these are safe ones. `expire` is at least T. Others may take
+//! a lease for ended a whole renewal before its holder does (they hear of renewals later), and the
+//! holder has yet to stop: so `acquire-after` is a renewal and the stop budget. One time is no
+//! whole number of seconds, for booth rounds what is left of a lease down to seconds otherwise.
 
 use std::path::PathBuf;
 use std::time::Duration;

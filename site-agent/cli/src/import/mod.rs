@@ -1,9 +1,9 @@
 //! `tierce config import` and `export`: from booth and Pacemaker to Tierce, and back.
 //!
-//! Who moves over must not lose anything on the way without being told. So a reader takes every key of
-//! the other's file, and for each there is a [`Finding`]: what became of it, or why nothing did. What
-//! the other program refuses is refused here, with its line. The new file is checked as the agent
-//! checks it before anybody gets it.
+//! Who moves over must not lose anything on the way without being told. So a reader takes every key
+//! of the other's file, and for each there is a [`Finding`]: what became of it, or why nothing did.
+//! What the other program refuses is refused here, with its line. The new file is checked as the
+//! agent checks it before anybody gets it.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -219,8 +219,8 @@ fn grouped(findings: &[Finding]) -> Vec<(String, &Finding)> {
     groups.into_iter().map(|(lines, finding)| (text(lines), finding)).collect()
 }
 
-/// A text that somebody saved, `-` for standard input. Old files may have another encoding than UTF-8;
-/// only comments can differ by it.
+/// A text that somebody saved, `-` for standard input. Old files may have another encoding than
+/// UTF-8; only comments can differ by it.
 fn read(path: &Path) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let read = if path == Path::new("-") {

@@ -1,4 +1,5 @@
-//! `tierce plan` and `tierce simulate`: what a cluster would do with a CIB, now or after events told in words.
+//! `tierce plan` and `tierce simulate`: what a cluster would do with a CIB,
+//! now or after events told in words.
 //!
 //! Both ask the same engine as `tierce crm-simulate` (`tierce_scheduler::simulate`); here are the
 //! words of people and how the answer looks. `plan` touches nothing and plays nothing. `simulate`
@@ -38,7 +39,8 @@ pub(crate) struct PlanArgs {
 pub(crate) struct SimulateArgs {
     #[command(flatten)]
     source: Source,
-    /// An event: 'node n1 fails', 'ticket T revoked', 'quorum lost', 'web monitor 10s on n1 returns 7'; again for more.
+    /// An event: 'node n1 fails', 'ticket T revoked', 'quorum lost', 'web monitor 10s on n1 returns
+    /// 7'; again for more.
     #[arg(long, value_name = "EVENT", value_parser = event::parse)]
     what_if: Vec<Event>,
     #[command(flatten)]
@@ -150,7 +152,8 @@ fn ask(mut doc: Document, name: &str, request: &Request) -> Result<(String, Outc
     Ok((first, outcome))
 }
 
-/// Gives a bare configuration the status of a fresh cluster. Without one, every node counts as lost.
+/// Gives a bare configuration the status of a fresh cluster. Without one,
+/// every node counts as lost.
 fn assume_status(doc: &mut Document) -> bool {
     let root = doc.root();
     let status = root.child("status");

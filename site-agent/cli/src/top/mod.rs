@@ -1,8 +1,8 @@
 //! `tierce top`: the board on a terminal.
 //!
 //! The terminal is the operator's, and gets back what it was however this ends: by a key, by a
-//! signal, by a panic. The agent is asked beside the keys, so a board whose agent hangs can still be
-//! read and left.
+//! signal, by a panic. The agent is asked beside the keys, so a board whose agent hangs can still
+//! be read and left.
 //!
 //! | module | what it does |
 //! |---|---|

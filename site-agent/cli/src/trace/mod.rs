@@ -24,7 +24,8 @@ use crate::tickets::change;
 pub(crate) enum TraceCommand {
     /// Merges recordings of any number of members, in the order of cause and effect.
     Show {
-        /// Recordings (.tfr), folders with recordings, or reports (.tar.gz) [default: this machine's own].
+        /// Recordings (.tfr), folders with recordings, or reports (.tar.gz) [default:
+        /// this machine's own].
         #[arg(value_name = "FILE")]
         files: Vec<PathBuf>,
         /// One JSON object per line.

@@ -1,8 +1,8 @@
 //! `tierce trace replay`: members live through a recording again, with breakpoints.
 //!
 //! The recording is a line of JSON for each event ([`tierce_ticket::replay`]); the simulator writes
-//! them (`tests/run sim --seed N --events FILE`). On a terminal a breakpoint stops and asks; elsewhere
-//! it marks the line and shows the member, and goes on.
+//! them (`tests/run sim --seed N --events FILE`). On a terminal a breakpoint stops and asks;
+//! elsewhere it marks the line and shows the member, and goes on.
 
 mod debugger;
 mod format;
@@ -30,7 +30,8 @@ pub(crate) struct ReplayArgs {
     /// Only what happens to this member is shown; all are played. May be given several times.
     #[arg(long = "member", value_name = "NAME")]
     members: Vec<String>,
-    /// Stops at each event whose line contains this text, what follows from it included. May be given several times.
+    /// Stops at each event whose line contains this text, what follows from it included. May be
+    /// given several times.
     #[arg(long = "break", value_name = "TEXT")]
     breaks: Vec<String>,
     /// Stops at the first event from this second of the recording on.

@@ -1,5 +1,6 @@
-//! Who held what when, drawn to time: a track for each site, so that place and not colour says where
-//! it was. Two bars above each other would be the overlap that must not be; it is hatched and named.
+//! Who held what when, drawn to time: a track for each site, so that place and not colour says
+//! where it was. Two bars above each other would be the overlap that must not be;
+//! it is hatched and named.
 
 use std::fmt::Write as _;
 

@@ -2,9 +2,9 @@
 //!
 //! The page shows what runs where and what is broken, so it is for people who may know that: it
 //! listens on loopback, and beyond only when told so, for there is no password. It changes nothing:
-//! there is no address that would. A page of somebody else cannot read it through a browser of ours:
-//! names that are not ours are refused (a name can be made to lead here), and nothing is shared with
-//! other origins. What a peer or a file says stays text; no script but our own runs.
+//! there is no address that would. A page of somebody else cannot read it through a browser of
+//! ours: names that are not ours are refused (a name can be made to lead here), and nothing is
+//! shared with other origins. What a peer or a file says stays text; no script but our own runs.
 //!
 //! | module | what it does |
 //! |---|---|

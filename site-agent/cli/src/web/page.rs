@@ -14,7 +14,8 @@ use crate::board::{Board, Order, SiteRow, TicketRow};
 use crate::format::{ms, plain, utc, when};
 use crate::table::Paint;
 
-/// Within the document: the first paint waits for nothing else. The server tells browsers its digest.
+/// Within the document: the first paint waits for nothing else.
+/// The server tells browsers its digest.
 pub(super) const STYLE: &str = include_str!("page.css");
 
 /// A part of the page that changes by itself: the `id` of its element, and what is in it.

@@ -21,8 +21,8 @@ const VIEWERS: usize = 64;
 /// Who opens the page sees the last board if there is no newer one within this time.
 const FIRST_PAINT: Duration = Duration::from_millis(150);
 
-/// Besides the style, which is known by its digest: only our own script, no frame around us, nothing
-/// sent anywhere.
+/// Besides the style, which is known by its digest: only our own script, no frame around us,
+/// nothing sent anywhere.
 const POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'; style-src";
 

@@ -173,7 +173,8 @@ fn there(booth: &Booth, member: usize, args: &[&str]) -> String {
     out.map_or_else(|e| e.to_string(), |out| String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-/// The second step of docs/moving.md: with the file of a booth that runs, on its machines, decided alike and nothing done.
+/// The second step of docs/moving.md: with the file of a booth that runs, on its machines, decided
+/// alike and nothing done.
 #[test]
 fn beside_a_running_booth_tickets_go_where_booth_has_them_go() {
     if !Booth::installed() || !nix::unistd::geteuid().is_root() {

@@ -1,4 +1,5 @@
-//! The real command plans, simulates and explains; and what it says of input that nobody should have to reckon with.
+//! The real command plans, simulates and explains; and what it says of input that nobody should
+//! have to reckon with.
 
 use std::time::Instant;
 
@@ -161,7 +162,8 @@ fn bad_input_is_an_error_with_its_line_and_soon() {
     for (name, text) in cases {
         let file = files.file(name, &text);
         let begun = Instant::now();
-        // Four times what 100 MB nested are, the program itself and what it reserves and never uses included.
+        // Four times what 100 MB nested are, the program itself and what it reserves and never uses
+        // included.
         let run = tierce_within(400, &["crm-simulate", "-x", &file, "-S"]).failed(78);
         assert!(run.err.contains("line "), "{name}: {}", run.err);
         // A second on a machine of its own; here others work as well.

@@ -1,4 +1,5 @@
-//! `tierce route` with a router that takes sessions, with a running agent, and for a daemon's set-up.
+//! `tierce route` with a router that takes sessions, with a running agent,
+//! and for a daemon's set-up.
 
 use std::net::SocketAddr;
 use std::path::Path;

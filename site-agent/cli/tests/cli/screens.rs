@@ -14,8 +14,8 @@ use super::browser::{Browser, speaker};
 use super::support::{tierce, tierce_at};
 use super::world::{Cluster, text, until};
 
-/// First paint with a thousand tickets, by the browser's own clock: the bar is 300 ms on a machine of its own
-/// (docs/specification.md); other tests and builds share this one.
+/// First paint with a thousand tickets, by the browser's own clock: the bar is 300 ms on a machine
+/// of its own (docs/specification.md); other tests and builds share this one.
 const FIRST_PAINT_MS: f64 = 2_000.0;
 
 /// `tierce web`; ended with the test.
@@ -142,7 +142,8 @@ fn the_page_follows_a_real_cluster_and_says_since_when_it_cannot() {
     c.sites[0] = None;
     browser.until("document.querySelector('#head .stale')?.innerText.startsWith('Stale since 20')");
     browser.until(&row("web", "rome"));
-    // The page's own server goes, in order although somebody looks; it comes back, and so does the page.
+    // The page's own server goes, in order although somebody looks; it comes back,
+    // and so does the page.
     let listen = format!("127.0.0.1:{}", page.port());
     page.terminate();
     browser.until("!document.getElementById('lost').hidden");

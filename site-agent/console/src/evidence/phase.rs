@@ -15,14 +15,15 @@ pub fn known_start(plan: &PlanView) -> Option<Duration> {
     known.then(|| Duration::from_millis(last.predicted_ms))
 }
 
-/// Of several sites' plans for one move the one with the fewest guesses: a site has measured its own stops and starts
-/// alone, and a bound stands in for the other's.
+/// Of several sites' plans for one move the one with the fewest guesses: a site has measured its
+/// own stops and starts alone, and a bound stands in for the other's.
 pub fn surest(plans: impl IntoIterator<Item = PlanView>) -> Option<PlanView> {
     plans.into_iter().min_by_key(|plan| (known_start(plan).is_none(), plan.outage_ms))
 }
 
-/// A plan's outage as it usually is. Where a budget stands in for a stop that nobody has measured, a stop is taken to be half
-/// as long as a start; `start`: how long one is where the plan does not know.
+/// A plan's outage as it usually is. Where a budget stands in for a stop that nobody has measured,
+/// a stop is taken to be half as long as a start; `start`: how long one is where the plan does not
+/// know.
 pub fn usual_outage(plan: &PlanView, start: Duration) -> Duration {
     let known = known_start(plan);
     let budgets = plan.steps.iter().filter(|s| s.basis.starts_with("the stop budget"));

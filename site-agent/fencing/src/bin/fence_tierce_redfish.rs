@@ -1,5 +1,5 @@
-//! `fence_tierce_redfish`: a fence agent for BMCs that speak Redfish, for Tierce and for every other
-//! cluster manager that uses the FenceAgentAPI.
+//! `fence_tierce_redfish`: a fence agent for BMCs that speak Redfish, for Tierce and for every
+//! other cluster manager that uses the FenceAgentAPI.
 
 use std::process::ExitCode;
 

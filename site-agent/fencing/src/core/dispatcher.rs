@@ -163,7 +163,8 @@ impl Dispatcher {
         self.effects.push_back(Effect::Step(id, Step::Queued));
     }
 
-    /// Between the least and the most that the first level's devices want, and what the request adds.
+    /// Between the least and the most that the first level's devices want,
+    /// and what the request adds.
     fn delay(&mut self, request: &Request, level: &[Outlet]) -> Duration {
         let takes_power = matches!(request.action, Action::Off | Action::Reboot);
         let (Delay::Plus(more), true) = (request.delay, takes_power) else { return Duration::ZERO };

@@ -549,7 +549,8 @@ fn a_person_ends_the_waiting_with_a_name_and_not_against_a_device_that_sees_powe
 }
 
 /// Thousands of sites with random devices, levels and moments: no proof while the node has power
-/// (asserted where verdicts arrive), and a verdict in time for everybody. `TIERCE_SEEDS=300000` for more.
+/// (asserted where verdicts arrive), and a verdict in time for everybody.
+/// `TIERCE_SEEDS=300000` for more.
 #[test]
 fn no_mixture_of_devices_ever_proves_a_running_node_dead() {
     let kinds = [

@@ -1,8 +1,8 @@
 //! One outlet's way: describe → (find the plug) → (was it on?) → order → look → (is there such a
 //! plug at all?).
 //!
-//! The last question is asked because six shipped agents say "off" for a plug that their device does
-//! not have. Whoever can list plugs has to list this one.
+//! The last question is asked because six shipped agents say "off" for a plug that their device
+//! does not have. Whoever can list plugs has to list this one.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -2,9 +2,9 @@
 //!
 //! A cassette is no list from first to last: who asks otherwise than on the day of the recording
 //! must get a sensible answer, too. So each answer stands under its question and under the last
-//! order *before* it that switched something: "status" after "off" is another question than "status"
-//! before. Where one question was answered several times in a row, the answers come in their order,
-//! and the last one stays.
+//! order *before* it that switched something: "status" after "off" is another question than
+//! "status" before. Where one question was answered several times in a row, the answers come in
+//! their order, and the last one stays.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -109,7 +109,8 @@ pub(crate) async fn run(call: Call, until: Instant, stop: impl Future<Output = (
     let end = match early {
         None => agent.reap(),
         Some(early) => {
-            // Killed, it goes at once, unless it is stuck in the kernel; then a thread waits for it.
+            // Killed, it goes at once, unless it is stuck in the kernel;
+            // then a thread waits for it.
             if timeout(KILL_WAIT, &mut agent.gone).await.is_ok() {
                 agent.reap();
             }

@@ -1,8 +1,8 @@
 //! A BMC that answers from a cassette, behind a network that can fail, on virtual time.
 //!
 //! What is recorded are questions and answers as they were within the session. Played, they are
-//! encrypted and signed anew, with a password of the player's choice: so no recording has a secret in
-//! it, and a client that asks again, later or otherwise gets a fresh and rightly signed answer.
+//! encrypted and signed anew, with a password of the player's choice: so no recording has a secret
+//! in it, and a client that asks again, later or otherwise gets a fresh and rightly signed answer.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -15,7 +15,8 @@ use crate::limits::MAX_WEB_ANSWER;
 /// Whose certificates are accepted.
 #[derive(Clone, Debug)]
 pub enum Trust {
-    /// Those signed by an authority of this file; or, for a certificate that signs itself, this one.
+    /// Those signed by an authority of this file; or, for a certificate that signs itself,
+    /// this one.
     File(String),
     /// Any: whoever is in between can read the password and answer in the BMC's place.
     Anybody,

@@ -1,11 +1,12 @@
 //! A BMC, asked as a web service: Redfish.
 //!
 //! The shipped agent takes the last system of a service that has several, does not look at what the
-//! service says to an order, and waits for ever for one that is silent. Here the system is named, or
-//! the only one; every answer has to be about it; and "off" is the word `Off` alone: a machine that is
-//! still powering off, or whose state is null, is not.
+//! service says to an order, and waits for ever for one that is silent. Here the system is named,
+//! or the only one; every answer has to be about it; and "off" is the word `Off` alone: a machine
+//! that is still powering off, or whose state is null, is not.
 //!
-//! A [`Service`] carries questions and has the time: [`Https`] is the real one, [`Played`] a recording.
+//! A [`Service`] carries questions and has the time: [`Https`] is the real one,
+//! [`Played`] a recording.
 
 pub mod agent;
 mod https;

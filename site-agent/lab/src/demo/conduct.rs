@@ -2,9 +2,10 @@
 //!
 //! What is predicted is an outage as the client sees it. For an unplanned loss it is the cluster's
 //! own worst case (T + 2 RTT + 2 fsync, as `tierce status` shows it) and the time that a start
-//! takes, and usually less by as long as the lost holder still serves; for a planned move it is what `tierce tickets plan` says; where nothing should move it
-//! is one period of the client. The allowance is added to all of them alike: the demo shares its
-//! machine with whatever else runs there.
+//! takes, and usually less by as long as the lost holder still serves; for a planned move it is
+//! what `tierce tickets plan` says; where nothing should move it is one period of the client. The
+//! allowance is added to all of them alike: the demo shares its machine with whatever else runs
+//! there.
 
 mod disaster;
 
@@ -335,7 +336,8 @@ impl Conductor {
             None => (self.first_start, "as at the first site"),
         };
         let mut begun = self.begin(name, Expect::Move, what)?;
-        // Both count from the last renewal: until when it serves there, and when it is granted here.
+        // Both count from the last renewal: until when it serves there,
+        // and when it is granted here.
         let timing = self.timing();
         let serves = timing.blip_budget(timing.stop_budget) + timing.renew_every + timing.rtt_max;
         begun.phase.predicted = Prediction {

@@ -191,8 +191,8 @@ impl Lab {
             return issue(Role::Site, self.path(NAMES[member]).join("pki")).map(drop);
         }
         issue(Role::Arbitrator, self.path("arbitrator-pki"))?;
-        // A folder that is there keeps its owner. One that is made would belong to the user tierce, who may
-        // not enter the folder around it.
+        // A folder that is there keeps its owner. One that is made would belong to the user tierce,
+        // who may not enter the folder around it.
         fs::create_dir(self.path(ARBITRATOR)).map_err(trouble("the arbitrator's folder"))?;
         let added = self
             .command(&["arbitrator", "tenant", "add", &self.tenant])

@@ -1,10 +1,11 @@
-//! `tierce lab drill`: a web service moves in every way in which it can, and each move is taken apart.
+//! `tierce lab drill`: a web service moves in every way in which it can,
+//! and each move is taken apart.
 //!
 //! What a switch-over costs is the sum of many small waits: the lease, the decision, the start, the
 //! gate, the route, the names, the routers, the client. Each has its own cure, so each gets its own
-//! time here. The sites' flight recorders tell when what was done; the client tells what came of it:
-//! it asks every millisecond, and every answer names its site, its term and its moment. Judged by the
-//! same yardstick as all drills (`tierce_console::evidence`).
+//! time here. The sites' flight recorders tell when what was done; the client tells what came of
+//! it: it asks every millisecond, and every answer names its site, its term and its moment. Judged
+//! by the same yardstick as all drills (`tierce_console::evidence`).
 
 use std::collections::BTreeMap;
 use std::process::Command;

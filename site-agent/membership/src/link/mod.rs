@@ -8,8 +8,8 @@
 //! not. It also gives round trips, fail-over between networks and the size that a path carries.
 //!
 //! What is prevented besides:
-//! - *Recordings.* A node's messages are taken only after a ping of the same life has named one that
-//!   we sent a moment ago; from that datagram on, each counts once (`replay`).
+//! - *Recordings.* A node's messages are taken only after a ping of the same life has named one
+//!   that we sent a moment ago; from that datagram on, each counts once (`replay`).
 //! - *Silence without a reason.* A wrong key, a second node with the same number, crossed networks,
 //!   another version, large packets that vanish: each has a name ([`Finding`]).
 //!
@@ -19,7 +19,8 @@
 //! - `read-before-judged` (the driver's): what lies in a socket is read before time may pass here.
 //!
 //! No I/O, no clock: [`Links::step`], [`Links::poll_effect`], [`Links::poll_deadline`].
-//! Reading order: `wire` → `keys`, `replay` → `path`, `size` → `peer` → this file; `pack` beside it.
+//! Reading order: `wire` → `keys`, `replay` → `path`, `size` → `peer` → this file;
+//! `pack` beside it.
 
 mod finding;
 mod keys;
@@ -316,8 +317,8 @@ impl Links {
         self.review(now);
     }
 
-    /// Pings that are due soon leave with the messages: nobody wakes for them alone then, neither here
-    /// nor there. The token of an idle ring comes a little more often than pings are due.
+    /// Pings that are due soon leave with the messages: nobody wakes for them alone then, neither
+    /// here nor there. The token of an idle ring comes a little more often than pings are due.
     fn ping_along(&mut self, now: Time) {
         if now + self.timing.ping / 4 >= self.next_ping {
             self.ping_regularly(now);
@@ -455,7 +456,8 @@ impl Links {
         let mine = self.sealer.instance;
         let Some(peer) = self.peers.get_mut(&header.from) else { return };
         let Some(way) = peer.paths.get(at.path) else { return };
-        // Who was not heard for a while, or did not hear us, is to know at once that this has changed.
+        // Who was not heard for a while, or did not hear us,
+        // is to know at once that this has changed.
         let worked = way.condition(now, &self.timing) == Condition::Up;
         let number = ping.number;
         let large = if large { number } else { 0 };

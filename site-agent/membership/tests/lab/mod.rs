@@ -1,5 +1,6 @@
-//! A site of real nodes: machines on kernel bridges, a daemon on each that forms a ring. Used by this
-//! crate's tests, and by `tierce-bench membership`, which puts another daemon on the same machines.
+//! A site of real nodes: machines on kernel bridges, a daemon on each that forms a ring. Used by
+//! this crate's tests, and by `tierce-bench membership`,
+//! which puts another daemon on the same machines.
 //!
 //! Bridges and not the rig's switch: figures of a token that goes round ten thousand times a second
 //! must not contain a switch in user space.
@@ -122,8 +123,9 @@ impl<D: Daemon> Site<D> {
                 site.plug(network, node, true)?;
                 let address = address(network, node) + "/24";
                 space.ip(&["address", "add", &address, "dev", &interface])?;
-                // After a cut the kernel asks where a neighbour is before anything is sent, by default
-                // once a second: that would be a part of every figure, whoever forms the ring.
+                // After a cut the kernel asks where a neighbour is before anything is sent, by
+                // default once a second: that would be a part of every figure,
+                // whoever forms the ring.
                 let table = ["ntable", "change", "name", "arp_cache", "dev", &interface];
                 space.ip(&[&table[..], &["retrans", "100"]].concat())?;
             }
@@ -167,7 +169,8 @@ impl<D: Daemon> Site<D> {
         self.daemon.load(&self.place(node), load)
     }
 
-    // ---- faults -----------------------------------------------------------------------------------
+    // ---- faults
+    // -----------------------------------------------------------------------------------
 
     /// Power off, with no word from the network. When that was.
     pub(crate) fn power_off(&mut self, node: usize) -> anyhow::Result<Mono> {
@@ -202,7 +205,8 @@ impl<D: Daemon> Site<D> {
         Ok(())
     }
 
-    // ---- what nodes have seen -----------------------------------------------------------------------
+    // ---- what nodes have seen
+    // -----------------------------------------------------------------------
 
     pub(crate) fn seen(&self, node: usize) -> Vec<Seen> {
         let lines = Lines::of(self.place(node).views()).next_lines();

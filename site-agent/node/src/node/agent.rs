@@ -1,8 +1,9 @@
 //! The site's agent: on which node it acts, and what is durable of its journal.
 //!
-//! *One at a time*: the place is free when its agent has said so, or when a quorate ring is without its node: what an
-//! agent may do without a write ends when its node's ring is no more quorate, which is before any other ring is. Where
-//! quorum does not say that much (`two_node`), the node must be known to be off.
+//! *One at a time*: the place is free when its agent has said so, or when a quorate ring is without
+//! its node: what an agent may do without a write ends when its node's ring is no more quorate,
+//! which is before any other ring is. Where quorum does not say that much (`two_node`), the node
+//! must be known to be off.
 
 use tierce_ring::Guarantee;
 use tierce_scheduler::history::{Change, Presence};
@@ -38,7 +39,8 @@ impl Node {
         self.replica.agency().acting.as_deref()
     }
 
-    /// Asks for the place of the site's agent if it is free and wanted, and gives it back if it is not.
+    /// Asks for the place of the site's agent if it is free and wanted,
+    /// and gives it back if it is not.
     pub(super) fn seek(&mut self) {
         let open = self.seeking.is_none() && self.unsure.is_empty() && !self.ending;
         if !open || self.acts.is_some() || self.replica.waits() || !self.ring().1 {
@@ -205,8 +207,8 @@ impl Node {
         }
     }
 
-    /// A change of the journal goes to the disk, and with it where the site has gone on: a node that
-    /// was off must not take the copy of one that was merely cut off, and older.
+    /// A change of the journal goes to the disk, and with it where the site has gone on: a node
+    /// that was off must not take the copy of one that was merely cut off, and older.
     pub(super) fn keep(&mut self, write: Write) {
         self.replica.note_ring();
         self.effects.push_back(Effect::Keep(self.journal().head, write));

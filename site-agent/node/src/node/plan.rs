@@ -211,7 +211,8 @@ impl Node {
         self.status(number, vec![Change::Attribute { node, name, value }]);
     }
 
-    /// All in one message: between two, what is left of them could come true. Whether there were any.
+    /// All in one message: between two, what is left of them could come true.
+    /// Whether there were any.
     fn drop_requests(&mut self, of: impl Fn(&str) -> bool) -> bool {
         let there =
             states(self.replica.doc()).filter(|(name, state)| of(name) && is_requested(*state));

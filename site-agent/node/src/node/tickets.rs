@@ -1,4 +1,5 @@
-//! Tickets that several sites compete for: held for a time, and given back when nothing runs under them (in-time).
+//! Tickets that several sites compete for: held for a time,
+//! and given back when nothing runs under them (in-time).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

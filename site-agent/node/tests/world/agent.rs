@@ -56,7 +56,8 @@ impl World {
         self.at(AGENT_TURN, i, Event::AgentTurn);
     }
 
-    /// Its process ends, and is started again after a while. Its node knows when it can do nothing more.
+    /// Its process ends, and is started again after a while.
+    /// Its node knows when it can do nothing more.
     pub fn end_agent(&mut self, i: usize) {
         if !std::mem::take(&mut self.machines[i].agent.up) {
             return;

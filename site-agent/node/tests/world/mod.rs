@@ -1,6 +1,6 @@
-//! A site on virtual time: real rings, real copies, real plans; only machines, wires and agents are made
-//! up. A resource that runs on two machines at one moment ends the test; so do two agents that may act for the site, and
-//! one that begins without what an earlier one was told of as durable.
+//! A site on virtual time: real rings, real copies, real plans; only machines, wires and agents are
+//! made up. A resource that runs on two machines at one moment ends the test; so do two agents that
+//! may act for the site, and one that begins without what an earlier one was told of as durable.
 #![allow(clippy::unwrap_used, unreachable_pub, dead_code)] // all of it is test code
 
 mod agent;
@@ -542,7 +542,8 @@ impl World {
         self.machines.iter().position(coordinates)
     }
 
-    /// Whether all machines that are on have the same copy, and one coordinator has nothing left to do.
+    /// Whether all machines that are on have the same copy,
+    /// and one coordinator has nothing left to do.
     pub fn is_settled(&self) -> bool {
         let on: Vec<&Machine> = self.machines.iter().filter(|m| m.on).collect();
         let text = |m: &Machine| tierce_cib::canonical::text(m.node.cib().root());

@@ -60,7 +60,8 @@ pub(super) struct Circle {
     pub(super) marks: Vec<Mark>,
     /// Until when the arbitrator's verdict for this ring holds.
     pub(super) verdict: Option<Time>,
-    /// Its members' votes would make it quorate: a belief in the old ring may go on (`quorum_lease`).
+    /// Its members' votes would make it quorate: a belief in the old ring may go on
+    /// (`quorum_lease`).
     pub(super) carries: bool,
 }
 

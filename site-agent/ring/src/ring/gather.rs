@@ -1,12 +1,14 @@
 //! Without a ring: finding those to form one with.
 //!
-//! Nodes *call*: each tells whom it hears and which ring it proposes, and passes on what it knows of
-//! the others, so that a lost packet or a missing path hides nobody. All compute the same proposal
-//! from that (`clique`). When all members of a proposal propose it, the lowest one begins the ring.
+//! Nodes *call*: each tells whom it hears and which ring it proposes, and passes on what it knows
+//! of the others, so that a lost packet or a missing path hides nobody. All compute the same
+//! proposal from that (`clique`). When all members of a proposal propose it,
+//! the lowest one begins the ring.
 //!
 //! Whom a node hears is what the links say, less those that say nothing while everybody calls: a
 //! process may hang behind working links. Nodes in working rings call too as long as somebody is
-//! near who is not a member; that is how rings find each other and how outsiders know why they wait.
+//! near who is not a member; that is how rings find each other and how outsiders know why they
+//! wait.
 
 use std::collections::BTreeMap;
 
@@ -259,8 +261,9 @@ impl Ring {
     }
 
     /// In a ring that works: whether there is a better one to form. The paths must have said so for
-    /// a moment, and the token must have gone round for longer: when a member only pauses, its links
-    /// look cut until a little after it goes on, and it is for the token timeout to give it up.
+    /// a moment, and the token must have gone round for longer: when a member only pauses, its
+    /// links look cut until a little after it goes on, and it is for the token timeout to give it
+    /// up.
     pub(super) fn better_ring(&self, now: Time) -> bool {
         let (paths, settle) = (&self.paths, self.settings.timing.settle());
         let settled = (now >= paths.since + settle || now >= paths.first + settle * 4)

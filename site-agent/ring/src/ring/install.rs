@@ -1,15 +1,15 @@
 //! From one ring to the next: what is still delivered, and the view.
 //!
-//! Extended virtual synchrony (Moser, Amir, Melliar-Smith, Agarwal; ICDCS 1994), as nodes live it that
-//! come together from one ring into the next:
+//! Extended virtual synchrony (Moser, Amir, Melliar-Smith, Agarwal; ICDCS 1994), as nodes live it
+//! that come together from one ring into the next:
 //!
-//! 1. What everybody in the old ring is known to have, and agreed messages without a gap before them,
-//!    are delivered as in the old ring.
+//! 1. What everybody in the old ring is known to have, and agreed messages without a gap before
+//!    them, are delivered as in the old ring.
 //! 2. The rest is delivered as *transitional*: all who come together have it now.
 //! 3. Behind a frame that nobody has any more, only messages of certain senders are delivered:
 //!    those who come together, and those whom a member was together with in an attempt to form a
-//!    ring that was broken off, for they may have finished it. None of them ever had the lost frame,
-//!    so nothing they said can rest on it.
+//!    ring that was broken off, for they may have finished it. None of them ever had the lost
+//!    frame, so nothing they said can rest on it.
 //! 4. The view is one event. Every member has everybody's state by then, so groups and quorum are
 //!    decided with it.
 
@@ -209,8 +209,8 @@ impl Ring {
         self.judge_voters(&Self::voters(home, &home.marks), &self.last, home.verdict)
     }
 
-    /// Whether a ring that is as good as formed should wait until votes are free: it would be quorate
-    /// then, and its members need not see it without quorum before.
+    /// Whether a ring that is as good as formed should wait until votes are free: it would be
+    /// quorate then, and its members need not see it without quorum before.
     pub(super) fn waits_for_votes(&self, token: &Token) -> bool {
         let Some(next) = self.next.as_ref().filter(|_| token.stage == Stage::Closing) else {
             return false;

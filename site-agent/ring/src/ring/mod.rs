@@ -4,8 +4,8 @@
 //! the next, messages and quorum carry over (`install`). `circle` is one ring's own state.
 //!
 //! Invariants, held by `tests/simulator.rs` after every event:
-//! - **ONE ORDER** Messages of a ring are delivered in the same order everywhere, once, and only there
-//!   or in the transition that follows.
+//! - **ONE ORDER** Messages of a ring are delivered in the same order everywhere, once, and only
+//!   there or in the transition that follows.
 //! - **TOGETHER** Nodes that go from one ring to the next together deliver the same messages.
 //! - **SAFE** A safe message is delivered by every member that lives, or by none.
 //! - **ONE QUORUM** No node believes in a quorate ring while another one without it is quorate
@@ -334,8 +334,9 @@ impl Ring {
         Some(if let Why::Arbitrator(end) = self.quorum.why { until.min(end) } else { until })
     }
 
-    /// Until when this node may be taken for a member of a quorate ring, and of which, by somebody who would not
-    /// hear that this has ended before: the other nodes wait for it as for this node's own belief.
+    /// Until when this node may be taken for a member of a quorate ring, and of which, by somebody
+    /// who would not hear that this has ended before: the other nodes wait for it as for this
+    /// node's own belief.
     pub fn lend(&mut self, now: Time) -> Option<(RingId, Time)> {
         let until = self.quorate_until(now)?;
         self.lent = Some((until, self.home.id.seq));

@@ -1,15 +1,16 @@
 //! With a ring: the token comes, is used and goes on.
 //!
-//! A visit answers what others lack, gives numbers to what waits here, tells what is here and what is
-//! missing, and passes the token on before anything is delivered. When nothing is new for two rounds,
-//! the representative keeps the token for a moment; whoever wants to send wakes it.
+//! A visit answers what others lack, gives numbers to what waits here, tells what is here and what
+//! is missing, and passes the token on before anything is delivered. When nothing is new for two
+//! rounds, the representative keeps the token for a moment; whoever wants to send wakes it.
 //!
 //! The token says of each member up to which frame it has all. The least of these is what everybody
 //! has: that is the whole of safe delivery.
 //!
-//! A ring is formed by the same token, in stages: everybody enters; everybody tells its state and then
-//! what others lack of the old rings; everybody confirms to have all; whoever then sees it open,
-//! installs it (`install`). A loss at any point leads back to `gather`, with the old ring as it was.
+//! A ring is formed by the same token, in stages: everybody enters; everybody tells its state and
+//! then what others lack of the old rings; everybody confirms to have all; whoever then sees it
+//! open, installs it (`install`). A loss at any point leads back to `gather`,
+//! with the old ring as it was.
 
 use core::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What must hold after every event, whatever happens: the clauses of extended virtual synchrony, and
-//! that no two rings are quorate at one time.
+//! What must hold after every event, whatever happens: the clauses of extended virtual synchrony,
+//! and that no two rings are quorate at one time.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
 //! Changes of the configuration: operations whose parameters are not those that they ran with.
 //!
-//! A changed parameter restarts a resource, or reloads it if the agent said that it can. Recurring operations that
-//! are not configured any more are cancelled; those whose own definition changed are begun anew.
+//! A changed parameter restarts a resource, or reloads it if the agent said that it can. Recurring
+//! operations that are not configured any more are cancelled;
+//! those whose own definition changed are begun anew.
 
 use tierce_cib::xml::Element;
 
@@ -30,7 +31,8 @@ fn only_secrets_differ(entry: &Entry<'_>, params: &Params) -> bool {
 }
 
 impl<'a> Cluster<'a> {
-    /// Compares histories with the configuration. Recurring operations that run are made known as optional actions.
+    /// Compares histories with the configuration. Recurring operations that run are made known as
+    /// optional actions.
     pub(crate) fn check_changes(&mut self) {
         for op in std::mem::take(&mut self.stale_recurring) {
             if op.task == "monitor" {

@@ -1,4 +1,5 @@
-//! Actions of groups and clones: pseudo actions that frame those of their members, and the order in between.
+//! Actions of groups and clones: pseudo actions that frame those of their members,
+//! and the order in between.
 
 use crate::action::{End, Task, flag};
 use crate::arena::RscIx;
@@ -213,8 +214,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// One instance after those before it, and down the other way. One that stays as it is does not part those before it
-    /// from those after it; one that has something to do does.
+    /// One instance after those before it, and down the other way. One that stays as it is does not
+    /// part those before it from those after it; one that has something to do does.
     fn order_instances(&mut self, instance: RscIx, earlier: &[RscIx]) {
         let op = |rsc: RscIx, task: Task| End::Op(rsc, task, 0);
         let Some(last) = earlier.last().copied() else { return };

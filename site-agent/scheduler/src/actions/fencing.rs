@@ -92,8 +92,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// While nobody manages any resource no node is fenced for them: whoever maintains them may be at work
-    /// there. A clone or group counts by itself, whatever its members are.
+    /// While nobody manages any resource no node is fenced for them: whoever maintains them may be
+    /// at work there. A clone or group counts by itself, whatever its members are.
     fn anything_managed(&self) -> bool {
         self.top.iter().any(|r| self.rscs[*r].managed)
     }
@@ -229,8 +229,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// Whether it is known if a resource runs on a node. Of a cloned one any instance tells, of a member of a cloned
-    /// group each has to tell itself.
+    /// Whether it is known if a resource runs on a node. Of a cloned one any instance tells, of a
+    /// member of a cloned group each has to tell itself.
     fn known_enough(&self, rsc: RscIx, node: NodeIx) -> bool {
         let parent = self.rscs[rsc].parent;
         let cloned = parent.is_some_and(|p| self.rscs[p].kind == Kind::Clone);
@@ -258,8 +258,8 @@ impl Cluster<'_> {
                     // Inside of a bundle the stop of the clone is what waits.
                     self.link(fence, stop, flag::ORDERED | flag::PRESERVE);
                 }
-                // The whole is down only after the fencing. Of a resource that is in nothing the last of its stops
-                // is taken for that.
+                // The whole is down only after the fencing. Of a resource that is in nothing the
+                // last of its stops is taken for that.
                 let top = self.top_of(rsc);
                 let whole = self.rsc_actions[top.0 as usize].iter().rev().copied().find(|a| {
                     self.actions[*a].task == Task::Stop

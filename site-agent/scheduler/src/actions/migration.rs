@@ -31,7 +31,8 @@ impl Cluster<'_> {
         r.running_on.len() == expected && self.nodes[current].online
     }
 
-    /// Replaces a move by a migration if nothing forbids it. What forbids it may come out later, so the parts stay apart.
+    /// Replaces a move by a migration if nothing forbids it. What forbids it may come out later, so
+    /// the parts stay apart.
     pub(super) fn plan_migration(&mut self, rsc: RscIx, current: Option<NodeIx>) {
         let Some(source) = current else { return };
         let Some(target) = self.rscs[rsc].assigned else { return };

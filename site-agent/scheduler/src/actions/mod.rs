@@ -1,7 +1,8 @@
 //! Actions: what each resource and each node needs to get from what it is to what it will be.
 //!
-//! All possible actions are made, optional ones too (a stop and a start of what stays): an ordering may yet
-//! require them. `make` is the only place where actions are born and where it is decided whether one can run at all.
+//! All possible actions are made, optional ones too (a stop and a start of what stays): an ordering
+//! may yet require them. `make` is the only place where actions are born and where it is decided
+//! whether one can run at all.
 
 pub(crate) mod changes;
 pub(crate) mod collective;

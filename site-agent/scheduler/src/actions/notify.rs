@@ -1,4 +1,5 @@
-//! Notifications: instances of a clone are told before and after others of it start, stop, are promoted or demoted.
+//! Notifications: instances of a clone are told before and after others of it start, stop, are
+//! promoted or demoted.
 //!
 //! Around each operation of the clone stand four pseudo actions: before, before confirmed, after,
 //! after confirmed. They are made with the clone's actions and take part in the orderings. Who is

@@ -1,7 +1,7 @@
 //! Parameters of a resource on a node, and the digests by which a change of them is noticed.
 //!
-//! A digest is the MD5 of one element with the parameters in the order of their names. For a recurring operation its timeout
-//! counts as well.
+//! A digest is the MD5 of one element with the parameters in the order of their names. For a
+//! recurring operation its timeout counts as well.
 
 use std::collections::BTreeMap;
 

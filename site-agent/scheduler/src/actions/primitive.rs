@@ -157,8 +157,8 @@ impl Cluster<'_> {
         self.nodes[node].online && !self.nodes[node].unclean
     }
 
-    /// On how many nodes it counts as active. What does not wait for fencing does not mind where a node
-    /// that is to be fenced has it.
+    /// On how many nodes it counts as active. What does not wait for fencing does not mind where a
+    /// node that is to be fenced has it.
     fn counted_active(&self, rsc: RscIx) -> usize {
         let r = &self.rscs[rsc];
         if r.requires > Requires::Quorum {

@@ -58,7 +58,8 @@ impl Cluster<'_> {
             }
             return any;
         }
-        // Where an instance runs, was looked for before or is going to run, that one probes; else the first that is to stay.
+        // Where an instance runs, was looked for before or is going to run, that one probes; else
+        // the first that is to stay.
         let here = children.iter().copied().find(|c| self.running_nodes(*c).contains(&node));
         let here = here.or_else(|| children.iter().copied().find(|c| self.partly_known(*c, node)));
         let planned = children.iter().copied().find(|c| self.rscs[*c].assigned == Some(node));
@@ -155,7 +156,8 @@ impl Cluster<'_> {
         true
     }
 
-    /// A start waits for all probes of the resource; those of a clone for all probes of all instances.
+    /// A start waits for all probes of the resource; those of a clone for all probes of all
+    /// instances.
     fn order_probe(&mut self, rsc: RscIx, probe: ActIx) {
         let top = self.clone_above(rsc).unwrap_or(rsc);
         let mut flags = flag::ORDERED;

@@ -1,4 +1,5 @@
-//! Recurring operations: those that begin, and those that end because a role or the configuration changed.
+//! Recurring operations: those that begin, and those that end because a role or the configuration
+//! changed.
 
 use crate::action::{End, Task, flag};
 use crate::arena::{ActIx, NodeIx, RscIx};

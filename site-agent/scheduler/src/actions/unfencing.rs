@@ -1,4 +1,5 @@
-//! Unfencing: a node must be let in again (say, to a shared disk) before anything that needs it may run there.
+//! Unfencing: a node must be let in again (say, to a shared disk) before anything that needs it may
+//! run there.
 //!
 //! A device with `provides=unfencing` turns it on for the whole cluster, if fencing is on.
 //! A node that was let in says so in the attribute `#node-unfenced`, and with which definitions of
@@ -34,7 +35,8 @@ impl Cluster<'_> {
         ix
     }
 
-    /// The digests of the devices that let a node in, and the first of them that is not what it was when it did so.
+    /// The digests of the devices that let a node in, and the first of them that is not what it was
+    /// when it did so.
     fn device_digests(&self, node: NodeIx) -> (String, Option<String>) {
         let known = self.node_attribute(node, "#digests-all");
         let open = self.node_attribute(node, "#digests-secure");
@@ -60,7 +62,8 @@ impl Cluster<'_> {
         (all, changed)
     }
 
-    /// What is no secret of a device: neither what its agent calls so in a history, nor words to the fencer itself.
+    /// What is no secret of a device: neither what its agent calls so in a history, nor words to
+    /// the fencer itself.
     fn open_parameters(&self, device: RscIx, node: NodeIx) -> Params {
         let secret: Vec<&str> = self.rscs[device]
             .history

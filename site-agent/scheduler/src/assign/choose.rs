@@ -88,7 +88,8 @@ impl Cluster<'_> {
         let mut chosen = nodes.first().copied();
         let mut verdict = Verdict::Best;
         if let (Some(best), Some(running)) = (chosen, active) {
-            // Of equals, all better than nothing, the present one wins; distinct instances spread instead.
+            // Of equals, all better than nothing, the present one wins;
+            // distinct instances spread instead.
             let spread = self.rscs[rsc].parent.is_some_and(|p| self.rscs[p].unique);
             if !spread
                 && score(best) > 0
@@ -106,7 +107,8 @@ impl Cluster<'_> {
         self.rscs[rsc].assigned
     }
 
-    /// Notes why a node comes before the others, or that none can be taken. The rest of the pass changes what nodes are compared by.
+    /// Notes why a node comes before the others, or that none can be taken. The rest of the pass
+    /// changes what nodes are compared by.
     fn note_choice(
         &mut self,
         rsc: RscIx,

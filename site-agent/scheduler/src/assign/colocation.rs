@@ -7,8 +7,8 @@ use crate::cluster::Cluster;
 use crate::model::{Colocation, Kind, Place, Role, Row};
 use crate::row::Cause;
 
-/// A node that was wanted and that a wish speaks against: it counts as not available until all are heard, then as the
-/// least that is still wanted.
+/// A node that was wanted and that a wish speaks against: it counts as not available until all are
+/// heard, then as the least that is still wanted.
 const BARRED: i32 = -100 * INFINITY;
 
 /// How another's wishes are taken over.
@@ -31,7 +31,8 @@ pub(crate) enum Affects {
 }
 
 impl<'a> Cluster<'a> {
-    /// The value by which nodes are compared in a colocation; a guest by where its container runs, if asked.
+    /// The value by which nodes are compared in a colocation;
+    /// a guest by where its container runs, if asked.
     pub(crate) fn colocation_value(&self, node: NodeIx, col: &Colocation<'a>) -> Option<&str> {
         let node = self.host_or(node);
         if col.attribute == "#uname" {
@@ -46,7 +47,8 @@ impl<'a> Cluster<'a> {
         host.unwrap_or(node)
     }
 
-    /// Colocations in which a resource is the dependent, its own and those that it has from its collective.
+    /// Colocations in which a resource is the dependent, its own and those that it has from its
+    /// collective.
     pub(crate) fn this_with(&self, rsc: RscIx) -> Vec<ColIx> {
         let mut list = self.rscs[rsc].this_with.clone();
         let mut at = rsc;
@@ -328,7 +330,8 @@ impl<'a> Cluster<'a> {
                 self.best_matching(source, col, self.colocation_value(node, col))
             };
             if factor < 0.0 && score < 0 && !lone {
-                // A wish against, turned around, is no wish for; but who has one place is to have it alone.
+                // A wish against, turned around, is no wish for;
+                // but who has one place is to have it alone.
                 continue;
             }
             let at: &mut Place = &mut target[node.0 as usize];
@@ -444,10 +447,11 @@ impl<'a> Cluster<'a> {
         self.rscs[source].merging = false;
     }
 
-    /// Whether the wishes of a dependent count for its primary. One without influence never makes a primary
-    /// move; where a primary is to begin it has a say.
+    /// Whether the wishes of a dependent count for its primary. One without influence never makes a
+    /// primary move; where a primary is to begin it has a say.
     pub(crate) fn has_influence(&self, col: &Colocation<'a>) -> bool {
-        // To connect from elsewhere costs nothing; to move a container that is well costs the service.
+        // To connect from elsewhere costs nothing; to move a container that is well costs the
+        // service.
         let primary = &self.rscs[col.primary];
         let well = !primary.failed && primary.running_on.len() == 1;
         if well && self.replica_of(col.dependent).is_some_and(|r| r.remote == Some(col.dependent)) {
@@ -466,7 +470,8 @@ impl<'a> Cluster<'a> {
         select: Select,
     ) {
         let children = self.rscs[group].children.clone();
-        // The first member's scores stand for the group; its colocations are those of first and last.
+        // The first member's scores stand for the group;
+        // its colocations are those of first and last.
         let (Some(first), Some(last)) = (children.first().copied(), children.last().copied())
         else {
             return;

@@ -1,6 +1,7 @@
 //! Instances of a clone: the order in which they are taken, and where each goes.
 //!
-//! Instances that run where they may stay are kept there first, so that a change elsewhere does not shuffle them.
+//! Instances that run where they may stay are kept there first,
+//! so that a change elsewhere does not shuffle them.
 
 use std::cmp::Ordering;
 
@@ -74,7 +75,8 @@ impl Cluster<'_> {
         Some(node)
     }
 
-    /// Keeps an instance where it is. Where it would rather be a place is reserved, for another instance may come there.
+    /// Keeps an instance where it is. Where it would rather be a place is reserved, for another
+    /// instance may come there.
     fn keep_instance(
         &mut self,
         clone: RscIx,
@@ -140,7 +142,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// Bans an instance from nodes that have all the instances they may have, or that the clone may not use.
+    /// Bans an instance from nodes that have all the instances they may have,
+    /// or that the clone may not use.
     fn ban_full(&mut self, clone: RscIx, instance: RscIx, per_node: u32) {
         for node in self.nodes.keys() {
             let place = self.rscs[clone].allowed[node.0 as usize];
@@ -199,7 +202,8 @@ impl Cluster<'_> {
         }
         let first = |nodes: &[NodeIx]| nodes.first().copied();
         let (node_a, node_b) = (first(&nodes_a), first(&nodes_b));
-        // One that runs where it must not comes after those that run nowhere, which may take its place.
+        // One that runs where it must not comes after those that run nowhere,
+        // which may take its place.
         let strays = |node: Option<NodeIx>, row: &Row| {
             node.is_some_and(|n| !row[n.0 as usize].listed || row[n.0 as usize].score < 0)
         };

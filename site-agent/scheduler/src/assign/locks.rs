@@ -1,4 +1,5 @@
-//! Shutdown locks: what ran on a node that was shut down in good order waits for it to come back, for a while.
+//! Shutdown locks: what ran on a node that was shut down in good order waits for it to come back,
+//! for a while.
 
 use crate::action::Task;
 use crate::arena::{NodeIx, RscIx};
@@ -6,7 +7,8 @@ use crate::cluster::Cluster;
 use crate::model::Kind;
 
 impl Cluster<'_> {
-    /// Notes a lock that a history tells of, unless it has expired. Then what the node knows of the resource is forgotten.
+    /// Notes a lock that a history tells of, unless it has expired. Then what the node knows of the
+    /// resource is forgotten.
     pub(crate) fn note_lock(&mut self, rsc: RscIx, node: NodeIx, since: i64) {
         let limit = self.options.shutdown_lock_limit;
         if limit > 0 && self.now.epoch() > since + limit {

@@ -1,7 +1,8 @@
 //! Assignment: which resource goes to which node.
 //!
-//! The outermost resources are taken by priority. A resource first asks those that it must be with to be assigned,
-//! takes over what they and those that want to be with it think of the nodes, and takes the best node that is left.
+//! The outermost resources are taken by priority. A resource first asks those that it must be with
+//! to be assigned, takes over what they and those that want to be with it think of the nodes, and
+//! takes the best node that is left.
 
 pub(crate) mod choose;
 pub(crate) mod clone;

@@ -1,7 +1,7 @@
 //! Promotion: which instances of a promotable clone are promoted.
 //!
-//! Each instance has a promotion score, from the attribute that its agent sets on its node. Location and colocation
-//! constraints for the promoted role add to it; the best become promoted.
+//! Each instance has a promotion score, from the attribute that its agent sets on its node.
+//! Location and colocation constraints for the promoted role add to it; the best become promoted.
 
 use tierce_cib::values::{self, INFINITY, add_scores};
 
@@ -12,7 +12,8 @@ use crate::options::NoQuorum;
 use crate::row::{Own, Promotion};
 
 impl<'a> Cluster<'a> {
-    /// Adds promotion scores to what instances think of nodes, so that instances go where they could be promoted.
+    /// Adds promotion scores to what instances think of nodes, so that instances go where they
+    /// could be promoted.
     pub(super) fn add_promotion_scores(&mut self, clone: RscIx) {
         for instance in self.rscs[clone].children.clone() {
             for node in self.nodes.keys() {
@@ -44,7 +45,8 @@ impl<'a> Cluster<'a> {
             }
             return sum;
         }
-        // A score counts where the instance runs, or where nothing of it is known to run and it was probed.
+        // A score counts where the instance runs, or where nothing of it is known to run and it was
+        // probed.
         if !self.score_applies(instance, node) {
             return None;
         }
@@ -62,7 +64,8 @@ impl<'a> Cluster<'a> {
         word.map(|word| values::score(word).unwrap_or(0))
     }
 
-    /// The node whose attributes count for what runs inside of a bundle: its own, or by configuration that of its host.
+    /// The node whose attributes count for what runs inside of a bundle: its own, or by
+    /// configuration that of its host.
     fn attributes_from(&self, instance: RscIx, node: NodeIx) -> NodeIx {
         let on_host =
             self.rscs[instance].meta.get("container-attribute-target").is_some_and(|w| w == "host");
@@ -75,8 +78,8 @@ impl<'a> Cluster<'a> {
             .unwrap_or(node)
     }
 
-    /// Whether a node's score is that of this instance: it runs there, or none does and the node was
-    /// probed, or nothing is known of this instance anywhere.
+    /// Whether a node's score is that of this instance: it runs there, or none does and the node
+    /// was probed, or nothing is known of this instance anywhere.
     fn score_applies(&self, instance: RscIx, node: NodeIx) -> bool {
         if !self.anonymous(instance) {
             return true;
@@ -322,7 +325,8 @@ impl<'a> Cluster<'a> {
         Ok(node)
     }
 
-    /// Colocation of something with a clone: with the instance on the same node, or with the nodes of all.
+    /// Colocation of something with a clone: with the instance on the same node,
+    /// or with the nodes of all.
     pub(super) fn apply_with_clone(
         &mut self,
         dependent: RscIx,
@@ -385,7 +389,8 @@ impl<'a> Cluster<'a> {
             let hosts: Vec<NodeIx> = hosts.into_iter().flatten().collect();
             self.only_with(dependent, &hosts, &col);
         } else {
-            // One after the other, as they got their places: what would leave no place at all is not counted.
+            // One after the other, as they got their places:
+            // what would leave no place at all is not counted.
             let order = &self.rscs[clone].assigned_all;
             let turn = |host: &NodeIx| order.iter().position(|n| n == host);
             hosts.sort_by_key(|host| host.as_ref().and_then(turn).unwrap_or(order.len()));
@@ -395,7 +400,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Whether it is an instance of an interleaved clone that must be with one instance of another clone.
+    /// Whether it is an instance of an interleaved clone that must be with one instance of another
+    /// clone.
     pub(super) fn goes_along(&self, rsc: RscIx, clone: RscIx, score: i32) -> bool {
         let (other, own) = (&self.rscs[clone], self.rscs[rsc].parent.map(|p| &self.rscs[p]));
         let interleaved = |own: &Resource<'_>| {
@@ -453,7 +459,8 @@ impl<'a> Cluster<'a> {
         role.is_none_or(|r| self.role_of(inside.unwrap_or(instance), false) == r)
     }
 
-    /// What is placed already and wants to be promoted where a clone is gains by each instance that is there.
+    /// What is placed already and wants to be promoted where a clone is gains by each instance that
+    /// is there.
     fn promoted_with_instances(&mut self, dependent: RscIx, clone: RscIx, col: &Colocation<'a>) {
         let Some(node) = self.rscs[dependent].assigned else { return };
         let firm = col.score >= INFINITY && !self.goes_along(dependent, clone, col.score);

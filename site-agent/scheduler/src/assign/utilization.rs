@@ -34,9 +34,10 @@ impl<'a> Cluster<'a> {
         result.cmp(&0)
     }
 
-    /// Takes away the nodes that have too little free for a resource and what must be with it. Where no node has room
-    /// for all of them, those with room for the resource alone are left, and the one that has the most free is to be
-    /// preferred among equals: it takes as many of the others as can be.
+    /// Takes away the nodes that have too little free for a resource and what must be with it.
+    /// Where no node has room for all of them, those with room for the resource alone are left, and
+    /// the one that has the most free is to be preferred among equals: it takes as many of the
+    /// others as can be.
     pub(super) fn ban_insufficient(&mut self, rsc: RscIx, row: &mut [Place]) -> Option<NodeIx> {
         if self.options.placement == Placement::Default {
             return None;
@@ -88,8 +89,8 @@ impl<'a> Cluster<'a> {
         sum
     }
 
-    /// Adds what a resource needs that must go along. Of a clone one instance does, and others may go with its other
-    /// instances: it is not followed any further.
+    /// Adds what a resource needs that must go along. Of a clone one instance does, and others may
+    /// go with its other instances: it is not followed any further.
     fn need_along(
         &self,
         rsc: RscIx,
@@ -144,7 +145,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// With capacity in play, resources are taken by priority and then by how much they want to be where they are.
+    /// With capacity in play, resources are taken by priority and then by how much they want to be
+    /// where they are.
     pub(super) fn sort_for_utilization(&mut self) {
         let mut keyed: Vec<(Wanted, RscIx)> = Vec::new();
         let mut nodes: Vec<NodeIx> = self.nodes.keys().collect();
@@ -174,7 +176,8 @@ impl<'a> Cluster<'a> {
         usable.then_with(capacity).then_with(|| self.nodes[a].name.cmp(&self.nodes[b].name))
     }
 
-    /// What a resource thinks of the nodes, and what it must or would like to be with. For a group its last member speaks.
+    /// What a resource thinks of the nodes, and what it must or would like to be with. For a group
+    /// its last member speaks.
     fn wishes_of(&mut self, rsc: RscIx) -> Row {
         let r = &self.rscs[rsc];
         let last = r.children.last().copied().filter(|_| r.kind == Kind::Group);

@@ -1,5 +1,5 @@
-//! Assigning a bundle: its containers like instances of a clone, then all that goes with each, and last the roles of what runs
-//! inside.
+//! Assigning a bundle: its containers like instances of a clone, then all that goes with each, and
+//! last the roles of what runs inside.
 
 use crate::arena::RscIx;
 use crate::cluster::Cluster;
@@ -89,7 +89,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// What is in a container, or is its connection, goes where the container goes; and nodes do not nest.
+    /// What is in a container, or is its connection, goes where the container goes;
+    /// and nodes do not nest.
     pub(crate) fn relate_containers(&mut self) {
         for rsc in self.rscs.keys() {
             if self.rscs[rsc].kind != Kind::Primitive {

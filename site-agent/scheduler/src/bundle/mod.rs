@@ -1,8 +1,9 @@
 //! Bundles: replicas of a container, and a clone of what runs inside of them.
 //!
-//! `implied` has written the parts of a bundle into the document. Here they become one resource: its children are the addresses,
-//! containers and connections of all replicas and then the clone; the instance of the clone with a replica's number runs on the node
-//! inside of that replica, and nowhere else.
+//! `implied` has written the parts of a bundle into the document. Here they become one resource:
+//! its children are the addresses, containers and connections of all replicas and then the clone;
+//! the instance of the clone with a replica's number runs on the node inside of that replica,
+//! and nowhere else.
 
 mod actions;
 mod assign;

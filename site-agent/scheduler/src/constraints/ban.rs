@@ -18,7 +18,8 @@ impl<'a> Cluster<'a> {
         self.add_location(rsc, nodes, why, Origin::Status);
     }
 
-    /// Bans a resource from all nodes, for a ticket is missing or aside: the use of it, by position.
+    /// Bans a resource from all nodes, for a ticket is missing or aside: the use of it,
+    /// by position.
     pub(crate) fn ban_for_ticket(&mut self, rsc: RscIx, used: usize, why: &'a str) {
         let nodes = self.nodes.keys().map(|n| (n, -INFINITY)).collect();
         self.add_location(rsc, nodes, why, Origin::Ticket(used));

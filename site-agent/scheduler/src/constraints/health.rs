@@ -1,4 +1,5 @@
-//! Node health: attributes whose names begin with `#health` keep resources off a node, by the strategy chosen.
+//! Node health: attributes whose names begin with `#health` keep resources off a node, by the
+//! strategy chosen.
 
 use tierce_cib::values::{self, INFINITY, add_scores};
 

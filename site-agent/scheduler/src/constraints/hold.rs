@@ -1,10 +1,11 @@
 //! Fencing is asked for and there is nothing to fence with: everything is held where it is.
 //!
-//! Nobody could prove that what is lost has ended, so nothing is started, promoted or moved; and nothing is stopped, for it
-//! could not come back. Pacemaker says "resource start-up disabled" of this. Probes and recurring monitors go on.
+//! Nobody could prove that what is lost has ended, so nothing is started, promoted or moved; and
+//! nothing is stopped, for it could not come back. Pacemaker says "resource start-up disabled" of
+//! this. Probes and recurring monitors go on.
 //!
-//! One thing is let go: what runs without its ticket ends, for its right to run has ended, and with it ends what an
-//! ordering says must be down before. It does not begin anywhere else.
+//! One thing is let go: what runs without its ticket ends, for its right to run has ended, and with
+//! it ends what an ordering says must be down before. It does not begin anywhere else.
 
 use crate::action::{End, Task, flag};
 use crate::arena::RscIx;
@@ -39,8 +40,9 @@ impl Cluster<'_> {
         }
     }
 
-    /// More instances run than the clone may have, and nobody moves them: those that come last are too many, whichever has the
-    /// number that is too high. For want of something to fence with they may stop, for that takes nothing away.
+    /// More instances run than the clone may have, and nobody moves them: those that come last are
+    /// too many, whichever has the number that is too high. For want of something to fence with
+    /// they may stop, for that takes nothing away.
     pub(crate) fn let_surplus_go(&mut self, clone: RscIx) {
         let mut surplus = self.rscs[clone].children.clone();
         let stays = |i: &RscIx| self.parts(*i).iter().all(|part| !self.rscs[*part].managed);

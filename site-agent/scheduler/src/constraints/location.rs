@@ -169,7 +169,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Gives every resource the scores of its location constraints; those for a promoted role come later.
+    /// Gives every resource the scores of its location constraints;
+    /// those for a promoted role come later.
     pub(crate) fn apply_locations(&mut self) {
         for rsc in self.rscs.keys() {
             for ix in self.rscs[rsc].locations.clone() {

@@ -1,7 +1,7 @@
 //! Constraints: who may run where, with whom, after whom, under which ticket.
 //!
-//! Each kind has a module. A constraint that names nothing known is left out, as Pacemaker does; `tierce cib verify` is
-//! where such mistakes are errors.
+//! Each kind has a module. A constraint that names nothing known is left out, as Pacemaker does;
+//! `tierce cib verify` is where such mistakes are errors.
 
 mod ban;
 pub(crate) mod colocation;
@@ -57,7 +57,8 @@ impl<'a> Cluster<'a> {
         Some(rsc)
     }
 
-    /// All resources that a name in a constraint stands for: a resource, or what a template or a tag gathers.
+    /// All resources that a name in a constraint stands for: a resource,
+    /// or what a template or a tag gathers.
     pub(crate) fn constraint_resources(&self, id: &str) -> Vec<RscIx> {
         if let Some(rsc) = self.constraint_resource(id) {
             return vec![rsc];

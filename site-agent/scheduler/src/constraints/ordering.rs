@@ -120,8 +120,8 @@ impl<'a> Cluster<'a> {
             let mut backward = flags(kind, undo_then, Symmetry::Backward);
             let up = matches!(undo_first, Task::Start | Task::Promote);
             if minimum > 0 || up {
-                // While enough instances run, none of those that follow has to go down for one of them; and
-                // what comes up asks nothing to go down for it.
+                // While enough instances run, none of those that follow has to go down for one of
+                // them; and what comes up asks nothing to go down for it.
                 backward &= flag::ORDERED;
             }
             self.order(End::Op(then, undo_then, 0), End::Op(first, undo_first, 0), backward);

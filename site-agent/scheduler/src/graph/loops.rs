@@ -1,7 +1,8 @@
 //! Steps that wait for each other: they would never be done, so there is no plan.
 //!
-//! Only a configuration that orders two things both ways makes such a graph. Pacemaker hands it on all the same, and its transition ends
-//! there ("An invalid transition was produced"). While nothing of the loop is to be done, it harms nobody and is not looked for.
+//! Only a configuration that orders two things both ways makes such a graph. Pacemaker hands it on
+//! all the same, and its transition ends there ("An invalid transition was produced"). While
+//! nothing of the loop is to be done, it harms nobody and is not looked for.
 
 use crate::Error;
 use crate::arena::{ActIx, Key as _, OrdIx};

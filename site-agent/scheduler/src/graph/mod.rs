@@ -101,8 +101,9 @@ impl Cluster<'_> {
         graph
     }
 
-    /// Orders that are only for comfort (capacity that gets free, not two at once) go where they would close a loop: a
-    /// loop would never run. The later resource yields: it does not wait for capacity, but others wait for what it frees.
+    /// Orders that are only for comfort (capacity that gets free, not two at once) go where they
+    /// would close a loop: a loop would never run. The later resource yields: it does not wait for
+    /// capacity, but others wait for what it frees.
     fn break_loops(&self, graph: &mut Graph) {
         let soft = flag::SERIALIZE | flag::LOAD;
         let serial = |first: ActIx, then: ActIx| {

@@ -1,6 +1,7 @@
 //! The graph for people, as `dot` reads it and drawn as SVG.
 //!
-//! What is in the graph is green, what should be done and can not is red and dashed, what is optional blue and dashed.
+//! What is in the graph is green, what should be done and can not is red and dashed, what is
+//! optional blue and dashed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -96,7 +97,8 @@ impl Cluster<'_> {
         out
     }
 
-    /// The graph drawn: what comes first is on the left. Why an action happens, or can not, is its tool tip.
+    /// The graph drawn: what comes first is on the left. Why an action happens, or can not,
+    /// is its tool tip.
     pub(crate) fn graph_svg(&self) -> String {
         let shown: Vec<ActIx> =
             self.actions.keys().filter(|ix| self.look(*ix, false).is_some()).collect();
@@ -140,7 +142,8 @@ const STYLE: &str = "text{font:12px monospace;fill:#111}rect{fill:#fff;stroke-wi
 .real rect{stroke:#1a7f37}.pseudo rect{stroke:#bf8700;stroke-dasharray:2 2}\
 .blocked rect{stroke:#cf222e;stroke-dasharray:5 3}path{fill:none;stroke:#6e7781}";
 
-/// Draws boxes in columns by how much comes before them; within a column near to what they wait for.
+/// Draws boxes in columns by how much comes before them;
+/// within a column near to what they wait for.
 fn draw(boxes: &[Drawn], before: &[Vec<usize>]) -> String {
     let column = columns(before);
     let count = column.iter().max().map_or(0, |c| c + 1);
@@ -201,7 +204,8 @@ fn draw(boxes: &[Drawn], before: &[Vec<usize>]) -> String {
     out
 }
 
-/// The column of each box: the longest way to it. What waits for itself (only what is blocked can) breaks off somewhere.
+/// The column of each box: the longest way to it. What waits for itself (only what is blocked can)
+/// breaks off somewhere.
 fn columns(before: &[Vec<usize>]) -> Vec<usize> {
     let mut column = vec![0; before.len()];
     let mut waits: Vec<usize> = before.iter().map(Vec::len).collect();
@@ -239,7 +243,8 @@ fn columns(before: &[Vec<usize>]) -> Vec<usize> {
     }
 }
 
-/// Those of the firsts that no other of them stands behind directly: the rest of the arrows says nothing more.
+/// Those of the firsts that no other of them stands behind directly:
+/// the rest of the arrows says nothing more.
 fn reduced(firsts: &[usize], before: &[Vec<usize>], column: &[usize]) -> Vec<usize> {
     let behind = |first: &usize| {
         firsts.iter().any(|other| column[*other] > column[*first] && before[*other].contains(first))

@@ -120,7 +120,8 @@ impl<'a> Cluster<'a> {
         let _ = writeln!(out, "        </{name}>");
     }
 
-    /// The key by which an operation goes into the history: without the number of an anonymous instance.
+    /// The key by which an operation goes into the history:
+    /// without the number of an anonymous instance.
     fn history_key(&self, a: &Action<'a>) -> String {
         let Some(rsc) = a.rsc else { return a.key.to_string() };
         let r = &self.rscs[rsc];

@@ -10,7 +10,8 @@ use super::container::{Container, Replica};
 use super::{MARK, REPLICA, write_pairs};
 use crate::Error;
 
-/// More replicas than this are refused: each is a node of its own, and what nodes cost grows with their square.
+/// More replicas than this are refused: each is a node of its own,
+/// and what nodes cost grows with their square.
 const MAX_REPLICAS: u32 = 256;
 
 /// A bundle as it is configured.

@@ -201,7 +201,8 @@ impl Container {
         }
     }
 
-    /// The connection to the remote executor of a replica. Without an address of its own it is where the container runs.
+    /// The connection to the remote executor of a replica. Without an address of its own it is
+    /// where the container runs.
     pub(super) fn connection(&self, replica: &Replica<'_>) -> Implied {
         let container = format!("{}-{}-{}", replica.bundle, self.engine, replica.number);
         let mut connection = Implied::connection(replica.name, &container);

@@ -1,4 +1,5 @@
-//! Guest nodes: a resource with the meta-attribute `remote-node` is a machine in which resources can run.
+//! Guest nodes: a resource with the meta-attribute `remote-node` is a machine in which resources
+//! can run.
 
 use tierce_cib::xml::{Document, Element, NodeId};
 

@@ -1,8 +1,9 @@
 //! What a configuration implies: resources that it asks for without writing them down.
 //!
-//! A guest node has a connection, a bundle has containers, addresses, connections and a clone of what runs inside. They are
-//! written out in the document before it is read, marked as implied, so that everything after knows resources of one kind only; and
-//! they are taken out again before the document leaves the house.
+//! A guest node has a connection, a bundle has containers, addresses, connections and a clone of
+//! what runs inside. They are written out in the document before it is read, marked as implied, so
+//! that everything after knows resources of one kind only; and they are taken out again before the
+//! document leaves the house.
 
 mod bundle;
 mod container;

@@ -65,8 +65,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// What is inside of a guest is not ordered before the guest's own container, unless we do it: the end of the container
-    /// is the end of it all.
+    /// What is inside of a guest is not ordered before the guest's own container, unless we do it:
+    /// the end of the container is the end of it all.
     fn link_unless_nested(&mut self, first: ActIx, then: ActIx, flags: u32) {
         let guest = self.actions[first].node.and_then(|n| self.nodes[n].connection);
         let container = guest.and_then(|c| self.rscs[c].container);
@@ -76,7 +76,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// The actions that come first. A collective is waited for until it is done, unless by what is in it.
+    /// The actions that come first. A collective is waited for until it is done,
+    /// unless by what is in it.
     fn firsts(&mut self, rsc: RscIx, task: Task, interval: u64, then: End) -> Vec<ActIx> {
         let task = self.completed(rsc, task, then);
         if task.beginning() != task

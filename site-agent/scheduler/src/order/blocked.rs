@@ -16,8 +16,8 @@ impl Colocation<'_> {
 }
 
 impl Cluster<'_> {
-    /// What is held where it is within a collective keeps that from being whole: what must be with the collective does
-    /// not begin beside it.
+    /// What is held where it is within a collective keeps that from being whole: what must be with
+    /// the collective does not begin beside it.
     pub(super) fn block_with_held(&mut self, work: &mut Work) {
         for rsc in self.rscs.keys() {
             let held = self.rscs[rsc].kind == Kind::Primitive && self.rscs[rsc].blocked;

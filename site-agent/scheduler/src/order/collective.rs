@@ -71,7 +71,8 @@ impl Cluster<'_> {
         sum
     }
 
-    /// Those in a collective that do a task: of a bundle its containers, and what runs inside where they can not.
+    /// Those in a collective that do a task: of a bundle its containers,
+    /// and what runs inside where they can not.
     pub(super) fn actors(&self, rsc: RscIx, task: Task) -> Vec<RscIx> {
         let inside = !matches!(task.beginning(), Task::Start | Task::Stop);
         match self.rscs[rsc].inner.filter(|_| inside) {

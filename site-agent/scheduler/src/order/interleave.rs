@@ -81,7 +81,8 @@ impl Cluster<'_> {
         changed
     }
 
-    /// Of a bundle it is what runs inside that is waited for, and that is promoted; all else is up to the container.
+    /// Of a bundle it is what runs inside that is waited for, and that is promoted; all else is up
+    /// to the container.
     fn stand_ins(&self, first: RscIx, a: Task, then: RscIx, b: Task) -> (RscIx, RscIx) {
         let inside =
             |rsc: RscIx| self.replica_of(rsc).filter(|r| r.container == rsc).and_then(|r| r.child);

@@ -48,8 +48,9 @@ impl Cluster<'_> {
         }
     }
 
-    /// A restart waits until it is known where what it follows runs: all that a probed resource's start leads to,
-    /// by orderings that make it restart, stops only after the probe. So does what follows it in its group, restart or not.
+    /// A restart waits until it is known where what it follows runs: all that a probed resource's
+    /// start leads to, by orderings that make it restart, stops only after the probe. So does what
+    /// follows it in its group, restart or not.
     pub(super) fn order_probes_before_restarts(&mut self) {
         for rsc in self.rscs.keys() {
             if self.rscs[rsc].kind != Kind::Primitive {
@@ -75,8 +76,9 @@ impl Cluster<'_> {
         }
     }
 
-    /// Of a group that is cloned, and whose instances wait for each other, what is to stop in other instances that have a
-    /// place: their clone begins only when it is known of each member where it runs.
+    /// Of a group that is cloned, and whose instances wait for each other, what is to stop in other
+    /// instances that have a place: their clone begins only when it is known of each member where
+    /// it runs.
     fn stops_in_other_instances(&self, member: RscIx) -> Vec<ActIx> {
         let group = self.rscs[member].parent.filter(|g| self.rscs[*g].kind == Kind::Group);
         let clone = group.and_then(|g| self.rscs[g].parent);
@@ -159,7 +161,8 @@ impl Cluster<'_> {
                 }
             }
         }
-        // Of an interleaved clone only what is beside the beginning of what it follows waits for it.
+        // Of an interleaved clone only what is beside the beginning of what it follows waits for
+        // it.
         let place = self.rscs[own].assigned.filter(|_| self.rscs[own].parent.is_none());
         found.retain(|stop| {
             let stop = &self.actions[*stop];

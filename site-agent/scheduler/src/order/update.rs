@@ -68,7 +68,8 @@ impl Work {
 }
 
 impl Cluster<'_> {
-    /// Follows all edges until nothing changes. What does not come to rest would be a mistake in here, and no plan.
+    /// Follows all edges until nothing changes. What does not come to rest would be a mistake in
+    /// here, and no plan.
     pub(super) fn follow_orders(&mut self) -> Result<(), Error> {
         let mut work = Work { queue: VecDeque::new(), queued: vec![false; self.actions.len()] };
         for ix in self.actions.keys() {
@@ -105,7 +106,8 @@ impl Cluster<'_> {
         for (i, edge) in edges.into_iter().enumerate() {
             let first = edge.other;
             self.origin = edge.origin;
-            // The start of a group has no node of its own: what must be away first is waited for on all nodes.
+            // The start of a group has no node of its own: what must be away first is waited for on
+            // all nodes.
             let apart = self.actions[first].node.zip(self.actions[then].node);
             if edge.flags & flag::SAME_NODE != 0 && apart.is_some_and(|(a, b)| a != b) {
                 self.actions[then].before[i].flags = 0;
@@ -311,7 +313,8 @@ impl Cluster<'_> {
         changed
     }
 
-    /// Whether it is the stop of what failed and has to stay: nobody manages it, so nothing need stop for it.
+    /// Whether it is the stop of what failed and has to stay: nobody manages it,
+    /// so nothing need stop for it.
     fn stays_unmanaged(&self, stop: ActIx) -> bool {
         let a = &self.actions[stop];
         a.task == Task::Stop
@@ -414,7 +417,8 @@ impl Cluster<'_> {
                 let mut changed = self.update_primitive(first, then, seen, filter, bit, work);
                 let task = self.actions[then].task;
                 if matches!(task, Task::Notify | Task::Notified) {
-                    // What instances have of these is about something else: the end that fencing was to one of them.
+                    // What instances have of these is about something else: the end that fencing
+                    // was to one of them.
                     return changed;
                 }
                 for instance in self.actors(rsc, task) {

@@ -213,7 +213,8 @@ fn date(c: &Cluster<'_>, seconds: i64) -> String {
     format!("{day} {month} {:>2} {hour:02}:{minute:02}:{second:02} {}", f.month_day, f.year)
 }
 
-/// The capacity of each node under a heading: all of it before resources are assigned, and what is left after.
+/// The capacity of each node under a heading: all of it before resources are assigned,
+/// and what is left after.
 pub(super) fn capacity(c: &Cluster<'_>, heading: &str) -> String {
     let mut out = String::new();
     let mut line = |node: NodeIx| {

@@ -1,4 +1,5 @@
-//! Synthetic events: quorum, watchdog, tickets, nodes and results that are put into the document before scheduling.
+//! Synthetic events: quorum, watchdog, tickets, nodes and results that are put into the document
+//! before scheduling.
 
 use std::fmt::Write as _;
 

@@ -1,8 +1,8 @@
 //! Simulation: what a cluster would do, and what would be then.
 //!
-//! `run` takes the text of a CIB and gives the texts that `crm_simulate` would print and write. The graph is played in waves
-//! against the document itself: every action writes its result into the status, and at the end the
-//! status is read again.
+//! `run` takes the text of a CIB and gives the texts that `crm_simulate` would print and write. The
+//! graph is played in waves against the document itself: every action writes its result into the
+//! status, and at the end the status is read again.
 
 mod extras;
 pub mod inject;
@@ -46,7 +46,8 @@ pub struct Outcome {
     pub unmet: Vec<String>,
     /// The graph as SVG, if it was asked for.
     pub svg: String,
-    /// The events that were put in, in a sentence each. This and all that follows only if details were asked for.
+    /// The events that were put in, in a sentence each.
+    /// This and all that follows only if details were asked for.
     pub events: Vec<String>,
     /// What happens to nodes and resources.
     pub changes: Vec<Change>,
@@ -68,8 +69,8 @@ pub fn run(text: String, request: &Request, clock: Moment) -> Result<Outcome, Er
     run_document(doc, request, clock)
 }
 
-/// Runs a simulation as a request asks. `clock` is the wall clock, for a CIB that names no time of its
-/// own; dates without an offset are in its local time.
+/// Runs a simulation as a request asks. `clock` is the wall clock, for a CIB that names no time of
+/// its own; dates without an offset are in its local time.
 pub fn run_document(mut doc: Document, request: &Request, clock: Moment) -> Result<Outcome, Error> {
     if doc.root().name() != "cib" {
         return Err(Error::NotACib(doc.root().name().to_owned()));
@@ -175,9 +176,9 @@ pub fn run_document(mut doc: Document, request: &Request, clock: Moment) -> Resu
     Ok(out)
 }
 
-/// What the status says of whether remote nodes were fenced. A cluster notes a new fencing there, and crm_simulate
-/// does not: its final status shows such a node as unclean for as long as the connection waits
-/// (`reconnect_interval`). Who asks for details gets what a cluster would say.
+/// What the status says of whether remote nodes were fenced. A cluster notes a new fencing there,
+/// and crm_simulate does not: its final status shows such a node as unclean for as long as the
+/// connection waits (`reconnect_interval`). Who asks for details gets what a cluster would say.
 fn fencing_noted(doc: &Document) -> Vec<(NodeId, String)> {
     let status = doc.root().child("status");
     let states = status.iter().flat_map(|s| s.children_named("node_state"));
@@ -185,7 +186,8 @@ fn fencing_noted(doc: &Document) -> Vec<(NodeId, String)> {
     remote.map(|s| (s.node_id(), s.attr("node_fenced").unwrap_or("0").to_owned())).collect()
 }
 
-/// The moment that counts as now: one that is asked for, else the one that the CIB names, else the clock's.
+/// The moment that counts as now: one that is asked for, else the one that the CIB names,
+/// else the clock's.
 pub fn moment(doc: &Document, date: Option<&str>, clock: Moment) -> Result<Moment, Error> {
     if let Some(date) = date {
         return Moment::parse(date, clock).ok_or_else(|| Error::Invalid {

@@ -1,7 +1,7 @@
 //! The state of a cluster as XML, in the shape that Pacemaker's `crm_mon` gives it.
 //!
-//! Resource agents look in it for the role of their own resource and for nodes that are online, by patterns over whole lines:
-//! names and order of the attributes are part of the format.
+//! Resource agents look in it for the role of their own resource and for nodes that are online, by
+//! patterns over whole lines: names and order of the attributes are part of the format.
 
 use tierce_cib::time::Moment;
 use tierce_cib::xml::{Document, NodeId};
@@ -171,7 +171,8 @@ fn write_primitive(c: &Cluster<'_>, rsc: RscIx, out: &mut Document, parent: Node
         "" => format!("{}:{}", r.class, r.agent),
         provider => format!("{}:{provider}:{}", r.class, r.agent),
     };
-    // What is lost with its node may still run there; on a node that is known to be down nothing does.
+    // What is lost with its node may still run there; on a node that is known to be down nothing
+    // does.
     let runs = |n: &NodeIx| c.nodes[*n].online || c.nodes[*n].unclean || !r.managed;
     let active = r.running_on.iter().any(runs);
     let places = r.running_on.len().to_string();

@@ -1,6 +1,7 @@
 //! Playing a graph: in waves, each action as soon as all that it waits for is done.
 //!
-//! What the actions change is collected and written into the status afterwards, so playing never copies the document.
+//! What the actions change is collected and written into the status afterwards, so playing never
+//! copies the document.
 
 use std::fmt::Write as _;
 

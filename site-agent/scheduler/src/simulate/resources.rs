@@ -1,4 +1,5 @@
-//! Resources as text: one line each, and short lists for the instances of clones that are like each other.
+//! Resources as text: one line each, and short lists for the instances of clones that are like each
+//! other.
 
 mod bundle;
 
@@ -21,8 +22,8 @@ pub(crate) fn disabled(c: &Cluster<'_>, rsc: RscIx) -> bool {
     }
 }
 
-/// Whether all that runs of a collective is unmanaged and on nodes that are away. crm_simulate does not show such a
-/// one. People are told by `Situation`, which has it.
+/// Whether all that runs of a collective is unmanaged and on nodes that are away. crm_simulate does
+/// not show such a one. People are told by `Situation`, which has it.
 fn out_of_sight(c: &Cluster<'_>, collective: RscIx) -> bool {
     let mut parts = Vec::new();
     c.primitives(collective, &mut parts);
@@ -32,8 +33,8 @@ fn out_of_sight(c: &Cluster<'_>, collective: RscIx) -> bool {
         && places.all(|(p, n)| !c.rscs[p].managed && !c.rscs[p].blocked && !c.nodes[n].online)
 }
 
-/// Whether any of it runs somewhere for certain, or may. What a node ran that is away and needs no fencing is over;
-/// of what nobody manages that is not known.
+/// Whether any of it runs somewhere for certain, or may. What a node ran that is away and needs no
+/// fencing is over; of what nobody manages that is not known.
 fn counts_as_active(c: &Cluster<'_>, instance: RscIx) -> bool {
     let mut parts = Vec::new();
     c.primitives(instance, &mut parts);

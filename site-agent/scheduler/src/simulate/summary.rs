@@ -58,7 +58,8 @@ fn moves(plan: &Plan<'_>) -> Vec<(RscIx, Change)> {
     rows
 }
 
-/// All that happens: fencing first. Where crm_simulate says that no node is available, a ticket that is missing is named.
+/// All that happens: fencing first. Where crm_simulate says that no node is available, a ticket
+/// that is missing is named.
 pub(crate) fn changes(plan: &Plan<'_>) -> Vec<Change> {
     let mut all = fences(plan);
     for (rsc, mut row) in moves(plan) {

@@ -1,4 +1,5 @@
-//! What a history adds up to: whether a resource is active on a node, and what its failures ask for.
+//! What a history adds up to: whether a resource is active on a node,
+//! and what its failures ask for.
 
 use tierce_cib::values::INFINITY;
 
@@ -88,8 +89,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// A connection that failed says nothing of the node behind it. If nothing else does, the node is
-    /// fenced, even if the connection is tried anew.
+    /// A connection that failed says nothing of the node behind it. If nothing else does, the node
+    /// is fenced, even if the connection is tried anew.
     fn fence_behind_failed_connection(&mut self, rsc: RscIx) {
         let Some(node) = self.rscs[rsc].remote_node.filter(|_| self.rscs[rsc].failed) else {
             return;

@@ -109,7 +109,8 @@ impl<'a> Cluster<'a> {
         if c.role == Role::Started && c.next_role == Role::Stopped {
             self.nodes[node].shutdown = true;
         }
-        // A guest is reached from where its connection is, which need not be where its container runs.
+        // A guest is reached from where its connection is,
+        // which need not be where its container runs.
         let host = match c.running_on.as_slice() {
             [one] if container.is_some() => Some(*one),
             _ => None,
@@ -146,8 +147,9 @@ impl<'a> Cluster<'a> {
         self.nodes[node].remote_reset = true;
     }
 
-    /// A failure inside of a container restarts it, wherever it turned out to run. A guest is stopped
-    /// where its connection failed, too, if it was there and is no more: it may have been left behind.
+    /// A failure inside of a container restarts it, wherever it turned out to run. A guest is
+    /// stopped where its connection failed, too, if it was there and is no more:
+    /// it may have been left behind.
     fn stop_containers_of_failed(&mut self) {
         for (container, node) in std::mem::take(&mut self.stop_needed) {
             let guest = self.replica_of(container).is_none();
@@ -170,7 +172,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// What follows for the nodes from where connections were assigned: they are going to be up, or to be shut down.
+    /// What follows for the nodes from where connections were assigned: they are going to be up, or
+    /// to be shut down.
     pub(crate) fn connection_assigned(&mut self, rsc: RscIx) {
         let Some(node) = self.rscs[rsc].remote_node else { return };
         let up = self.rscs[rsc].assigned.is_some() && self.rscs[rsc].next_role != Role::Stopped;
@@ -181,7 +184,8 @@ impl<'a> Cluster<'a> {
                 n.unclean = false;
             }
         } else {
-            // What runs inside of a bundle stays assigned to it; that it can not run comes out later.
+            // What runs inside of a bundle stays assigned to it;
+            // that it can not run comes out later.
             n.shutdown |= !n.bundled;
         }
     }

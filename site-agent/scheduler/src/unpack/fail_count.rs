@@ -92,12 +92,14 @@ impl<'a> Cluster<'a> {
                 if self.now.epoch() > last + r.failure_timeout {
                     count = 0;
                 } else {
-                    // The failed operation may be in no history any more: a stop has taken the place of a start.
+                    // The failed operation may be in no history any more: a stop has taken the
+                    // place of a start.
                     self.look_again(last + r.failure_timeout + 1);
                 }
             }
         }
-        // That nobody could connect to a bundle's container from here is no failure of the container.
+        // That nobody could connect to a bundle's container from here is no failure of the
+        // container.
         let connects =
             |f: RscIx| self.replica_of(f).is_some_and(|replica| replica.remote == Some(f));
         for filler in r.fillers.iter().filter(|f| !connects(**f)) {

@@ -105,7 +105,8 @@ impl<'a> Cluster<'a> {
         r.pending = r.pending.or(in_flight);
         r.start_pending |= starts;
         if id != r.id {
-            // Names with a number stay only with what is active: else a stopped instance would look like another.
+            // Names with a number stay only with what is active:
+            // else a stopped instance would look like another.
             r.history_name = (r.role.active() || !id.contains(':')).then_some(id);
         } else if r.role.active() {
             r.history_name = None;
@@ -122,7 +123,8 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// The resource that a history is of: by name, or the instance of an anonymous clone that fits best.
+    /// The resource that a history is of: by name, or the instance of an anonymous clone that fits
+    /// best.
     fn find_for_history(&mut self, node: NodeIx, id: &'a str) -> Result<Option<RscIx>, Error> {
         let base = base_name(id);
         if let Some(rsc) = self.rsc_by_id.get(id).copied()
@@ -318,7 +320,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Whether a failed operation ran with parameters that are not those of now. Then its count is to be cleared.
+    /// Whether a failed operation ran with parameters that are not those of now.
+    /// Then its count is to be cleared.
     fn outdated(&self, rsc: RscIx, node: NodeIx, entry: &Entry<'a>) -> bool {
         let last = entry.xml.id().is_some_and(|id| id.ends_with("_last_failure_0"));
         let task = matches!(entry.task, "start" | "monitor");
@@ -340,7 +343,8 @@ impl<'a> Cluster<'a> {
         let node_behind = self.rscs[rsc].remote_node.filter(|_| self.rscs[rsc].reconnects);
         let not_fenced = node_behind.is_some_and(|n| !self.nodes[n].was_fenced && self.fencing());
         if timeout <= 0 || not_fenced && entry.interval > 0 {
-            // What runs on a remote node that is lost is over only with its fencing, however long ago that was.
+            // What runs on a remote node that is lost is over only with its fencing,
+            // however long ago that was.
             return false;
         }
         let block = self.blocking_failures.contains(&(rsc, node));

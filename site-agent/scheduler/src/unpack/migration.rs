@@ -1,7 +1,8 @@
 //! Live migrations in histories: a resource that is on its way is told of by two nodes.
 //!
-//! A whole migration is a `migrate_to` on the source, a `migrate_from` on the target and a stop on the source. Where it
-//! broke off decides where the resource may be; what either node has seen since counts for more.
+//! A whole migration is a `migrate_to` on the source, a `migrate_from` on the target and a stop on
+//! the source. Where it broke off decides where the resource may be; what either node has seen
+//! since counts for more.
 
 use std::cmp::Ordering;
 

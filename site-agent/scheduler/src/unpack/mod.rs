@@ -1,7 +1,7 @@
 //! From the document to a typed cluster.
 //!
-//! Order matters: options decide how nodes are judged, nodes must be known before clones (their number is
-//! the default of `clone-max`), resources before the status that tells where they run.
+//! Order matters: options decide how nodes are judged, nodes must be known before clones (their
+//! number is the default of `clone-max`), resources before the status that tells where they run.
 
 mod activity;
 mod connection;

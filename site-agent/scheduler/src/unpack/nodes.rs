@@ -1,4 +1,5 @@
-//! Nodes: members from the `nodes` section, remote and guest nodes from the resources that reach them.
+//! Nodes: members from the `nodes` section, remote and guest nodes from the resources that reach
+//! them.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -191,7 +192,8 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Names of the nodes that resources bring, what kind they are, and whether they are inside of a bundle.
+/// Names of the nodes that resources bring, what kind they are,
+/// and whether they are inside of a bundle.
 fn remote_names(resources: Element<'_>) -> Vec<(&str, NodeKind, bool)> {
     let templates: HashMap<&str, Element<'_>> =
         resources.children_named("template").filter_map(|t| Some((t.id()?, t))).collect();

@@ -21,7 +21,8 @@ use crate::model::{
 };
 use crate::row::Own;
 
-/// More instances than this are refused: each costs memory, and a typing error must not take all of it.
+/// More instances than this are refused: each costs memory, and a typing error must not take all of
+/// it.
 const MAX_INSTANCES: i64 = 10_000;
 
 impl<'a> Cluster<'a> {
@@ -289,7 +290,8 @@ impl<'a> Cluster<'a> {
             rsc.clone_max = number("clone-max", "clone_max").unwrap_or_else(|| {
                 let known = self.nodes.keys().filter(|n| {
                     let n = &self.nodes[*n];
-                    // The nodes inside of a bundle come with the bundle, if nobody named them before.
+                    // The nodes inside of a bundle come with the bundle,
+                    // if nobody named them before.
                     let here = n.configured || self.rsc_by_id.contains_key(n.name.as_ref());
                     !n.removed && (!n.bundled || here)
                 });
@@ -347,7 +349,8 @@ impl<'a> Cluster<'a> {
                 let interval = meta("interval").and_then(values::duration_ms).unwrap_or(0);
                 let role = meta("role").and_then(Role::parse);
                 let enabled = meta("enabled").is_none_or(|w| values::boolean(w) != Some(false));
-                // An own operation takes the place of its template's of that name, for the same kind of role.
+                // An own operation takes the place of its template's of that name,
+                // for the same kind of role.
                 let kind =
                     |r: Option<Role>| r.filter(|r| !matches!(r, Role::Started | Role::Unpromoted));
                 let same = |o: &OpConfig<'a>| o.name == name && kind(o.role) == kind(role);

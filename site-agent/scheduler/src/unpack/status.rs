@@ -209,7 +209,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// `no-quorum-policy=fence`: all members of this partition are to be fenced, if there ever was quorum.
+    /// `no-quorum-policy=fence`: all members of this partition are to be fenced,
+    /// if there ever was quorum.
     fn mark_quorum_losers(&mut self) {
         if self.quorate || self.options.no_quorum != NoQuorum::Fence {
             return;

@@ -1,4 +1,5 @@
-//! `crm_attribute`, `crm_master`, `attrd_updater`: what is known of nodes, and the options of the cluster.
+//! `crm_attribute`, `crm_master`, `attrd_updater`: what is known of nodes,
+//! and the options of the cluster.
 
 use clap::{ArgGroup, Parser};
 use tierce_cib::values::{add_scores, score, show_score};

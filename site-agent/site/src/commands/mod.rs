@@ -1,12 +1,13 @@
 //! The commands of Pacemaker that resource agents call, under their names.
 //!
-//! An agent keeps in the cluster what it knows of its service: how good a copy of a database is, who was
-//! promoted last. Agents that exist do so by calling `crm_attribute` and the like; here these names are links
-//! to this program, in a folder that agents find by `HA_SBIN_DIR` and `PATH`. What they get is what
-//! Pacemaker's own commands print and return. An option that is not here is refused, never skipped.
+//! An agent keeps in the cluster what it knows of its service: how good a copy of a database is,
+//! who was promoted last. Agents that exist do so by calling `crm_attribute` and the like; here
+//! these names are links to this program, in a folder that agents find by `HA_SBIN_DIR` and `PATH`.
+//! What they get is what Pacemaker's own commands print and return. An option that is not here is
+//! refused, never skipped.
 //!
-//! A command reads the node's copy of the CIB, says what it wants changed, and waits until the copy has it: so
-//! the next command sees what this one has written.
+//! A command reads the node's copy of the CIB, says what it wants changed, and waits until the copy
+//! has it: so the next command sees what this one has written.
 //!
 //! | module | commands |
 //! |---|---|

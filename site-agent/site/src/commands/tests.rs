@@ -1,4 +1,5 @@
-//! The same words to Pacemaker's own commands and to these: both say the same, and leave the same CIB.
+//! The same words to Pacemaker's own commands and to these: both say the same,
+//! and leave the same CIB.
 #![allow(clippy::unwrap_used)]
 
 use std::path::Path;

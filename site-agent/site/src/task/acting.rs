@@ -32,7 +32,8 @@ impl Task {
         self.agent = None;
     }
 
-    /// Until when the agent may act. Only in the ring that the node knows of: another one may have another agent.
+    /// Until when the agent may act. Only in the ring that the node knows of:
+    /// another one may have another agent.
     pub(super) async fn prolong(&mut self) {
         self.health.acted_at = Some(clock().since);
         if let Ok(Some((ring, until))) = self.membership.lend().await

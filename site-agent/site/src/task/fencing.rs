@@ -85,7 +85,8 @@ impl Task {
         };
     }
 
-    /// Whether a device of the site could prove that a node is off. Without one its fencing can only fail.
+    /// Whether a device of the site could prove that a node is off.
+    /// Without one its fencing can only fail.
     pub(super) fn may_prove(&mut self, node: &str) -> Result<(), String> {
         let Some(fencer) = self.fencer() else {
             let why =

@@ -1,8 +1,9 @@
 //! Operations under way on this node: none overtakes another one of its resource.
 //!
-//! An operation begins later than it was ordered, for the guard has to know of its ticket first. Meanwhile the
-//! coordinator may have changed its mind, or be another one that knows nothing of the order and looks where the resource
-//! runs. So a stop takes back what has not begun, and whoever looks waits until that has ended.
+//! An operation begins later than it was ordered, for the guard has to know of its ticket first.
+//! Meanwhile the coordinator may have changed its mind, or be another one that knows nothing of the
+//! order and looks where the resource runs. So a stop takes back what has not begun, and whoever
+//! looks waits until that has ended.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Two sites with real Pacemaker clusters of two nodes each, as most users have them before they meet Tierce.
+//! Two sites with real Pacemaker clusters of two nodes each,
+//! as most users have them before they meet Tierce.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,8 @@ use tierce_wire::control::{Ask, Reply};
 use super::machines::may_run;
 use super::sites::{plan, served, wait};
 
-/// Seconds for which an operation of another service keeps Pacemaker busy: longer than any lease here.
+/// Seconds for which an operation of another service keeps Pacemaker busy:
+/// longer than any lease here.
 const BUSY: u64 = 14;
 
 fn at(sites: &Sites, site: usize) -> Option<usize> {
@@ -76,7 +78,8 @@ fn a_service_runs_once_whatever_becomes_of_the_agent_and_whoever_grants_by_hand(
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(at(&sites, 1), None, "{}", sites.tails());
     never_twice(&sites);
-    // Somebody removes the constraints, as the pages tell it, or changes them; and one is left over.
+    // Somebody removes the constraints, as the pages tell it, or changes them;
+    // and one is left over.
     let shown = || sites.shell(rome, "cibadmin --query --scope constraints").unwrap_or_default();
     let whole = |text: &str| {
         text.contains("tierce-guard-web-web")

@@ -1,5 +1,5 @@
-//! A real Redis with two copies, by its unmodified agent: its machine loses power, and a copy takes over with
-//! every write that all copies had acknowledged.
+//! A real Redis with two copies, by its unmodified agent: its machine loses power, and a copy takes
+//! over with every write that all copies had acknowledged.
 
 use std::time::Instant;
 
@@ -61,7 +61,8 @@ fn a_copy_of_redis_takes_over_with_all_that_was_acknowledged() {
     if !may_run(&[AGENT, "/usr/bin/redis-server"]) {
         return;
     }
-    // This agent prefers who led last, though it has come back empty: real machines are not that fast.
+    // This agent prefers who led last, though it has come back empty:
+    // real machines are not that fast.
     let cluster = Cluster::new(15);
     cluster.is_whole();
     std::fs::write(cluster.path("redis.conf"), SETTINGS).unwrap();

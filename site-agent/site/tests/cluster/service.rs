@@ -210,7 +210,8 @@ fn people_have_a_node_switched_off_and_say_that_one_is_where_no_device_can() {
     cluster.is_whole();
     for node in 0..NODES {
         let all = fencings(&socket(node)).unwrap();
-        // A coordinator that has itself switched off says so before; who comes after it has the proof.
+        // A coordinator that has itself switched off says so before;
+        // who comes after it has the proof.
         let proved = all.iter().filter(|one| one.dead).count();
         let all_its = all.iter().all(|one| one.node == name(first));
         assert!(all_its && proved == 1, "as {node} knows: {all:#?}\n{}", cluster.logs());

@@ -174,8 +174,8 @@ fn nodes_are_upgraded_one_after_the_other_and_no_ticket_moves() {
             let whole = state["members"].as_array()?.len() == machines(0).len();
             (whole && ticket.state == "held" && !sites.places("web").is_empty()).then_some(())
         });
-        // It moves once from the machine itself, and no other one's upgrade interrupts it. An earlier
-        // release does not promise that.
+        // It moves once from the machine itself, and no other one's upgrade interrupts it. An
+        // earlier release does not promise that.
         let moves = usize::from(place == Some(n));
         let all = sites.witness("web").lives();
         assert!(!ours || served(lives) == moves, "of {place:?}, by {n}: {all:?}{}", sites.tails());

@@ -112,8 +112,8 @@ impl GuardLink {
         }
     }
 
-    /// Ends the guard that agents start and that has nothing to guard; it refuses while it has. It may be one that an
-    /// agent before this one has started.
+    /// Ends the guard that agents start and that has nothing to guard; it refuses while it has. It
+    /// may be one that an agent before this one has started.
     pub(crate) fn shut_down(&mut self) {
         let answers = self.link.take().and_then(|link| {
             let found = getsockopt(&link.fd.get_ref().0.as_fd(), PeerCredentials);

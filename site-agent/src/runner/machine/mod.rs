@@ -70,7 +70,8 @@ pub(crate) enum Input {
     Acted { part: usize, serial: u64, verdict: Verdict },
     /// The endpoints are open, or why not.
     Opened { serial: u64, outcome: Result<(), String> },
-    /// It cannot be held here: open endpoints turned out to be another's, the guard does not take it.
+    /// It cannot be held here: open endpoints turned out to be another's,
+    /// the guard does not take it.
     Hopeless(String),
     /// The endpoints are shut, or why that is not known.
     Shut { serial: u64, outcome: Result<(), String> },

@@ -114,7 +114,8 @@ pub(super) async fn end(
     if let Err(e) = fs::write(ended(data, ticket), "") {
         tracing::warn!("Pacemaker will count as a failure that {ticket} was ended here: {e}");
     }
-    // Else its status says that it still runs, until Pacemaker has time for it. The lease does not wait for that.
+    // Else its status says that it still runs, until Pacemaker has time for it.
+    // The lease does not wait for that.
     for record in left.iter().filter(|end| end.active).map(|end| &end.operation.record) {
         let mut cleanup = Command::new("crm_resource");
         cleanup.args(["--cleanup", "--resource", &record.rsc, "--node", &record.node]);

@@ -211,9 +211,9 @@ async fn ends(name: &str, until: Instant) -> Result<Vec<End>, String> {
     Ok(schedule(&mut doc, moment()?).map_err(|e| e.to_string())?.ends(name, &node))
 }
 
-/// Has the CIB say that only guarded nodes run what depends on these tickets. A start and the look that
-/// comes now and then may both find that a constraint is missing. The second one cannot create it any
-/// more, looks again, and finds it there.
+/// Has the CIB say that only guarded nodes run what depends on these tickets. A start and the look
+/// that comes now and then may both find that a constraint is missing. The second one cannot create
+/// it any more, looks again, and finds it there.
 async fn repair(tickets: &[String], until: Instant) -> Result<(), String> {
     let mut last = Ok(());
     for _ in 0..3 {

@@ -103,8 +103,8 @@ pub(crate) fn ours(
     holes.map(runs_of).collect()
 }
 
-/// One run in a cluster that is there, or in a new one: after a run that broke, nobody knows in what
-/// state the old one is.
+/// One run in a cluster that is there, or in a new one: after a run that broke, nobody knows in
+/// what state the old one is.
 fn one_of_ours(
     common: Common<'_>,
     pace: Pace,

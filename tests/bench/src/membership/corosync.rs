@@ -13,8 +13,8 @@ use super::lab::{Daemon, Load, Place, address};
 
 const DAEMON: &str = "/usr/sbin/corosync";
 
-/// `token: 150` is the least that was quiet beside load, and only with pings set by hand: by default
-/// they follow the token, and links are then called down every nine seconds.
+/// `token: 150` is the least that was quiet beside load, and only with pings set by hand: by
+/// default they follow the token, and links are then called down every nine seconds.
 const TUNED: &str = "  token: 150\n  token_coefficient: 0\n  interface {\n    linknumber: 0\n    \
                      knet_ping_interval: 200\n    knet_ping_timeout: 1000\n  }\n";
 

@@ -12,8 +12,8 @@
 //! | `many` | a node of 32 loses its power; ours alone | as `death` |
 //!
 //! Corosync is measured as it comes and, for `death`, tuned to the edge. It has real-time priority,
-//! as it comes; ours has none but in the rows that say so. Ours is asked in the process that runs it, as the agent does;
-//! corosync through its libraries, which is the only way in.
+//! as it comes; ours has none but in the rows that say so. Ours is asked in the process that runs
+//! it, as the agent does; corosync through its libraries, which is the only way in.
 
 mod corosync;
 #[path = "../../../../site-agent/membership/tests/lab/mod.rs"]
@@ -41,7 +41,8 @@ const PATIENCE: Duration = Duration::from_mins(1);
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long a pair of nodes does not hear each other.
 const APART: Duration = Duration::from_secs(10);
-/// Time of a flood, and of a look at an idle daemon, whose CPU time is told in hundredths of a second.
+/// Time of a flood, and of a look at an idle daemon, whose CPU time is told in hundredths of a
+/// second.
 const FLOOD: Duration = Duration::from_secs(3);
 const IDLE: Duration = Duration::from_secs(30);
 
@@ -317,8 +318,8 @@ fn pings<D: Daemon>(site: &mut Site<D>) -> anyhow::Result<[[f64; 2]; 2]> {
     Ok([ping(5_000, Duration::ZERO)?, ping(300, Duration::from_millis(20))?])
 }
 
-/// Gives the rings' threads of our nodes the real-time priority that corosync gives itself. Who sends
-/// has none, here as there.
+/// Gives the rings' threads of our nodes the real-time priority that corosync gives itself. Who
+/// sends has none, here as there.
 fn prefer(site: &mut Site<Tierce>) -> anyhow::Result<()> {
     for node in site.all() {
         let tasks = format!("/proc/{}/task", site.proc(node).pid());

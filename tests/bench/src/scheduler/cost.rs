@@ -1,7 +1,8 @@
 //! What a command costs: CPU seconds and the greatest memory, from the kernel's own books.
 //!
-//! The books of a process name only the sum of the CPU time and the greatest memory of all its children, and a child begins with the
-//! memory of whoever made it. So each command is run by a small process of its own: this program again.
+//! The books of a process name only the sum of the CPU time and the greatest memory of all its
+//! children, and a child begins with the memory of whoever made it. So each command is run by a
+//! small process of its own: this program again.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -58,8 +59,8 @@ const SHORT: f64 = 10.0;
 pub(crate) struct Tool(pub(crate) Vec<OsString>);
 
 impl Tool {
-    /// The cost of a run over a CIB: the cheapest of three, as long as they are short. The first one
-    /// may have to read the program from the disk.
+    /// The cost of a run over a CIB: the cheapest of three, as long as they are short. The first
+    /// one may have to read the program from the disk.
     pub(crate) fn cost(&self, cib: &Path, more: &[&str]) -> anyhow::Result<Cost> {
         let mut best = self.cost_once(cib, more)?;
         for _ in 1..RUNS {

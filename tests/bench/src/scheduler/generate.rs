@@ -1,8 +1,9 @@
 //! Large CIBs for timing, made by rule, the same text each time.
 //!
-//! Half of the primitives are in groups of five; of the others a quarter goes along with a group, a quarter follows one, and the
-//! rest has a place that it likes. Every group likes a node, and every fourth needs one of four tickets. All has been
-//! probed everywhere and runs where it likes to be, so that without an event there is nothing to do.
+//! Half of the primitives are in groups of five; of the others a quarter goes along with a group, a
+//! quarter follows one, and the rest has a place that it likes. Every group likes a node, and every
+//! fourth needs one of four tickets. All has been probed everywhere and runs where it likes to be,
+//! so that without an event there is nothing to do.
 
 use std::fmt::Write as _;
 
@@ -38,7 +39,8 @@ impl Event {
 }
 
 const MEMBERS: usize = 5;
-/// MD5 of an operation without parameters, as histories have it, and of one that has only a timeout of 20 seconds.
+/// MD5 of an operation without parameters, as histories have it,
+/// and of one that has only a timeout of 20 seconds.
 const NO_PARAMETERS: &str = "f2317cad3d54cec5d7d7aa7d0bf35cf8";
 const TIMEOUT_ONLY: &str = "4811cef7f7f94e3a35a70be7916cb2fd";
 const DUMMY: &str = r#"class="ocf" provider="pacemaker" type="Dummy""#;

@@ -1,6 +1,7 @@
 //! The scheduler beside the real `crm_simulate`: CPU seconds and memory, both in the same run.
 //!
-//! Other work on the machine stretches wall time, so nothing here is wall time. Bars are parts of what the peer takes in this run.
+//! Other work on the machine stretches wall time, so nothing here is wall time. Bars are parts of
+//! what the peer takes in this run.
 //!
 //! Reading order: `generate` (large clusters by rule) → `cost` (what a run cost) → the parts, here.
 
@@ -39,7 +40,8 @@ pub(crate) struct Options {
     /// Only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Only these events of the large clusters: settled, ticket-revoked, ticket-fence, node-lost, start.
+    /// Only these events of the large clusters: settled, ticket-revoked, ticket-fence,
+    /// node-lost, start.
     #[arg(long, value_name = "EVENT", value_delimiter = ',')]
     events: Vec<String>,
     /// Without the peer, as if it were not installed.
@@ -166,7 +168,8 @@ fn clusters(
         eprintln!("  {NODES} x {primitives}, {word}: {:.1} MB", size / 1e6);
         let ours = run.ours.cost(&file, &["-R"])?;
         anyhow::ensure!(ours.well, "ours has no plan for {}", file.display());
-        // Its start of everything is quadratic: beyond a thousand it takes longer than anybody waits.
+        // Its start of everything is quadratic:
+        // beyond a thousand it takes longer than anybody waits.
         let waits = primitives <= 1_000 || event != Event::Start;
         let peer =
             run.peer.as_ref().filter(|_| waits).map(|p| p.cost(&file, &["-R"])).transpose()?;
@@ -181,8 +184,8 @@ fn clusters(
     Ok(())
 }
 
-/// Memory of a plan: of a cluster with a history by its XML. Where everything starts the XML is small, and the plan is what takes
-/// memory: there it is the peer's that ours is held to.
+/// Memory of a plan: of a cluster with a history by its XML. Where everything starts the XML is
+/// small, and the plan is what takes memory: there it is the peer's that ours is held to.
 fn memory(table: &mut Table, name: &str, event: Event, size: f64, ours: f64, peer: Option<f64>) {
     if event == Event::Start {
         let mb = |bytes: f64| bytes / 1e6;
@@ -199,7 +202,8 @@ fn memory(table: &mut Table, name: &str, event: Event, size: f64, ours: f64, pee
         .note(format!("greatest memory over {:.1} MB of XML", size / 1e6));
 }
 
-/// A ticket is revoked and granted again in a cluster that was read before; the bar is a third of reading and planning it anew.
+/// A ticket is revoked and granted again in a cluster that was read before; the bar is a third of
+/// reading and planning it anew.
 fn ticket(table: &mut Table) -> anyhow::Result<()> {
     for primitives in [1_000, 5_000] {
         let text = cib(NODES, primitives, Event::Settled);

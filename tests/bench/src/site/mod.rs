@@ -1,8 +1,9 @@
 //! A site of three nodes whose machines lose their power: ours beside Pacemaker on corosync.
 //!
-//! Both run the same unmodified agents, fence by the same BMCs, and have the same configuration. What is measured is what a client would wait for: from the moment when the power of the
-//! machine that runs a service is gone until the service runs on another one. In between lie the detection, the
-//! fencing with its proof, and the start.
+//! Both run the same unmodified agents, fence by the same BMCs, and have the same configuration.
+//! What is measured is what a client would wait for: from the moment when the power of the machine
+//! that runs a service is gone until the service runs on another one. In between lie the detection,
+//! the fencing with its proof, and the start.
 //!
 //! | part | figure |
 //! |---|---|

@@ -1,8 +1,9 @@
 //! Faults at random while the real product holds: does an old holder ever answer after a new one?
 //!
-//! The rig's built-in lab with its agents, arbitrator, routers and gates. One fault at a time is done
-//! to the site that holds; the client sees it through; then all is mended, and the next one waits
-//! until the cluster calls itself well. The bar of a release is none in 1,000 (`--faults 1000`).
+//! The rig's built-in lab with its agents, arbitrator, routers and gates. One fault at a time is
+//! done to the site that holds; the client sees it through; then all is mended, and the next one
+//! waits until the cluster calls itself well. The bar of a release is none in 1,000
+//! (`--faults 1000`).
 
 use std::process::Command;
 use std::time::Duration;

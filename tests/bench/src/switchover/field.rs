@@ -1,9 +1,10 @@
-//! The lab of the benchmark: a client, a router, two sites that both have the service; only the route
-//! says which of them answers.
+//! The lab of the benchmark: a client, a router, two sites that both have the service; only the
+//! route says which of them answers.
 //!
-//! What a site announces with is a [`Way`]: ours, or what people use today. All ways run in the same
-//! lab, and all are judged by the same client. The cables behind a BIRD router are plain, since its
-//! figures are near a millisecond; those behind an FRR router have a switch, to die silently.
+//! What a site announces with is a [`Way`]: ours, or what people use today. All ways run in the
+//! same lab, and all are judged by the same client. The cables behind a BIRD router are plain,
+//! since its figures are near a millisecond; those behind an FRR router have a switch,
+//! to die silently.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -259,15 +260,16 @@ impl Field {
         Ok(())
     }
 
-    /// Both sites announce, the holder with the better route. The next grant is the other's: only the
-    /// holder's route has to go. Who was the holder, and who will be.
+    /// Both sites announce, the holder with the better route. The next grant is the other's: only
+    /// the holder's route has to go. Who was the holder, and who will be.
     pub(super) fn stand_by(&mut self) -> anyhow::Result<(usize, usize)> {
         let (old, new) = (self.holder, self.other());
         self.term += 2;
         self.announce(old, self.term)?;
         self.announce(new, self.term - 1)?;
         self.both_known()?;
-        // Routes without an order: the older one is preferred, and that may have been lost meanwhile.
+        // Routes without an order: the older one is preferred,
+        // and that may have been lost meanwhile.
         if self.lab.probe()?.first_of(SITES[old], Mono::now(), SETTLES).is_none() {
             self.withdraw(new)?;
             let back = self.lab.probe()?.first_of(SITES[old], Mono::now(), PATIENCE);

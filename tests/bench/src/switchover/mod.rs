@@ -2,8 +2,8 @@
 //!
 //! Two sites have the service; a client asks its address every millisecond through a router that is
 //! BIRD or FRR. Which site answers is the route's doing alone. A figure is the time from the first
-//! command, or from the fault, to the client's first answer from the new site: everything between is
-//! counted, the router's own slowness too. The bars are those of the plan for an idle machine.
+//! command, or from the fault, to the client's first answer from the new site: everything between
+//! is counted, the router's own slowness too. The bars are those of the plan for an idle machine.
 //!
 //! | part | what happens |
 //! |---|---|
@@ -216,8 +216,8 @@ impl Run {
         Ok(())
     }
 
-    /// One kind of fault on an FRR router; today's way is a BIRD at each site. What differs from the
-    /// usual setting: hold times of both, and BFD.
+    /// One kind of fault on an FRR router; today's way is a BIRD at each site. What differs from
+    /// the usual setting: hold times of both, and BFD.
     fn beside(
         &self,
         table: &mut Table,

@@ -1,7 +1,7 @@
 //! The name's part of a switch: how long until the primary has the new address.
 //!
-//! Ours compares and sets the fence in the same message, which reads it first; `nsupdate` deletes and
-//! adds, whoever holds. Both go over a real cable to a real BIND.
+//! Ours compares and sets the fence in the same message, which reads it first; `nsupdate` deletes
+//! and adds, whoever holds. Both go over a real cable to a real BIND.
 
 use std::path::Path;
 use std::process::Command;

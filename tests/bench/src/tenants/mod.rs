@@ -6,8 +6,8 @@
 //! sites are left out, since it is not they that are measured.
 //!
 //! Two thousand sites on one core wait for each other, which two thousand machines do not. So a few
-//! tenants are in a process of their own that the others cannot hold up, and only their renewals are
-//! timed, from sending to the promise. The arbitrator does not know who is in the sample.
+//! tenants are in a process of their own that the others cannot hold up, and only their renewals
+//! are timed, from sending to the promise. The arbitrator does not know who is in the sample.
 
 mod load;
 mod site;

@@ -1,4 +1,5 @@
-//! The clusters that stories begin with: `tests/conformance/clusters`, with settings as a seed draws them.
+//! The clusters that stories begin with: `tests/conformance/clusters`,
+//! with settings as a seed draws them.
 
 use tierce_cib::xml::{Document, Element, NodeId};
 

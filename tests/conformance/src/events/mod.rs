@@ -4,7 +4,8 @@
 //! planned by both; then the peer's simulation carries its plan out, or something fails on the way,
 //! and the next event meets what has come of it.
 //!
-//! Reading order: `cluster` (how it begins) → `status` (what a simulation leaves out) → `happen` (events) → here.
+//! Reading order: `cluster` (how it begins) → `status` (what a simulation leaves out) → `happen`
+//! (events) → here.
 
 mod cluster;
 mod edit;
@@ -27,7 +28,8 @@ pub(crate) struct Story {
     draw: Draw,
     clock: u64,
     doc: Document,
-    /// The status is as a real cluster writes it; else as the peer's simulation leaves it, which people try things on.
+    /// The status is as a real cluster writes it; else as the peer's simulation leaves it, which
+    /// people try things on.
     real: bool,
     /// Which cluster it is.
     pub(crate) cluster: &'static str,

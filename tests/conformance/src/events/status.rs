@@ -8,7 +8,8 @@ use super::edit::{child, named, pair, transient};
 use super::happen::role;
 use crate::draw::Draw;
 
-/// Times after `clock` are the time of the machine that the peer runs on: a story would be another each day.
+/// Times after `clock` are the time of the machine that the peer runs on:
+/// a story would be another each day.
 pub(super) fn date_back(doc: &mut Document, clock: u64) {
     let late = |value: Option<&str>| {
         value.and_then(|v| v.parse::<u64>().ok()).is_some_and(|at| at > clock)
@@ -26,7 +27,8 @@ pub(super) fn date_back(doc: &mut Document, clock: u64) {
     }
 }
 
-/// What agents tell where they have started something that can be promoted, and take back where they have stopped it.
+/// What agents tell where they have started something that can be promoted, and take back where
+/// they have stopped it.
 pub(super) fn promotion_scores(d: &mut Draw, doc: &mut Document) {
     let promotable: Vec<String> = named(doc, "primitive")
         .filter(|p| {

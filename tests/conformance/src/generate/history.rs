@@ -6,8 +6,8 @@ use super::shape::{Cluster, Node, Primitive, Resource, State, Variant};
 use crate::draw::Draw;
 
 const CONTROLLER: &str = "11111111-2222-3333-4444-555555555555";
-/// MD5 of the parameters: none, and none but the time-out of a recurring operation. What was run with
-/// others than are configured would be restarted.
+/// MD5 of the parameters: none, and none but the time-out of a recurring operation. What was run
+/// with others than are configured would be restarted.
 const NO_PARAMETERS: &str = "f2317cad3d54cec5d7d7aa7d0bf35cf8";
 const TIMEOUT_ONLY: &str = "4811cef7f7f94e3a35a70be7916cb2fd";
 const OTHER_PARAMETERS: &str = "0123456789abcdef0123456789abcdef";
@@ -316,7 +316,8 @@ struct Entry<'a> {
     failed: bool,
 }
 
-/// Exit status and `op-status` of operations that fail: by what the agent says, by time, by what ran it.
+/// Exit status and `op-status` of operations that fail: by what the agent says, by time,
+/// by what ran it.
 const FAILED: &[(u8, u8)] = &[
     (1, 0),
     (1, 4),

@@ -2,7 +2,8 @@
 //!
 //! Drawn first as a small model (nodes, resources, where each runs), then written as XML, so that a
 //! history agrees with itself: what runs was probed and started, what failed has its fail count.
-//! Each feature has its weight; most CIBs have few of them, so that a disagreement points somewhere.
+//! Each feature has its weight; most CIBs have few of them,
+//! so that a disagreement points somewhere.
 //!
 //! The peer is of an older feature set: option names and schema are those that both know
 //! (`stonith-*`, pacemaker-3.9).

@@ -121,8 +121,8 @@ fn vote(w: &mut World, i: usize, target: FenceTarget, device: bool, mutant: Opti
     }
 }
 
-/// What the real failover controller would decide, had it just begun to lead here and gathered every vote that
-/// was ever given: votes given stay given, so an older leader knows no more.
+/// What the real failover controller would decide, had it just begun to lead here and gathered
+/// every vote that was ever given: votes given stay given, so an older leader knows no more.
 pub fn failover_at(w: &World, i: usize) -> (FailoverController, Vec<Op>) {
     let m = &w.members[i];
     let registry = w.log.registry(m.applied);

@@ -1,4 +1,5 @@
-//! What may happen: every action that is possible in a state (`possible`), and what it does (`happen`).
+//! What may happen: every action that is possible in a state (`possible`),
+//! and what it does (`happen`).
 
 mod happen;
 mod possible;

@@ -59,8 +59,8 @@ pub fn possible(scope: &Scope, w: &World, mutant: Option<Mutant>, acts: &mut Vec
     acts.push(Act::Tick);
 }
 
-/// Whether the failover controller could decide anything here: votes of a majority, or a ticket that wants a
-/// holder. Only spares asking it in vain.
+/// Whether the failover controller could decide anything here: votes of a majority, or a ticket
+/// that wants a holder. Only spares asking it in vain.
 fn has_something_to_decide(w: &World, m: &Member, mutant: Option<Mutant>) -> bool {
     let registry = w.log.registry(m.applied);
     let one = is_active(Bug::OneVoteExpires);

@@ -2,8 +2,9 @@
 //!
 //! An election is one step: a member campaigns, and who hears it votes. An exchange is one: the
 //! leader's append reaches one follower, is durable there, and the answer comes back; what became
-//! final by it rides along. Each happens or does not, with whom it likes, at any moment. Messages on
-//! their way, half an exchange, and journals that lag are what the scopes of the ledger alone have.
+//! final by it rides along. Each happens or does not, with whom it likes, at any moment. Messages
+//! on their way, half an exchange, and journals that lag are what the scopes of the ledger alone
+//! have.
 
 use std::sync::Arc;
 

@@ -23,7 +23,8 @@ pub struct Mail {
 }
 
 /// Whether a message could still change anything: at the one that it is for, or, by the answer, at
-/// the one that it is from. A Raft term that is not durable may be forgotten: the durable one counts.
+/// the one that it is from. A Raft term that is not durable may be forgotten:
+/// the durable one counts.
 pub(super) fn is_useful(m: &Mail, from: &Node, to: &Node) -> bool {
     let (durable, mine) = (to.disk.hard.raft_term, to.ledger.raft_term());
     let teaches = from.ledger.raft_term() < mine;

@@ -8,7 +8,8 @@ use tierce_ticket::ledger::LedgerRole;
 use super::action::Act;
 use super::state::Cluster;
 
-/// One state in one line: role, Raft term, log with its Raft terms, commit index, records not durable.
+/// One state in one line: role, Raft term, log with its Raft terms, commit index,
+/// records not durable.
 pub fn picture(c: &Cluster) -> String {
     let mut s = String::new();
     for n in &c.nodes {

@@ -1,7 +1,7 @@
 //! What a program is on a machine of the rig: its first process, or the witness.
 //!
-//! The rig's own tool is both. Another program (the operator's command) can be both as well, so that
-//! its lab needs no second file: it asks [`act_as`] before it reads its command line.
+//! The rig's own tool is both. Another program (the operator's command) can be both as well, so
+//! that its lab needs no second file: it asks [`act_as`] before it reads its command line.
 
 pub(crate) mod answer;
 mod init;

@@ -1,12 +1,12 @@
 //! booth on the same machines behind the same switch: the peer that figures are compared with.
 //!
-//! The distribution's unmodified `boothd`, two sites and an arbitrator. Pacemaker is left out: booth
-//! hands its decision over by running `crm_ticket`, and here a small program stands in its place
-//! that keeps one file per ticket and stamps each write before and after. So what is measured is
-//! booth alone, at its best: no cluster manager slows it, and no resource has to start.
+//! The distribution's unmodified `boothd`, two sites and an arbitrator. Pacemaker is left out:
+//! booth hands its decision over by running `crm_ticket`, and here a small program stands in its
+//! place that keeps one file per ticket and stamps each write before and after. So what is measured
+//! is booth alone, at its best: no cluster manager slows it, and no resource has to start.
 //!
-//! Packages older than booth 1.2 hang on kernels from 6.9 on; a preload mends their netlink read and
-//! changes nothing else. Both helpers are compiled when a lab is made.
+//! Packages older than booth 1.2 hang on kernels from 6.9 on; a preload mends their netlink read
+//! and changes nothing else. Both helpers are compiled when a lab is made.
 
 mod client;
 mod forge;

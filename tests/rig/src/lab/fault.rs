@@ -1,10 +1,10 @@
 //! What can be broken in a lab, and how it is mended.
 //!
-//! A plain cable that is cut takes the carrier of both ends with it, as a pulled plug does; one with
-//! a switch in its middle dies silently. Power that goes takes a machine's processes, whatever it
-//! had told the kernel, and its cables. A machine that is frozen stays on the network: its kernel
-//! answers, its programs do not. They are stopped by SIGSTOP and not by the kernel's freezer, for
-//! what is frozen there cannot even be killed, and would outlive a lab whose owner is.
+//! A plain cable that is cut takes the carrier of both ends with it, as a pulled plug does; one
+//! with a switch in its middle dies silently. Power that goes takes a machine's processes, whatever
+//! it had told the kernel, and its cables. A machine that is frozen stays on the network: its
+//! kernel answers, its programs do not. They are stopped by SIGSTOP and not by the kernel's
+//! freezer, for what is frozen there cannot even be killed, and would outlive a lab whose owner is.
 
 use std::fmt::Write as _;
 use std::process::Command;

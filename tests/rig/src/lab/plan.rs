@@ -1,5 +1,5 @@
-//! What a checked topology comes to: an address for every interface, a number for every speaker, and
-//! the way from every node to every network.
+//! What a checked topology comes to: an address for every interface, a number for every speaker,
+//! and the way from every node to every network.
 //!
 //! The lab's own networks are routed by hand, the shortest way. What is tried here is the route of
 //! the service; it comes by BGP or OSPF, and nothing else moves.
@@ -180,8 +180,8 @@ impl Plan {
         { pairs }.find(|(a, b)| networks[*a].overlaps(networks[*b]))
     }
 
-    /// The way from a node to each network that it is not on: network and next hop. Those who do not
-    /// forward send everything else to their router.
+    /// The way from a node to each network that it is not on: network and next hop. Those who do
+    /// not forward send everything else to their router.
     pub fn routes(&self, from: usize) -> Vec<(String, Ipv4Addr)> {
         let start = &self.places[from];
         let mut known: BTreeSet<Address> =

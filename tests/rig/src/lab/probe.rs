@@ -1,9 +1,10 @@
 //! A client that asks the service address all the time, and what its answers add up to.
 //!
 //! Each answer says who gave it, under which term and when. *Loss* is the time from the last answer
-//! of the old holder to the first one of the new, as the client sees it. *Overlap* is counted packet
-//! by packet: answers that an old holder gave after a newer one had given its first. Both moments of
-//! that are the answerers' own, so a longer way or a busy client cannot make one up or hide one.
+//! of the old holder to the first one of the new, as the client sees it. *Overlap* is counted
+//! packet by packet: answers that an old holder gave after a newer one had given its first. Both
+//! moments of that are the answerers' own, so a longer way or a busy client cannot make one up or
+//! hide one.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -205,7 +206,8 @@ fn note(seen: &Mutex<VecDeque<Reply>>, came: Mono, answer: Answer) {
     seen.push_back(Reply { came, given: answer.at, site, term: answer.term });
 }
 
-/// Changes of the holder, in the order in which answers were given. A holder is new when its term is.
+/// Changes of the holder, in the order in which answers were given.
+/// A holder is new when its term is.
 pub fn handovers(replies: &[Reply]) -> Vec<Handover> {
     let mut sorted: Vec<&Reply> = replies.iter().collect();
     sorted.sort_by_key(|r| r.given);

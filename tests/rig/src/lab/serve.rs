@@ -1,8 +1,8 @@
 //! A lab that others command: one process owns the machines, the others ask it over a socket.
 //!
-//! The socket has an abstract name (`tierce-lab/NAME`), so that it goes with its owner, however that
-//! ends, and one name has one lab. A question is one line of JSON, and so is its answer. Only the
-//! owner's user and root are heard.
+//! The socket has an abstract name (`tierce-lab/NAME`), so that it goes with its owner, however
+//! that ends, and one name has one lab. A question is one line of JSON, and so is its answer. Only
+//! the owner's user and root are heard.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::linux::net::SocketAddrExt as _;

@@ -150,8 +150,8 @@ impl Switch {
         held(&self.board).tape.take().unwrap_or_default()
     }
 
-    /// Puts a packet on a machine's cable as if it came from where its header says. No rule applies:
-    /// whoever can do this sits on the machine's own network. Whether the machine took it.
+    /// Puts a packet on a machine's cable as if it came from where its header says. No rule
+    /// applies: whoever can do this sits on the machine's own network. Whether the machine took it.
     pub fn inject(&self, to: usize, packet: &[u8]) -> bool {
         (&self.cables[to]).write(packet).is_ok_and(|n| n == packet.len())
     }

@@ -9,8 +9,8 @@ use super::NAMES;
 use crate::clock::{Mono, mono_of_utc};
 use crate::files::{Lines, until};
 
-/// Grants to a site as they come: the moment at which that site's daemon has seen the decision to be
-/// the cluster's and tells its runner to begin.
+/// Grants to a site as they come: the moment at which that site's daemon has seen the decision to
+/// be the cluster's and tells its runner to begin.
 #[derive(Clone, Debug)]
 pub struct Grants {
     site: usize,

@@ -64,8 +64,8 @@ impl Alone {
     }
 }
 
-/// Member 1 of three, with entries 2 and 3 of Raft term 1 that member 2 sent; all else it hears from
-/// whoever tells the story.
+/// Member 1 of three, with entries 2 and 3 of Raft term 1 that member 2 sent; all else it hears
+/// from whoever tells the story.
 fn follower() -> Alone {
     let settings = LedgerSettings {
         me: MemberId(1),
@@ -111,8 +111,8 @@ fn leader() -> Alone {
     member
 }
 
-/// Ongaro 2014, figure 3.7: a majority has entry 3, which is of an older Raft term. Another leader might
-/// still overwrite it, until an entry of this Raft term is there, too.
+/// Ongaro 2014, figure 3.7: a majority has entry 3, which is of an older Raft term. Another leader
+/// might still overwrite it, until an entry of this Raft term is there, too.
 pub(super) fn older_raft_term() {
     let mut member = leader();
     member.matched(3);

@@ -128,8 +128,8 @@ fn vote_outlives() {
     }
 }
 
-/// The holder leads, writes new lease times and is cut off with them: the others, who decide something
-/// else, never hear of them. Nobody waits for them any more once it is back.
+/// The holder leads, writes new lease times and is cut off with them: the others, who decide
+/// something else, never hear of them. Nobody waits for them any more once it is back.
 fn never_final() {
     let mut seen = 0;
     for seed in 0..20 {
@@ -149,8 +149,8 @@ fn never_final() {
     assert!(seen > 3, "the holder leads in {seen} of 20 stories only");
 }
 
-/// A session is superseded, and the new one fenced. A voter of that restarts alone: it must not take
-/// the old session for open again, which it never voted on.
+/// A session is superseded, and the new one fenced. A voter of that restarts alone: it must not
+/// take the old session for open again, which it never voted on.
 fn registry_of_vote() {
     let mut w = World::with_ticket(23, 2, 1, Mode::Manual);
     let session = |w: &World, i: usize| {
@@ -180,8 +180,8 @@ fn registry_of_vote() {
     assert_ne!(session(&w, 2), Some(old), "the old session is open again\n{}", tail(&w.log));
 }
 
-/// The holder neither hears that its ticket is taken back nor that it is granted to the other site, and
-/// comes back. What it still believes must be contradicted by every voter that knows better.
+/// The holder neither hears that its ticket is taken back nor that it is granted to the other site,
+/// and comes back. What it still believes must be contradicted by every voter that knows better.
 fn taken_unseen() {
     for seed in 0..20 {
         let mut w = World::with_ticket(seed, 2, 1, Mode::Manual);
@@ -226,7 +226,8 @@ fn much_taken() {
     assert!(now != first && taken == 0, "{now} names {taken}\n{}", tail(&w.log));
 }
 
-/// A backup of a voter's store is put back into a machine that was off, and started again and again.
+/// A backup of a voter's store is put back into a machine that was off,
+/// and started again and again.
 fn older_copy() {
     let mut w = World::with_ticket(18, 2, 1, Mode::Auto);
     w.run_for(100);
@@ -298,8 +299,8 @@ fn lost_and_admitted(w: &mut World, mut meanwhile: impl FnMut(&mut World)) {
     assert!(identity(w).is_some_and(|new| new.1 > old.1), "{}", tail(&w.log));
 }
 
-/// The hello with which an admitted member tells that it is one gets lost: those who admitted it must
-/// know its store all the same.
+/// The hello with which an admitted member tells that it is one gets lost: those who admitted it
+/// must know its store all the same.
 fn admitted_copy() {
     let mut w = World::with_ticket(33, 2, 1, Mode::Auto);
     lost_and_admitted(&mut w, |w| {
@@ -338,8 +339,8 @@ fn late_words() {
     assert!(w.run_until(5_000, World::all_take_part), "{}", tail(&w.log));
 }
 
-/// A voter's hello is lost, and so is its answer to the other's: what it says then would be acted on and
-/// could not be held against an older copy of its store.
+/// A voter's hello is lost, and so is its answer to the other's: what it says then would be acted
+/// on and could not be held against an older copy of its store.
 fn hello_lost() {
     let mut w = World::with_ticket(34, 2, 1, Mode::Auto);
     w.crash(1);
@@ -488,7 +489,8 @@ fn back() {
     }
 }
 
-/// A site of many nodes goes on as the member on another node; the first one is alive, and does not know.
+/// A site of many nodes goes on as the member on another node; the first one is alive,
+/// and does not know.
 fn moved() {
     let mut w = World::with_ticket(1, 2, 1, Mode::Auto);
     let soon = w.clock(1).holder + ms(300);

@@ -39,8 +39,8 @@ pub(crate) struct Place {
 pub(crate) struct DueArgs {
     #[command(flatten)]
     place: Place,
-    /// Runs the one that has waited longest; for a timer (tierce-drill.timer). A ticket is moved only
-    /// if the file says `unattended = true`.
+    /// Runs the one that has waited longest; for a timer (tierce-drill.timer). A ticket is moved
+    /// only if the file says `unattended = true`.
     #[arg(long)]
     run: bool,
 }

@@ -25,8 +25,8 @@ use crate::table::{Cell, Paint, Table};
 /// Which report.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ReportArgs {
-    /// Name of a drill [default: the one that was run last]; or report.json, or the directory that it
-    /// is in.
+    /// Name of a drill [default: the one that was run last]; or report.json,
+    /// or the directory that it is in.
     #[arg(value_name = "NAME_OR_PLACE")]
     what: Option<PathBuf>,
     /// Folder below which reports are kept [default: /var/lib/tierce/drills].

@@ -2,8 +2,8 @@
 //!
 //! While a step runs, something else is looked for all the time: the service away for longer than
 //! it may be, the majority or a member lost, the ticket somewhere else, the service at two sites, a
-//! signal. What is found ends the drill and sends the ticket home (`rollback`). A move that was asked
-//! for is waited for in any case: nobody walks away from a command that may still be decided.
+//! signal. What is found ends the drill and sends the ticket home (`rollback`). A move that was
+//! asked for is waited for in any case: nobody walks away from a command that may still be decided.
 //!
 //! Invariant: the outcome is `Passed` only when every phase was as predicted, every check of the
 //! validation holds, the ticket is at home again, and there was evidence.

@@ -1,13 +1,13 @@
 //! booth.conf as booth reads it: its keys, its defaults, and its habits.
 //!
 //! - An unquoted value reaches to the end of the line, with a `#` in it, too.
-//! - A key of a ticket belongs to the ticket above it; `ticket = "__defaults__"` begins a section for
-//!   the tickets below it, which hands on only some of its keys.
+//! - A key of a ticket belongs to the ticket above it; `ticket = "__defaults__"` begins a section
+//!   for the tickets below it, which hands on only some of its keys.
 //! - Times are seconds, or have `ms` directly behind the number.
 //! - The port is the number that its value begins with.
 //!
-//! What booth refuses is refused here, with the line; so are characters that nobody sees, for booth takes them
-//! into names and programs. `site-agent/cli/tests/cli/moving.rs` asks the real one.
+//! What booth refuses is refused here, with the line; so are characters that nobody sees, for booth
+//! takes them into names and programs. `site-agent/cli/tests/cli/moving.rs` asks the real one.
 
 use std::time::Duration;
 
@@ -121,8 +121,8 @@ impl Ticket {
         self.expire + self.acquire_after + election
     }
 
-    /// The longest cut that moves nothing: it begins when a renewal is due, and the next try after it
-    /// is still in time.
+    /// The longest cut that moves nothing: it begins when a renewal is due, and the next try after
+    /// it is still in time.
     pub(in crate::import) fn longest_cut(&self) -> Duration {
         self.expire.saturating_sub(self.renewal()).saturating_sub(self.timeout)
     }

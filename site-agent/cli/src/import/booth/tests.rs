@@ -282,8 +282,8 @@ fn a_file_goes_to_booth_and_comes_back_the_same_with_every_profile() {
     }
 }
 
-/// Whatever somebody saved as booth.conf: an error with its line, or a sound file that comes back the
-/// same from booth's format.
+/// Whatever somebody saved as booth.conf: an error with its line, or a sound file that comes back
+/// the same from booth's format.
 #[test]
 fn any_text_is_an_error_or_a_file_that_goes_there_and_back() {
     let files = [FULL.as_bytes().to_vec()];

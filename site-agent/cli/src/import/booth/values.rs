@@ -39,7 +39,8 @@ pub(super) fn split(line: &str) -> Result<(&str, &str, Option<&str>), Fault> {
     Ok((key, value, Some(rest).filter(|rest| !rest.is_empty())))
 }
 
-/// Refuses what looks like a blank or a quote and is none: it comes from web pages and word processors.
+/// Refuses what looks like a blank or a quote and is none:
+/// it comes from web pages and word processors.
 pub(super) fn unseen(line: &str) -> Result<(), Fault> {
     let quotes = ['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}'];
     let hidden = |c: &char| {

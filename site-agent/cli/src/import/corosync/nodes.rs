@@ -84,8 +84,8 @@ impl Reader<'_> {
         self.names.iter().find(|(known, _)| known == address).map(|(_, name)| name.as_str())
     }
 
-    /// Pacemaker takes a name from the nodelist, else the first address if that is a name, else the one
-    /// that the machine has given itself: that is in no file.
+    /// Pacemaker takes a name from the nodelist, else the first address if that is a name, else the
+    /// one that the machine has given itself: that is in no file.
     fn name(&self, entries: &[&Entry]) -> Option<String> {
         let links = links(entries);
         let given = links.iter().find_map(|link| self.given(&link.value));

@@ -1,7 +1,7 @@
 //! Whether the whole service of a ticket runs.
 //!
-//! The service is every resource that cannot run without the ticket, unless it has `critical=false`.
-//! Of a clone, one instance is enough.
+//! The service is every resource that cannot run without the ticket, unless it has
+//! `critical=false`. Of a clone, one instance is enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,11 @@
-//! FRR: zebra, bgpd and, where asked for, ospfd. They start empty and are told their configuration by
-//! vtysh, as at boot: a daemon's own file ends at the first section that the daemon does not know.
+//! FRR: zebra, bgpd and, where asked for, ospfd. They start empty and are told their configuration
+//! by vtysh, as at boot: a daemon's own file ends at the first section that the daemon does not
+//! know.
 //!
 //! What differs from FRR's defaults, and why: MED is compared between all neighbours and a missing
 //! one counts as the worst, for the term is in it; no graceful restart, which keeps a dead site's
-//! route; OSPF's throttles are down, so that a change is heard at once (the default drops the second
-//! change of an LSA within a second and hears it again after five).
+//! route; OSPF's throttles are down, so that a change is heard at once (the default drops the
+//! second change of an LSA within a second and hears it again after five).
 
 use std::fmt::Write as _;
 

@@ -1,8 +1,8 @@
 //! The programs of a lab's nodes: their files, how they are started, and by what one sees that they
 //! are there.
 //!
-//! Everything generated is plain text in the lab's directory, one folder a node, so that an operator
-//! can read what a real router or name server would need.
+//! Everything generated is plain text in the lab's directory, one folder a node, so that an
+//! operator can read what a real router or name server would need.
 
 mod bird;
 mod frr;

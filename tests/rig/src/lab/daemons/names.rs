@@ -1,7 +1,8 @@
 //! Name servers: the lab's zone on BIND or Knot, and a resolver (unbound) that asks them.
 //!
-//! The first authority by name is the primary and takes updates from everybody in the lab; the others
-//! follow it by NOTIFY and transfer. Records live for a second, so that a client sees a move.
+//! The first authority by name is the primary and takes updates from everybody in the lab; the
+//! others follow it by NOTIFY and transfer. Records live for a second,
+//! so that a client sees a move.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddrV4};

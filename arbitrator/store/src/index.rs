@@ -171,7 +171,10 @@ impl Index {
             Some((State::Open, _)) => Expected::Used,
             _ => Expected::Anything,
         };
-        let trees = match open_sled(dir, expected)? {
+        // An error of the system, such as a lock that is still held, is no death.
+        let opened = open_sled(dir, expected)
+            .inspect_err(|_| drop(session.note(State::Opening(attempts - 1))));
+        let trees = match opened? {
             Ok(trees) => trees,
             Err(what) => {
                 set_aside = Some(put_aside(dir, &what)?);

@@ -211,6 +211,22 @@ fn an_index_on_which_the_process_died_twice_is_set_aside() {
 }
 
 #[test]
+fn an_index_that_was_locked_at_several_attempts_is_kept() {
+    let dir = disk_dir();
+    let opened = open(dir.path());
+    fill(&opened.index, "a");
+    opened.index.close().unwrap();
+    let lock = std::fs::File::open(dir.path().join("index/db")).unwrap();
+    lock.lock().unwrap();
+    for _ in 0..=limits::INDEX_OPEN_ATTEMPTS {
+        assert!(Index::open(dir.path()).is_err());
+    }
+    drop(lock);
+    let opened = open(dir.path());
+    assert!(opened.set_aside.is_none() && newest(&opened.index, "a", 1).len() == 1);
+}
+
+#[test]
 fn rows_and_names_over_their_bounds_are_refused() {
     let dir = disk_dir();
     let index = open(dir.path()).index;

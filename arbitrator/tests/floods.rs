@@ -99,14 +99,16 @@ async fn a_flooding_tenant_does_not_slow_the_answers_to_another() {
     let flooding = flood(&loud, daemon.listen, state.clone());
     eventually("the flood is on", async || state.sent.load(Ordering::Relaxed) > 5_000).await;
     let under_flood = probe.p99(600).await;
-    state.fills_the_line.store(true, Ordering::Relaxed);
-    let rounds = std::env::var("TIERCE_FLOOD_ROUNDS").map_or(300, |n| n.parse().unwrap());
+    // The long run needs two quiet cores for its 1 Gbit/s. Every run can afford a tenth of that.
+    let long = std::env::var("TIERCE_FLOOD_ROUNDS").ok().map(|n| n.parse().unwrap());
+    let (rounds, line, bound) = long.map_or((300, GBIT / 10, 200), |rounds| (rounds, GBIT, 20));
+    state.line_bytes_per_second.store(line, Ordering::Relaxed);
     let begun = Instant::now();
     let at_line_rate = probe.p99(rounds).await;
     let seconds = begun.elapsed().as_secs_f64();
     let rate = state.repeated_bytes.load(Ordering::Relaxed) as f64 * 8e-9 / seconds;
     eprintln!("p99 {at_line_rate:?} at {rate:.2} Gbit/s for {seconds:.0} s");
-    assert!(at_line_rate < Duration::from_millis(200), "{at_line_rate:?} (quiet: {quiet:?})");
+    assert!(at_line_rate < Duration::from_millis(bound), "{at_line_rate:?} (quiet: {quiet:?})");
     state.stop.store(true, Ordering::Relaxed);
     flooding.join().unwrap();
     let dropped = daemon.metric("tierce_link_datagrams_over_quota_total");
@@ -259,14 +261,14 @@ impl Probe {
 /// Members of another tenant.
 const LOUD: usize = 8;
 
-/// 1 Gbit/s.
-const LINE_BYTES_PER_SECOND: f64 = 125e6;
+/// 1 Gbit/s, in bytes per second.
+const GBIT: u64 = 125_000_000;
 
 #[derive(Default)]
 struct Flood {
     stop: AtomicBool,
-    /// QUIC's congestion control slows a sender down. This one then repeats its packets instead.
-    fills_the_line: AtomicBool,
+    /// QUIC's congestion control slows a sender down. This one repeats its packets at this rate.
+    line_bytes_per_second: AtomicU64,
     sent: AtomicU64,
     repeated_bytes: AtomicU64,
 }
@@ -323,11 +325,12 @@ fn flood(world: &World, to: SocketAddr, state: Arc<Flood>) -> std::thread::JoinH
             while !state.stop.load(Ordering::Relaxed) {
                 for (link, events, tap) in &mut links {
                     tap.pass_on();
-                    if state.fills_the_line.load(Ordering::Relaxed) {
+                    let line = state.line_bytes_per_second.load(Ordering::Relaxed);
+                    if line > 0 {
                         let seconds =
                             begun.get_or_insert_with(Instant::now).elapsed().as_secs_f64();
                         for _ in 0..64 {
-                            if (repeated as f64) < seconds * LINE_BYTES_PER_SECOND {
+                            if (repeated as f64) < seconds * line as f64 {
                                 repeated += tap.repeat();
                             }
                         }

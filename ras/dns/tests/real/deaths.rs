@@ -58,7 +58,10 @@ async fn pass(
         client.write_all(&answer).await?;
     }
     if let Some(tell) = tell.take() {
+        drop(client);
         let _ = tell.send(());
+        // No second attempt may reach the server before it is killed.
+        let _ = server.read_u8().await;
     }
     Ok(())
 }

@@ -124,14 +124,21 @@ pub(crate) fn lock(data: &Path) -> Result<Lock, StartError> {
     dir.recursive(true).mode(0o700);
     dir.create(data).map_err(StartError::io(format!("making {}", data.display())))?;
     let path = data.join("agent.lock");
-    let file =
+    let mut file =
         secret::lock_file(&path).map_err(StartError::io(format!("opening {}", path.display())))?;
-    Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| match errno {
-        Errno::EAGAIN => StartError::Locked(data.to_owned()),
-        other => {
-            StartError::Io { what: format!("locking {}", path.display()), source: other.into() }
+    // An agent that was killed just now holds the lock for some more milliseconds.
+    for _ in 0..50 {
+        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => return Ok(lock),
+            Err((back, Errno::EAGAIN)) => file = back,
+            Err((_, e)) => {
+                let what = format!("locking {}", path.display());
+                return Err(StartError::Io { what, source: e.into() });
+            }
         }
-    })
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    Err(StartError::Locked(data.to_owned()))
 }
 
 /// Waits until the disk has room for the next decisions; false when told to end meanwhile.

@@ -126,8 +126,9 @@ struct Agent {
     revocations_at: Instant,
     /// Fence devices of other sites.
     devices: Vec<power::Devices>,
-    /// What takes secrets out of reasons that other members read.
-    redactor: Redactor,
+    /// What takes secrets out of reasons that other members read. It knows every ticket's name, so
+    /// it is copied only when there is a reason to redact.
+    redactor: Arc<Redactor>,
     /// This agent's turn, at a site of many nodes.
     turn: Option<standby::Acting>,
 }
@@ -266,7 +267,7 @@ impl Agent {
             certificate_looked: None,
             revocations_at: Instant::now(),
             devices: Vec::new(),
-            redactor: redactor(&config),
+            redactor: Arc::new(redactor(&config)),
             turn: None,
         }
     }

@@ -1,5 +1,6 @@
 //! Orders of the holder to the runner, and the runner's results back to the member.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use tierce_ticket::holder::{Able, Holder, Order, StopReason};
@@ -168,7 +169,7 @@ impl Agent {
             RunnerEvent::Readiness(mut report) => {
                 let mut redactor = self.redactor.clone();
                 for why in report.tickets.iter_mut().filter_map(|(_, t)| t.blocked.as_mut()) {
-                    *why = redactor.text(why);
+                    *why = Arc::make_mut(&mut redactor).text(why);
                 }
                 self.shared.state().readiness = Some(report);
                 self.report_readiness();
@@ -196,7 +197,7 @@ impl Agent {
     /// What a resource agent has said, as other members may read it: a shared arbitrator is one of
     /// them, and programs repeat passwords in their errors.
     pub(super) fn for_others(&self, why: &str) -> String {
-        let mut redactor = self.redactor.clone();
+        let mut redactor = (*self.redactor).clone();
         for name in &self.shared.state().cluster_names {
             redactor.name(name);
         }

@@ -3,6 +3,7 @@
 //! Each round compares what is true with what the ledger has, and writes the difference. So a lost
 //! write, a restart or a new leader needs no special care.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
@@ -54,7 +55,7 @@ pub(super) async fn publish(shared: Arc<Shared>) {
             (config, secrets) = (scene.config.clone(), redactor(&scene.config));
         }
         shared.state().cluster_names.clone_from(&scene.local.runner.names);
-        let now = (applied, wanted(&scene, secrets.clone()));
+        let now = (applied, wanted(&scene, &secrets));
         if settled.as_ref() == Some(&now) {
             continue;
         }
@@ -83,10 +84,13 @@ fn forget_reached(shared: &Shared, scene: &Scene, looked: Instant) {
         .retain(|id, u| looked < u.started || fault(id).is_some_and(Fault::hides_service));
 }
 
-fn wanted(scene: &Scene, mut secrets: Redactor) -> Wanted {
-    for name in &scene.local.runner.names {
-        secrets.name(name);
-    }
+fn wanted(scene: &Scene, known: &Redactor) -> Wanted {
+    // The copy is large with many tickets, and a healthy site needs none.
+    let mut secrets = LazyCell::new(|| {
+        let mut secrets = known.clone();
+        scene.local.runner.names.iter().for_each(|name| secrets.name(name));
+        secrets
+    });
     let mut wanted = Wanted::default();
     for (name, fault) in &scene.local.faults {
         let fault = Fault { why: secrets.text(&fault.why), ..*fault };

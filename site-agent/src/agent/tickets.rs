@@ -129,7 +129,7 @@ impl Agent {
         if let Err(e) = new.keep() {
             tracing::warn!("the settings in use were not written: {e}");
         }
-        self.redactor = redactor(&new);
+        self.redactor = Arc::new(redactor(&new));
         self.shared.set_config(new);
         self.read_fences();
         self.differing.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clear();

@@ -1,6 +1,7 @@
 //! Alarms, copies of the flight recorder, and the results of starts.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use tierce_ticket::command::{AttributeScope, Outcome};
 use tierce_ticket::ids::{TicketId, TicketName};
@@ -75,7 +76,8 @@ impl Agent {
             let Ok(_place) = places.acquire_owned().await else { return };
             // A command that waits must not hear "it runs" before it hears "nobody finds it".
             let hidden = shared.fault(name.as_str()).await.filter(Fault::hides_service);
-            let hidden = hidden.map(|f| Fault { why: secrets.text(&f.why), ..f }.write());
+            let hidden = hidden
+                .map(|f| Fault { why: Arc::make_mut(&mut secrets).text(&f.why), ..f }.write());
             let hidden = hidden.and_then(|value| set_attribute(scope, FAULT, Some(value)));
             for command in hidden.into_iter().chain(result) {
                 for _ in 0..TELL_ATTEMPTS {

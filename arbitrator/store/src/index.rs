@@ -207,8 +207,21 @@ impl Index {
         let Index { dir, session, db, history, attributes, status, marks } = self;
         // sled writes its last bytes when the last handle goes.
         drop((history, attributes, status, marks, db));
+        wait_for_sled(&dir);
         let noted = checksum_of(&dir.join(SLED)).and_then(|sum| session.note(State::Closed(sum)));
         noted.map_err(|source| IndexError::Io { doing: "closing it", dir, source })
+    }
+}
+
+/// Waits a second at most until sled's threads have let go of its file. Until then they may still
+/// write, and the next opening would find it locked.
+fn wait_for_sled(dir: &Path) {
+    let Ok(file) = File::open(dir.join(SLED).join("db")) else { return };
+    for _ in 0..200 {
+        if file.try_lock().is_ok() {
+            return;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(5));
     }
 }
 

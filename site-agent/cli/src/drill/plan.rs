@@ -1,6 +1,6 @@
 //! `plan` (L0): what the loss of a site would do now. It asks and thinks; it touches nothing.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tierce_wire::control::{MemberView, StatusView, TicketView};
 
@@ -17,11 +17,7 @@ use crate::local;
 /// Does it.
 pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {
     let timeline = Timeline::new(Show::Aside);
-    let status = local::client(ctx).status(false)?;
-    if !status.quorate {
-        let (effect, inspect) = ("this site does not know who holds the tickets", "tierce status");
-        return Err(Failure::new(codes::NO_QUORUM, &status.summary, effect, inspect, &status.next));
-    }
+    let status = with_majority(ctx)?;
     let sites = sites(&status);
     for (word, name, known) in [
         ("site", &drill.site, &sites),
@@ -54,6 +50,31 @@ pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> 
     wrote(&report, way.report.as_deref())?;
     finish(ctx, &report, way.report.as_deref())?;
     Ok(if report.passed() { Exit::Ok } else { Exit::Unwell(codes::ERROR) })
+}
+
+/// The status of a site that has a majority. An agent that has just begun to act needs a moment
+/// to find the leader.
+fn with_majority(ctx: &Ctx) -> Result<StatusView, Failure> {
+    const PATIENCE: Duration = Duration::from_secs(5);
+    let begun = Instant::now();
+    loop {
+        let status = local::client(ctx).status(false)?;
+        if status.quorate {
+            return Ok(status);
+        }
+        if begun.elapsed() > PATIENCE {
+            let (effect, inspect) =
+                ("this site does not know who holds the tickets", "tierce status");
+            return Err(Failure::new(
+                codes::NO_QUORUM,
+                status.summary,
+                effect,
+                inspect,
+                status.next,
+            ));
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 fn sites(status: &StatusView) -> Vec<String> {

@@ -118,8 +118,8 @@ fn ocf_environment(
     }
 }
 
-/// Gives the action a session of its own, so that all its processes can be signalled at once,
-/// its tag, and its network namespace.
+/// Gives the action its tag, its network namespace and a session of its own. The session lets one
+/// signal reach all its processes.
 fn separate(command: &mut Command, settings: &Settings, tag: Option<Tag>) -> std::io::Result<()> {
     let netns = settings.enter_netns.as_ref().map(std::fs::File::open).transpose()?;
     // SAFETY: runs in the child between fork and exec; all calls are plain system calls that

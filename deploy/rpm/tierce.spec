@@ -31,16 +31,16 @@ systemd-sysusers tierce.conf
 systemd-tmpfiles --create tierce.conf
 systemctl daemon-reload || :
 # What is enabled starts with the machine once it has a configuration. An upgrade restarts nothing.
-if [ "$1" = 1 ]; then systemctl enable tierce-agent tierce-gate tierce-site tierce-arbitrator || :; fi
+if [ "$1" = 1 ]; then systemctl enable tierce-agent tierce-gate tierce-arbitrator || :; fi
 
 %preun
 # In this order: the agent gives its tickets up, and the guard ends only when it guards none.
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
 	# A drill that is under way takes its ticket home while there are agents.
 	systemctl stop tierce-drill.timer tierce-drill.service || exit 1
-	for service in tierce-agent tierce-site tierce-guard tierce-arbitrator; do systemctl stop $service || exit 1; done
+	for service in tierce-agent tierce-guard tierce-arbitrator; do systemctl stop $service || exit 1; done
 fi
-if [ "$1" = 0 ]; then systemctl disable tierce-agent tierce-gate tierce-site tierce-guard tierce-arbitrator tierce-drill.timer || :; fi
+if [ "$1" = 0 ]; then systemctl disable tierce-agent tierce-gate tierce-guard tierce-arbitrator tierce-drill.timer || :; fi
 
 %changelog
 * Tue Dec 22 2026 Tierce <tierce@localhost> - %{version}-1

@@ -8,7 +8,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::agent;
 use crate::config::{Config, ConfigError};
-#[cfg(target_env = "gnu")]
+use crate::node_process::NodeProcess;
 use crate::runner;
 
 /// Exit codes, as everywhere in Tierce.
@@ -105,6 +105,16 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
             return fail(&format!("no runtime: {e}"), "the agent was not started", "ulimit -n");
         }
     };
+    if let Some(old) = config.old_node_file(&path) {
+        let old = old.display();
+        tracing::warn!("{old} is still read; to move it into one file: tierce config check {old}");
+    }
+    let node = match NodeProcess::supervise(&config, &path) {
+        Ok(node) => node,
+        Err(e) => {
+            return fail(&format!("no thread: {e}"), "the agent was not started", "ulimit -u");
+        }
+    };
     let after = match runtime.block_on(agent::run(config, path, stop_command())) {
         Ok(after) => after,
         Err(e) => {
@@ -114,6 +124,10 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
     };
     // Blocking work that still waits for a disk does not keep the process.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));
+    // After a failure the node keeps its resources, and the next agent adopts it.
+    if let Some(node) = node.filter(|_| after == agent::After::Exit(ExitCode::SUCCESS)) {
+        node.stop();
+    }
     match after {
         agent::After::Exit(code) => code,
         agent::After::Again => begin_anew(),

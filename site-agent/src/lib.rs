@@ -8,8 +8,8 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`config`] | the file: read, checked, its digest |
-//! | [`cib`] | the CIB on disk |
 //! | `cli` | the command line of the daemon |
+//! | `node_process` | starts and watches the node process of a site with many nodes |
 //! | `agent` | the main loop between member and runner |
 //! | [`runner`] | everything that happens on this node because of orders |
 //! | [`routes`] | what announces the routes of tickets: own speakers, or a daemon that runs already |
@@ -17,14 +17,13 @@
 //! | `control` | the control socket |
 //! | `history` | decisions, kept for questions |
 //! | `health` | what is wrong at this site, in the form in which the other sites read it |
-//! | `told` | how a site tells the others that what was granted runs |
+//! | `start_report` | how a site tells the others that what was granted runs |
 //! | `metrics` | Prometheus and health |
 //! | [`report`] | what this machine can tell of what happened |
 //! | `limits` | every bound |
 
 mod abilities;
 mod agent;
-pub mod cib;
 mod cli;
 pub mod config;
 mod control;
@@ -34,6 +33,7 @@ mod heap;
 mod history;
 pub mod limits;
 mod metrics;
+mod node_process;
 pub mod report;
 pub mod routes;
 pub mod runner;

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tierce_agent::cib::{Rule, Store};
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
+use tierce_site::store::{Rule, Store};
 
 const FOLDER: &str = "TIERCE_CIB_KILL_FOLDER";
 const KILLS: u64 = 40;

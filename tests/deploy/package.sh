@@ -58,7 +58,9 @@ test_install() {
 	files >/mnt/before
 	inside dpkg -i /tmp/tierce.deb >/mnt/said 2>&1 || fail "dpkg -i: $(cat /mnt/said)"
 	if running; then fail "something runs without a configuration"; fi
-	inside tierce config check /usr/share/doc/tierce/examples/agent.toml >/mnt/said 2>&1 || fail "agent.toml: $(cat /mnt/said)"
+	for example in /usr/share/doc/tierce/examples/{agent,nodes}.toml; do
+		inside tierce config check "$example" >/mnt/said 2>&1 || fail "$example: $(cat /mnt/said)"
+	done
 	[ "$(inside stat -c %U:%a /var/lib/tierce-arbitrator)" = tierce:700 ] || fail "the arbitrator's folder is not its own"
 }
 
@@ -113,16 +115,7 @@ configure() {
 	inside tierce pki issue --ca /etc/tierce/ca --role site --name london --dir /tmp/london/pki
 	sed -e 's/^site = .*/site = "london"/' -e 's/^data = .*/data = "\/tmp\/london"/' -e '/^control/d' \
 		-e '/^listen/s/9930/9932/' "$ROOT/etc/tierce/agent.toml" >"$ROOT/tmp/london.toml"
-	cp "$ROOT/usr/bin/tierce" "$ROOT/tmp/tierce"
-	(umask 077 && head -c 32 /dev/urandom >"$ROOT/etc/tierce/site.key")
-	mkdir "$ROOT/tmp/site"
-	cat >"$ROOT/etc/tierce/site.toml" <<-END
-		node = "n1"
-		folder = "/tmp/site"
-		control = "/run/tierce/site.sock"
-		keys = ["/etc/tierce/site.key"]
-		nodes = [{ name = "n1", id = 1, addresses = ["127.0.0.1:5411"] }]
-	END
+	cp "$ROOT"/usr/bin/tierce-{agent,guard} "$ROOT/tmp"
 }
 
 # Exit codes of one daemon's life, as the LSB has them.
@@ -142,15 +135,13 @@ life() {
 
 test_services() {
 	local shell service codes wanted
-	for service in agent site; do
-		inside "/etc/init.d/tierce-$service" start >/dev/null 2>&1 && fail "tierce-$service starts without a file" || codes=$?
-		[ "$codes" = 6 ] || fail "tierce-$service without a file: $codes, not 6"
-	done
+	inside /etc/init.d/tierce-agent start >/dev/null 2>&1 && codes=0 || codes=$?
+	[ "$codes" = 6 ] || fail "tierce-agent without a file: $codes, not 6"
 	configure >/mnt/said 2>&1 || fail "configuring: $(cat /mnt/said)"
 	for shell in "${SHELLS[@]}"; do
 		# Once without what Debian has for init scripts.
 		if [ "$shell" = bash ]; then mv "$ROOT/lib/lsb" "$ROOT/lib/lsb~"; fi
-		for service in tierce-arbitrator tierce-guard tierce-site tierce-agent; do
+		for service in tierce-arbitrator tierce-guard tierce-agent; do
 			(
 				wanted="3 0 0 0 0 0 0 1 0 0 3 7 2 "
 				if [ "$service" = tierce-guard ]; then wanted="3 0 0 0 3 0 0 1 0 0 3 0 2 "; fi
@@ -185,7 +176,7 @@ term() { inside tierce tickets show web -o json | grep -o '"term": *[0-9]*' | he
 
 test_upgrade() {
 	local before
-	inside /tmp/tierce agent run --config /tmp/london.toml >/mnt/london 2>&1 &
+	inside /tmp/tierce-agent run --config /tmp/london.toml >/mnt/london 2>&1 &
 	inside /etc/init.d/tierce-arbitrator start >/dev/null
 	inside /etc/init.d/tierce-agent start >/dev/null
 	# All members have to meet first.

@@ -1,21 +1,22 @@
 #!/usr/bin/env bash
-# The tutorial, the README and the tour, as somebody follows them: each block runs on the machine that
-# it is for, in the order of the page, and must succeed. A machine is a network, processes and files of
-# its own above this system's files. What a block prints is what the reader pastes into the next one.
+# Follows pages as a reader does. Each block runs on its machines, in the order of the page, and
+# must succeed. A machine has its own network, processes and files above this system's files.
 # Needs root, nginx, curl, and what a lab needs.
 #
-#   tests/deploy/pages.sh PACKAGE.deb [PAGE..]
+#   tests/deploy/pages.sh PACKAGE.deb PAGE..
 #
-# A block names its machine in its first line ("# at paris") or in a comment above it ("<!-- at paris -->");
-# "home" is where this test runs, and "home/paris" the node paris of the lab there. "<!-- tests/run PART -->" says who runs it instead.
+# The table of the first page lists the machines: name, address, and perhaps the address of a BMC.
+# A block names its machines in its first line ("# at paris, third") or in a comment above it
+# ("<!-- at paris -->"). "home" is where this test runs, and "home/paris" is a node of the lab there.
+# "<!-- tests/run PART -->" names the part of the tests that runs the block instead.
+# With TIERCE_SHOW=1, the output of each block is shown.
+# INVITATION stands for the invitation that an earlier block has printed for that machine.
 set -euo pipefail
 
-MACHINES=(paris london third desk)
 WITHIN=${TIERCE_WITHIN:-60} # seconds for a block
 
 if [ -z "${TIERCE_TUTORIAL:-}" ]; then
 	pages=("${@:2}")
-	[ "$#" -gt 1 ] || pages=(docs/tutorial.md README.md docs/tour.md)
 	exec unshare --mount --pid --net --fork --kill-child --mount-proc env TIERCE_TUTORIAL=1 \
 		"$0" "$(realpath "$1")" "$(realpath "$(dirname "$0")/reader.sh")" "${pages[@]/#/$PWD/}"
 fi
@@ -29,7 +30,7 @@ mount -t tmpfs none /run/netns
 ip link add lan type bridge
 ip link set lan up
 
-make_machine() { # make_machine NAME NUMBER
+make_machine() { # make_machine NAME ADDRESS
 	local root=$lab/$1/root
 	mkdir -p "$root" "$lab/$1/new" "$lab/$1/work"
 	mount -t overlay overlay -o "lowerdir=/,upperdir=$lab/$1/new,workdir=$lab/$1/work" "$root"
@@ -39,7 +40,7 @@ make_machine() { # make_machine NAME NUMBER
 	ip netns add "$1"
 	ip link add "to-$1" type veth peer name eth0 netns "$1"
 	ip link set "to-$1" master lan up
-	ip -n "$1" address add "10.0.0.$2/24" dev eth0
+	ip -n "$1" address add "$2/24" dev eth0
 	ip -n "$1" link set eth0 up
 	ip -n "$1" link set lo up
 	ip -n "$1" route add default via 10.0.0.254
@@ -54,6 +55,7 @@ make_machine() { # make_machine NAME NUMBER
 		sh -c 'hostname "$1"; mount -t proc none /proc; mount -t sysfs none /sys; echo $$ >/run/first; while sleep 1; do :; done' sh "$1" &
 	until [ -s "$root/run/first" ]; do sleep 0.05; done
 	echo $! >"$lab/$1/pid"
+	disown # a BMC may kill it
 }
 
 on() { # on NAME WORD..: runs it there
@@ -68,21 +70,30 @@ on() { # on NAME WORD..: runs it there
 		env -i --chdir=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 "${@:2}"
 }
 
-number=0
 mkdir -p $lab/home/root
-for machine in "${MACHINES[@]}"; do
-	make_machine "$machine" $((number += 1))
+# The tour has a machine of its own, which belongs to no cluster of the tutorial.
+while read -r -u 3 machine address bmc; do
+	make_machine "$machine" "$address"
 	on "$machine" dpkg -i /tmp/tierce.deb >"$lab/said" 2>&1 || {
 		cat "$lab/said"
 		exit 1
 	}
-done
+	case $bmc in 10.*)
+		ip address add "$bmc/24" dev lan
+		"${reader%/*}/bmc.sh" "$lab/$machine" "$bmc" &
+		;;
+	esac
+done 3< <(
+	awk -F' *[|] *' '$3 ~ /^10[.]/ { print $2, $3, $4 }' "$1"
+	if grep -q 'at desk' "$@"; then echo desk 10.0.0.4; fi
+)
 
 # A machine, or a node of its lab.
 at() { # at PLACE FILE..: runs the files there as one
 	local inside=()
 	case $1 in */*) inside=(tierce lab exec "${1#*/}") ;; esac
-	on "${1%%/*}" "${inside[@]}" sh -eu -c "$(cat "${@:2}")" sh "$1"
+	# A block that waits for the service must not wait for ever.
+	on "${1%%/*}" timeout $((WITHIN * 3)) "${inside[@]}" sh -eu -c "$(cat "${@:2}")" sh "$1"
 }
 
 # Blocks as files, numbered; the machine in the first line.
@@ -90,30 +101,38 @@ awk -v lab=$lab '/^<!-- .* -->$/ { above = substr($0, 6, length($0) - 9) }
 	/^```sh$/ { inside = 1; file = sprintf("%s/block-%02d", lab, ++count); if (above) print "# reader " above > file; next }
 	/^```$/ { inside = 0; above = "" } inside { print > file }' "$@"
 
-: >$lab/pasted
-for block in "$lab"/block-*; do
-	machine=$(sed -En '1s/^# (reader )?at //p' "$block")
-	files=("$block")
-	if grep -q '^# reader' "$block"; then files=("$reader" "$block"); fi
-	title=$(sed -n 2p "$block" | cut -c 1-60)
-	if grep -q '^# reader tests/run' "$block"; then
-		printf 'pages: %s runs %s\n' "$(sed -n '1s/^# reader //p' "$block")" "$title"
-		continue
-	fi
+# run_block MACHINE BLOCK
+run_block() {
+	local machine=$1 block=$2 files=("$lab/typed") begun=$SECONDS invitation
 	if ! [ -d "$lab/${machine%%/*}/root" ]; then
 		echo "FAILED: a block names no machine: $(head -2 "$block")"
 		exit 1
 	fi
-	begun=$SECONDS
-	# Members that have just been started need a moment to meet: whoever reads tries again, too.
-	until at "$machine" "${files[@]}" <$lab/pasted >$lab/said 2>$lab/errors; do
+	if grep -q '^# reader' "$block"; then files=("$reader" "$lab/typed"); fi
+	invitation=$(sed -n "/^# at ${machine%%/*}\$/{n;s/^tierce join //p;}" $lab/printed)
+	sed "s/INVITATION/$invitation/" "$block" >$lab/typed
+	# Members that have just been started need a moment to meet. A reader tries again, too.
+	until at "$machine" "${files[@]}" </dev/null >$lab/said 2>$lab/errors; do
 		if [ $((SECONDS - begun)) -ge "$WITHIN" ]; then
 			echo "FAILED: at $machine, $(cat "$block")"
 			tail -n 30 $lab/said $lab/errors "$lab"/*/root/var/log/tierce-*.log
 			exit 1
 		fi
+		[ -z "${TIERCE_SHOW:-}" ] || cat $lab/errors
 		sleep 1
 	done
-	mv $lab/said $lab/pasted
+	cat $lab/said >>$lab/printed
+	[ -z "${TIERCE_SHOW:-}" ] || cat $lab/errors $lab/said
 	printf 'pages: %-11s %s (%d s)\n' "$machine" "$title" $((SECONDS - begun))
+}
+
+: >$lab/printed
+for block in "$lab"/block-*; do
+	title=$(sed -n 2p "$block" | cut -c 1-60)
+	if grep -q '^# reader tests/run' "$block"; then
+		printf 'pages: %s runs %s\n' "$(sed -n '1s/^# reader //p' "$block")" "$title"
+		continue
+	fi
+	machines=$(sed -En '1s/^# (reader )?at //p' "$block" | tr -d ,)
+	for machine in ${machines:-none}; do run_block "$machine" "$block"; done
 done

@@ -5,9 +5,9 @@
 tierce() {
 	case "$*" in
 	top) echo q | script --quiet --return --command 'tierce top' /dev/null ;;
-	web) timeout --preserve-status --signal INT 2 tierce web ;;
+	"top --web") timeout --preserve-status --signal INT 2 tierce top --web ;;
 	"cib diff "*) command tierce "$@" || [ $? = 1 ] ;;                  # they differ
-	"resource try "*) command tierce "$@" || [ $? = 1 ] ;;              # it does not run
+	"cluster try "*) command tierce "$@" || [ $? = 1 ] ;;              # it does not run
 	"drill run switch-over"*) command tierce "$@" --allowance 5000 ;; # all machines share two processors
 	*) command tierce "$@" ;;
 	esac
@@ -88,18 +88,16 @@ has_configurations() {
 }
 
 is_node() {
-	(umask 077 && head -c 32 /dev/urandom >/etc/tierce/site.key)
-	cat >/etc/tierce/site.toml <<-END
+	cat >/etc/tierce/agent.toml <<-END
+		tenant = "own"
+		site = "own"
 		node = "n1"
-		folder = "/var/lib/tierce-site"
-		control = "/run/tierce/site.sock"
-		keys = ["/etc/tierce/site.key"]
-		nodes = [{ name = "n1", id = 1, addresses = ["10.0.0.4:5411"] }]
+		[[member]]
+		name = "own"
+		role = "site"
+		nodes = [{ name = "n1", id = 1, addresses = ["10.0.0.4"] }]
 	END
-	mkdir -p /var/lib/tierce-site
-	echo TIERCE_LAST_RESORT=kill >/etc/default/tierce-guard
-	service tierce-guard start
-	service tierce-site start
+	tierce init
 }
 
 {
@@ -108,7 +106,7 @@ is_node() {
 	desk)
 		export CIB_file="$PWD/cib.xml"
 		[ -e cib.xml ] || has_configurations
-		[ -e /etc/tierce/site.toml ] || is_node
+		[ -e /etc/tierce/agent.toml ] || is_node
 		;;
 	esac
 } >&2

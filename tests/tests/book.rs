@@ -40,6 +40,31 @@ fn every_page_is_in_the_book_and_every_link_leads_somewhere() {
     }
 }
 
+/// The commands and the lines of configuration that a reader types until the first failover.
+/// tests/deploy/pages.sh types the same blocks.
+fn effort(page: &str) -> (usize, usize) {
+    let page = read(&docs().join(page)).replace("\\\n", "");
+    let (first, _) = page.split_once("That was your first failover").expect("the sentence");
+    let (mut commands, mut configuration) = (0, 0);
+    for block in first.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()) {
+        let (machines, typed) = block.split_once('\n').expect("a block names its machines");
+        let (typed, file) = typed.split_once("<<'END'\n").unwrap_or((typed, ""));
+        commands +=
+            machines.split(',').count() * (typed.lines().count() + typed.matches("&&").count());
+        configuration += file.lines().count().saturating_sub(1);
+    }
+    (commands, configuration)
+}
+
+#[test]
+fn the_way_to_the_first_failover_is_short() {
+    for (page, most) in [("tutorial.md", (8, 20)), ("tutorial-nodes.md", (15, 40))] {
+        let (commands, lines) = effort(page);
+        let fits = (1..=most.0).contains(&commands) && (1..=most.1).contains(&lines);
+        assert!(fits, "{page}: {commands} commands and {lines} lines; the most are {most:?}");
+    }
+}
+
 /// A struct that a file is read into.
 struct Table {
     about: String,
@@ -145,26 +170,12 @@ fn describe(out: &mut String, tables: &BTreeMap<String, Table>, of: &str, path: 
 #[test]
 fn the_page_of_files_has_every_key() {
     let root = docs().join("..");
-    let mut page = "# Files\n\nMade from the code; `tierce config check` reads a file and changes nothing. What is not **needed** may be left \
-                    out.\nA key that is not here is refused, with its line.\n"
+    let mut page = "# The file /etc/tierce/agent.toml\n\n\
+        This page is generated from the code. You may leave out every key that is not **needed**.\n\
+        `tierce config check` checks a file, and refuses a key that is not listed here.\n\
+        All sites must have the same tenant, timing, members and ticket policies.\n"
         .to_owned();
-    for (file, about, source, of) in [
-        (
-            "/etc/tierce/agent.toml",
-            "A site. All sites have the same tenant, timing, members, and tickets with their policies.",
-            "site-agent/src/config/types.rs",
-            "Config",
-        ),
-        (
-            "/etc/tierce/site.toml",
-            "A node of a site of many nodes. All nodes have the same list of nodes.",
-            "site-agent/site/src/settings.rs",
-            "File",
-        ),
-    ] {
-        let _ = writeln!(page, "\n## {file}\n\n{about}");
-        describe(&mut page, &tables(&read(&root.join(source))), of, "");
-    }
+    describe(&mut page, &tables(&read(&root.join("site-agent/src/config/types.rs"))), "Config", "");
     let place = docs().join("files.md");
     if std::env::var_os("TIERCE_WRITE").is_some() {
         return std::fs::write(&place, page).expect("docs/files.md");

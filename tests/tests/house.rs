@@ -116,7 +116,6 @@ const TABLE: &[(&str, &str, &[&str])] = &[
             "tierce-scheduler",
             "tierce-executor",
             "tierce-fencing",
-            "tierce-guard",
             "tierce-gate",
             "tierce-dns",
             "tierce-bgp",

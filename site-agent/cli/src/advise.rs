@@ -1,4 +1,4 @@
-//! `tierce advise`: lease times from what the network does, instead of from the belly.
+//! `tierce config advise`: lease times that fit the measured network.
 //!
 //! A lease time that is too short moves a service because of a pause; one that is too long leaves
 //! it down. Both bounds follow from the slowest round trip that still counts as working.
@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use serde_json::{Value, json};
 use tierce_agent::config::explain_timing;
 use tierce_ticket::timing::{Profile, Timing, show};
@@ -23,13 +23,6 @@ const JITTERS: u32 = 4;
 /// Nobody measures more than this between sites on one planet.
 const MAX_MS: u64 = 60_000;
 
-/// What can be advised.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum AdviseCommand {
-    /// Which profile fits, from the measured round trip to the slowest needed voter.
-    Lease(LeaseArgs),
-}
-
 /// What was measured.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct LeaseArgs {
@@ -42,8 +35,7 @@ pub(crate) struct LeaseArgs {
 }
 
 /// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: &AdviseCommand) -> Result<Exit, Failure> {
-    let AdviseCommand::Lease(args) = command;
+pub(crate) fn run(ctx: &Ctx, args: &LeaseArgs) -> Result<Exit, Failure> {
     let needed = needed(args);
     let rows: Vec<(Profile, Result<Timing, String>)> =
         Profile::ALL.into_iter().map(|p| (p, fit(p, needed))).collect();

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use tierce_console::args::Globals;
-use tierce_console::lab::{DemoArgs, LabCommand};
+use tierce_console::lab::DemoArgs;
 
 use crate::{
-    advise, attributes, cib, cluster, config, dns, doctor, drill, membership, pki, plan, report,
-    resource, route, sites, status, tickets, top, trace, web,
+    cib, cluster, config, dns, doctor, drill, nodes, pki, plan, report, route, setup, sites,
+    status, tickets, top, trace, web,
 };
 
 /// Moves services between sites, one holder at a time.
@@ -31,108 +31,82 @@ pub(crate) struct Cli {
 /// What the command can do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// How it is, why, and what to do next.
+    /// Shows whether the services run, why not, and what to type next.
     Status(status::StatusArgs),
-    /// Is this site set up as it should be? Looks at what would only show on a bad day.
+    /// Checks what would only fail on a bad day: disk, network, certificates, fence devices.
     Doctor(doctor::DoctorArgs),
-    /// The same all the time, on the whole terminal: tickets, sites, who held what, decisions.
-    Top(top::TopArgs),
-    /// The same as a page for browsers, which shows everything and changes nothing.
-    Web(web::WebArgs),
-    /// Tickets: who may run what.
-    #[command(subcommand, alias = "ticket")]
-    Tickets(tickets::TicketsCommand),
-    /// Sites and other members.
-    #[command(subcommand, alias = "site")]
-    Sites(sites::SitesCommand),
-    /// The nodes of a site: who is in its ring, who is not and why.
-    Membership(membership::MembershipArgs),
-    /// The nodes of this site and what runs on them, looked at and changed.
+    /// Shows tickets, sites and decisions live, in the terminal or as a web page.
+    Top {
+        #[command(flatten)]
+        screen: top::TopArgs,
+        #[command(flatten)]
+        page: web::WebArgs,
+    },
+    /// Sets up the first machine of a cluster, and invites the others.
+    Init(setup::InitArgs),
+    /// Makes an invitation for a site, an arbitrator or a node.
+    Invite(setup::InviteArgs),
+    /// Sets up this machine from an invitation: file, keys, certificate and start.
+    Join(setup::JoinArgs),
+    /// Lists the tickets, and grants, moves or revokes them.
+    #[command(alias = "ticket")]
+    Tickets(tickets::TicketsArgs),
+    /// Lists the sites and arbitrators, and changes who is a member.
+    #[command(alias = "site")]
+    Sites(sites::SitesArgs),
+    /// Lists the nodes of this site, and puts them on standby or fences them.
+    Nodes(nodes::NodesArgs),
+    /// Shows what runs on the nodes of this site, and changes it.
     Cluster(cluster::ClusterArgs),
-    /// Resource agents: tried by hand, as a cluster would call them.
-    #[command(subcommand)]
-    Resource(resource::ResourceCommand),
-    /// An operator's word on lost sites.
-    #[command(subcommand)]
-    Fence(sites::FenceCommand),
-    /// Attributes that tickets may require.
-    #[command(subcommand, alias = "attribute")]
-    Attributes(attributes::AttributesCommand),
-    /// The site's file.
+    /// Checks, shows, reloads or imports agent.toml.
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Configurations in Pacemaker's format: shown, compared, checked, stored.
+    /// Shows, compares or checks a configuration in Pacemaker's format (a CIB).
     #[command(subcommand)]
     Cib(cib::CibCommand),
-    /// What a cluster would do with this CIB now: every step, and why.
+    /// Shows what the nodes would do, now or after a failure, and why. It changes nothing.
     Plan(plan::PlanArgs),
-    /// What a cluster would do after events, and what would be then.
-    Simulate(plan::SimulateArgs),
-    /// What a cluster would do, from its CIB, with the options of Pacemaker's `crm_simulate`.
-    #[command(disable_help_flag = true)]
-    CrmSimulate(Rest),
-    /// Certificates: the tenant's authority, invitations, members' certificates.
-    #[command(subcommand)]
-    Pki(pki::PkiCommand),
-    /// Names that follow tickets: who holds them, and whether a switch can write them.
-    #[command(subcommand)]
-    Dns(dns::DnsCommand),
-    /// Routes that follow tickets: whom they reach, and whether a switch would bring them out.
-    #[command(subcommand)]
-    Route(route::RouteCommand),
-    /// Flight recordings of all members, in the order of cause and effect.
-    #[command(subcommand)]
-    Trace(trace::TraceCommand),
-    /// What all members can tell of what happened, in one file: recordings, logs, configurations,
-    /// without secrets.
+    /// Lists the certificates, and renews or revokes them.
+    Pki(pki::PkiArgs),
+    /// Shows which site holds each DNS name, or tests the name servers.
+    Dns(dns::DnsArgs),
+    /// Shows which routers have each route, or tests the routers.
+    Route(route::RouteArgs),
+    /// Shows the flight recordings of members, in the order of cause and effect.
+    Trace(trace::TraceArgs),
+    /// Collects recordings, logs and configurations of all members in one file, without secrets.
     Report(report::ReportArgs),
-    /// Advice on sizes.
-    #[command(subcommand)]
-    Advise(advise::AdviseCommand),
+    /// Lists the drills, and runs them: a drill rehearses a failover and judges it.
+    Drill(drill::DrillArgs),
     /// Runs a cluster on this machine, breaks it in eight ways, and shows that it held.
     Demo(DemoArgs),
-    /// Drills: failover tried on purpose, judged, and taken back.
-    #[command(subcommand)]
-    Drill(drill::DrillCommand),
-    /// A network of real routers, name servers and sites on this machine, to break it and look.
-    #[command(subcommand)]
-    Lab(LabCommand),
+    /// Starts tierce-lab: a network of real routers, name servers and sites on this machine.
+    #[command(disable_help_flag = true)]
+    Lab(Rest),
+    /// Takes the options of Pacemaker's `crm_simulate`.
+    #[command(hide = true, disable_help_flag = true)]
+    CrmSimulate(Rest),
     /// Prints the completion of a shell.
+    #[command(hide = true)]
     Completion {
         /// Which shell.
         shell: clap_complete::Shell,
     },
     /// Prints the manual page, or writes all of them.
+    #[command(hide = true)]
     Man {
         /// Write one page per command into this folder.
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },
-    /// Acts as tierce-agent, the node daemon of a site.
-    #[command(disable_help_flag = true)]
-    Agent(Rest),
-    /// Acts as tierce-arbitrator, the third site's daemon.
-    #[command(disable_help_flag = true)]
-    Arbitrator(Rest),
-    /// Acts as tierce-guard, the node's own dead man.
-    #[command(disable_help_flag = true)]
-    Guard(Rest),
 }
 
-/// Words for a daemon.
+/// Words for another program.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Rest {
     /// Its own arguments; --help shows them.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENTS")]
     pub(crate) args: Vec<OsString>,
-}
-
-/// `NAME=VALUE`.
-pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err("write NAME=VALUE".to_owned()),
-    }
 }
 
 #[cfg(test)]
@@ -161,7 +135,7 @@ mod tests {
         "tierce report --to /tmp/report.tar.gz",
         "tierce cluster status",
         "tierce cluster push cib.xml --dry-run",
-        "tierce cluster standby n1 --node-socket /run/tierce/site.sock",
+        "tierce cluster standby n1",
         "tierce tickets set web",
         "tierce tickets show web",
         "tierce tickets plan web --to rome",
@@ -216,6 +190,16 @@ mod tests {
         }
     }
 
+    #[test]
+    fn every_old_command_leads_to_one_that_exists() {
+        use clap::error::ErrorKind::{InvalidSubcommand, UnknownArgument};
+        for (old, new) in crate::renamed::RENAMED {
+            let read = Cli::try_parse_from(["tierce"].into_iter().chain(new.split(' ')));
+            let unknown = |e: clap::Error| matches!(e.kind(), InvalidSubcommand | UnknownArgument);
+            assert!(!read.is_err_and(unknown), "{old}: {new}");
+        }
+    }
+
     /// Commands in a page's code blocks, each with its words.
     fn shown(page: &str) -> Vec<Vec<String>> {
         let mut blocks = String::new();
@@ -247,8 +231,13 @@ mod tests {
         let mut read = 0;
         for page in pages {
             for words in shown(&std::fs::read_to_string(&page).unwrap()) {
-                let daemons = crate::daemons::commands().into_iter();
-                let mut programs = daemons.chain([Cli::command()]);
+                let others = crate::shell::other_programs().into_iter();
+                let mut programs = others.chain([Cli::command()]);
+                // `tierce lab` hands its words on.
+                let mut words = words;
+                if words.starts_with(&["tierce", "lab"].map(str::to_owned)) {
+                    words[0] += "-lab";
+                }
                 let Some(program) = programs.find(|p| p.get_name() == words[0]) else { continue };
                 if let Err(e) = program.try_get_matches_from(&words) {
                     panic!("{}: {words:?}: {e}", page.display());
@@ -310,7 +299,7 @@ mod tests {
         for (line, command) in [
             ("tierce config import booth --profile fast", "tierce config import booth"),
             ("tierce ticket move web --to rome --timeout 5", "tierce tickets move"),
-            ("tierce pki issue --ca ca --role boss", "tierce pki issue"),
+            ("tierce invite rome --ca ca --role boss", "tierce invite"),
         ] {
             let f = usage(line);
             assert_eq!(f.view.inspect, format!("{command} --help"));
@@ -320,7 +309,7 @@ mod tests {
 
     #[test]
     fn a_line_without_a_command_is_usage() {
-        let f = usage("tierce tickets");
+        let f = usage("tierce config");
         assert_eq!(f.view.code, crate::codes::USAGE);
         assert!(!f.view.error.is_empty(), "{f:?}");
     }

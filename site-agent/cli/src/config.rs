@@ -3,16 +3,17 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tierce_agent::config::{
-    Config, ConfigError, Finding, Level, check, check_keys, explain_timing,
+    Config, ConfigError, Finding, Level, check, check_keys, explain_timing, node_keys,
 };
 use tierce_site::settings::File as NodeFile;
 use tierce_wire::control::Ask;
 
 use crate::Ctx;
+use crate::advise;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::plain;
@@ -25,22 +26,37 @@ use crate::tickets::change;
 /// Commands on the file.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Checks an agent.toml or site.toml: each finding with its line, and the lease inequalities.
+    /// Checks the file, and shows the longest takeover. Each finding has its line.
     Check(File),
-    /// Shows what a file comes to.
-    Show(File),
-    /// Prints the digest over what must be equal at all sites.
-    Digest(File),
-    /// Compares a file with the running daemon, and the members among each other.
-    Diff(File),
-    /// Lets the daemon read its file again.
+    /// Shows the file with its defaults, its digest, or its form for booth.
+    Show(ShowArgs),
+    /// Makes the agent and the node of this machine read the file again.
     Reload,
-    /// Makes the file from another program's, and says what became of each key.
-    #[command(subcommand)]
+    /// Translates the file of another program, and says what became of each key.
+    #[command(subcommand, flatten_help = true, disable_help_subcommand = true)]
     Import(import::ImportCommand),
-    /// Writes the file of another program.
-    #[command(subcommand)]
-    Export(import::ExportCommand),
+    /// Recommends lease times for the round trip that you have measured.
+    Advise(advise::LeaseArgs),
+}
+
+/// How the file is shown.
+#[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("form").args(["digest", "diff", "booth"])))]
+pub(crate) struct ShowArgs {
+    #[command(flatten)]
+    file: File,
+    /// Only the digest of the settings that must be equal at all sites.
+    #[arg(long)]
+    digest: bool,
+    /// Compare that digest with the running agent and the other sites.
+    #[arg(long)]
+    diff: bool,
+    /// As a booth.conf, for the way back.
+    #[arg(long)]
+    booth: bool,
+    /// Write the booth.conf into this new file.
+    #[arg(long, value_name = "PATH", requires = "booth")]
+    to: Option<PathBuf>,
 }
 
 /// Which file.
@@ -64,12 +80,15 @@ impl File {
 pub(crate) fn run(ctx: &Ctx, command: ConfigCommand) -> Result<Exit, Failure> {
     match command {
         ConfigCommand::Check(file) => check_file(ctx, &file.path()),
-        ConfigCommand::Show(file) => show(ctx, &file.path()),
-        ConfigCommand::Digest(file) => digest(ctx, &file.path()),
-        ConfigCommand::Diff(file) => diff(ctx, &file.path()),
+        ConfigCommand::Show(args) if args.digest => digest(ctx, &args.file.path()),
+        ConfigCommand::Show(args) if args.diff => diff(ctx, &args.file.path()),
+        ConfigCommand::Show(args) if args.booth => {
+            import::export(ctx, &load(&args.file.path())?, args.to.as_deref())
+        }
+        ConfigCommand::Show(args) => show(ctx, &args.file.path()),
         ConfigCommand::Reload => change(ctx, &local::client(ctx), Ask::Reload, Duration::ZERO),
         ConfigCommand::Import(command) => import::import(ctx, &command),
-        ConfigCommand::Export(command) => import::export(ctx, &command),
+        ConfigCommand::Advise(args) => advise::run(ctx, &args),
     }
 }
 
@@ -77,7 +96,11 @@ pub(crate) fn load(path: &Path) -> Result<Config, Failure> {
     Config::load(path).map_err(|e| refused(path, &e))
 }
 
-/// A file of Tierce's own nodes (site.toml), by the keys that no agent's file has.
+const OLD_FILE: &str = "\
+This second file of an earlier release is still read. To have one file, put these keys into
+agent.toml in place of its [cluster] and [guard]. Then restart tierce-agent and delete this file.";
+
+/// The node's file of an earlier release (site.toml), by the keys that no agent's file has.
 fn is_of_a_node(path: &Path) -> bool {
     let table =
         std::fs::read_to_string(path).ok().and_then(|text| text.parse::<toml::Table>().ok());
@@ -99,9 +122,10 @@ fn check_node(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
         let line = format!("{path}: sound, for tierce-site-node on {}, one of {nodes}", file.node);
         ctx.out.line(&plain(&line))?;
         for key in absent {
-            let next = "copy it from another node, or make the first with tierce cluster keygen";
+            let next = "copy it from another node, or make the first: tierce pki rotate --ring-key";
             ctx.out.line(&plain(&format!("warning: {} is missing: {next}", key.display())))?;
         }
+        ctx.out.text(&format!("\n{OLD_FILE}\n\n{}", node_keys(&file)))?;
     }
     Ok(Exit::Ok)
 }
@@ -327,7 +351,7 @@ fn value_of<'a>(line: &'a str, key: &str) -> Option<&'a str> {
 // ----- show, digest, diff --------------------------------------------------------------------
 
 fn show(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
-    let config = load(path)?;
+    let config = load(path)?.as_written();
     if ctx.out.is_json() {
         ctx.out.json(&config)?;
         return Ok(Exit::Ok);

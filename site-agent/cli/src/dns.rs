@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use serde_json::{Value, json};
 use tierce_agent::config::{Config, DnsConfig};
 use tierce_dns::{DnsError, Finding, Served, Settings, Severity, client_bound, look, preflight};
@@ -24,18 +24,12 @@ use crate::limits::NAME_SERVERS;
 use crate::local::usual_config;
 use crate::table::{Cell, Paint, Table};
 
-/// Commands on names.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum DnsCommand {
-    /// Tries all that a switch needs of the name servers, the write included; changes nothing.
-    Test(Which),
-    /// Who holds each name, and what every authority serves.
-    Show(Which),
-}
-
 /// Which names: those of the agent's file, or one that is described in full.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Which {
+pub(crate) struct DnsArgs {
+    /// Try all that a switch-over needs of the name servers, including a write. Changes nothing.
+    #[arg(long)]
+    test: bool,
     /// The ticket [default: all that have a name].
     #[arg(conflicts_with = "server")]
     ticket: Option<String>,
@@ -66,27 +60,24 @@ pub(crate) struct Named {
 }
 
 /// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: &DnsCommand) -> Result<Exit, Failure> {
-    let (DnsCommand::Test(which) | DnsCommand::Show(which)) = command;
-    let names = which.names()?;
+pub(crate) fn run(ctx: &Ctx, args: &DnsArgs) -> Result<Exit, Failure> {
+    let names = args.names()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| {
         let what = format!("the system gives no timers or sockets: {e}");
         Failure::new(codes::ERROR, what, "nothing was asked", "ulimit -n", "free some and repeat")
     })?;
     let patience = ctx.globals.timeout.unwrap_or(NAME_SERVERS);
-    match command {
-        DnsCommand::Test(_) => test(ctx, &names, |settings| {
+    if args.test {
+        return test(ctx, &names, |settings| {
             runtime.block_on(preflight(settings, Instant::now() + patience))
-        }),
-        DnsCommand::Show(_) => {
-            let seen = names.iter().map(|n| runtime.block_on(everywhere(&n.settings, patience)));
-            show(ctx, &names, &seen.collect::<Vec<_>>())
-        }
+        });
     }
+    let seen = names.iter().map(|n| runtime.block_on(everywhere(&n.settings, patience)));
+    show(ctx, &names, &seen.collect::<Vec<_>>())
 }
 
-impl Which {
+impl DnsArgs {
     fn names(&self) -> Result<Vec<Named>, Failure> {
         if let (Some(server), Some(zone), Some(name)) = (self.server, &self.zone, &self.name) {
             let dns = DnsConfig {

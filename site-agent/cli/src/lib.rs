@@ -13,24 +13,20 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `args` | the words of the command line |
-//! | `local` | the agent of this machine |
-//! | `status`, `tickets`, `sites`, `attributes` | what a daemon is asked |
-//! | `import` | files of booth and Pacemaker as ours, and the way back |
-//! | `config`, `pki`, `trace`, `advise`, `cib` | what works without a daemon |
-//! | `plan`, `simulate` | what a cluster would do: in words, and as `crm_simulate` |
-//! | `dns` | who holds a name, and whether a switch can write it |
-//! | `doctor` | what would only show on a bad day |
-//! | `cluster` | the nodes of a site and what runs on them |
-//! | `membership` | who is in a site's ring, and who is not |
-//! | `report` | what all members can tell of what happened |
-//! | `route` | whom a route reaches, and whether a switch would bring it out |
-//! | `daemons` | this program as one of the daemons |
-//! | `drill` | what the demo shows, with the cluster and the tickets that are there |
-//! | `lab` | demo and lab, which are a program of their own |
-//! | `board` | what the cluster is like, for those who watch it |
-//! | `top`, `web` | the board on a terminal and as a page |
-//! | `shell` | completions and man pages |
+//! | `args`, `renamed` | the words of the command line, and those of earlier releases |
+//! | `local`, `node` | the agent and the node process of this machine |
+//! | `setup` | `init`, `invite` and `join`: from empty machines to a cluster |
+//! | `status`, `doctor`, `tickets`, `sites` | what the agent is asked |
+//! | `nodes`, `cluster`, `resource` | the nodes of a site, and what runs on them |
+//! | `config`, `import`, `advise` | agent.toml, and the files of booth and corosync |
+//! | `cib`, `plan`, `simulate` | CIBs, and what the scheduler would do with them |
+//! | `pki` | the authority and certificates |
+//! | `dns`, `route` | names and routes that follow tickets |
+//! | `trace`, `report` | what has happened |
+//! | `drill` | rehearsals of a failover |
+//! | `board`, `top`, `web` | one model of the cluster, drawn in a terminal or as a page |
+//! | `programs` | the daemons and `tierce-lab`, which are programs of their own |
+//! | `shell` | completions, manual pages and docs/commands.md |
 //! | `approve` | questions before a change |
 //! | `limits` | every bound |
 //!
@@ -43,26 +39,27 @@
 mod advise;
 mod approve;
 mod args;
-mod attributes;
 mod board;
 mod cib;
 mod cluster;
 mod config;
-mod daemons;
 mod dns;
 mod doctor;
 mod drill;
 mod import;
-mod lab;
 mod limits;
 mod local;
 mod local_time;
-mod membership;
+mod node;
+mod nodes;
 mod pki;
 mod plan;
+mod programs;
+mod renamed;
 mod report;
 mod resource;
 mod route;
+mod setup;
 mod shell;
 mod simulate;
 mod sites;
@@ -73,7 +70,11 @@ mod trace;
 mod web;
 
 use std::ffi::OsString;
+use std::io::IsTerminal as _;
+use std::path::Path;
 use std::process::ExitCode;
+
+use clap::CommandFactory as _;
 
 // Under these names in all modules: they are what `tierce-lab` uses, too.
 pub(crate) use tierce_console::{Ctx, client, codes, evidence, failure, format, out, table};
@@ -85,16 +86,27 @@ use crate::out::Format;
 
 /// Reads a command line (its first word is the program's name) and does what it says.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args: Vec<OsString> = args.into_iter().collect();
-    if let Some(code) = daemons::act_as(&args) {
-        return code;
+    let mut args: Vec<OsString> = args.into_iter().collect();
+    if args.first().is_some_and(|name| Path::new(name).ends_with("crm_simulate")) {
+        args.insert(1, "crm-simulate".into());
+    }
+    let words = args.get(1..).unwrap_or_default();
+    if let Some(failure) = outside(words) {
+        return out::Out::new(Format::Table).fail(&failure);
+    }
+    if let Some((present, (old, new))) = renamed::present(words) {
+        // A script has nobody to read it.
+        if std::io::stderr().is_terminal() {
+            eprintln!("note: `tierce {old}` is now `tierce {new}`");
+        }
+        args.splice(1.., present);
     }
     let cli: Cli = match tierce_console::parse(&args) {
         Ok(cli) => cli,
         Err(code) => return code,
     };
     let ctx = Ctx::new(cli.globals);
-    let is_report = matches!(cli.command, Command::Drill(drill::DrillCommand::Report { .. }));
+    let is_report = matches!(&cli.command, Command::Drill(args) if args.is_report());
     if matches!(ctx.out.format(), Format::Junit | Format::Html) && !is_report {
         return ctx.out.fail(&Failure::new(
             codes::USAGE,
@@ -110,36 +122,48 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
+/// Handles first words that name a daemon or a command that is gone.
+fn outside(words: &[OsString]) -> Option<Failure> {
+    match (words.first()?.to_str()?, words.get(1).and_then(|word| word.to_str())) {
+        (daemon @ ("agent" | "arbitrator" | "guard"), _) => {
+            Some(programs::exec(&format!("tierce-{daemon}"), &words[1..]))
+        }
+        ("cib", Some("push")) => Some(Failure::new(
+            codes::USAGE,
+            "this command is gone: it wrote to a folder that no node reads",
+            "nothing was done",
+            "tierce cluster push --help",
+            "tierce cluster push FILE gives the configuration to the running site",
+        )),
+        _ => None,
+    }
+}
+
 fn dispatch(ctx: &Ctx, command: Command, args: &[OsString]) -> Result<Exit, Failure> {
     match command {
         Command::Status(args) => status::run(ctx, &args),
         Command::Doctor(args) => doctor::run(ctx, &args),
-        Command::Top(args) => top::run(ctx, &args),
-        Command::Web(args) => web::run(ctx, &args),
-        Command::Tickets(command) => tickets::run(ctx, command),
-        Command::Sites(command) => sites::run(ctx, command),
-        Command::Membership(args) => membership::run(ctx, &args),
+        Command::Top { screen, page } if page.web => web::run(ctx, &page, &screen.board),
+        Command::Top { screen, .. } => top::run(ctx, &screen),
+        Command::Init(args) => setup::init(ctx, &args),
+        Command::Invite(args) => setup::invite(ctx, &args),
+        Command::Join(args) => setup::join(ctx, &args),
+        Command::Tickets(args) => tickets::run(ctx, args),
+        Command::Sites(args) => sites::run(ctx, args),
+        Command::Nodes(args) => nodes::run(ctx, &args),
         Command::Cluster(args) => cluster::run(ctx, &args),
-        Command::Resource(command) => resource::run(ctx, &command),
-        Command::Fence(command) => sites::fence(ctx, command),
-        Command::Attributes(command) => attributes::run(ctx, command),
         Command::Config(command) => config::run(ctx, command),
         Command::Cib(command) => cib::run(ctx, command),
-        Command::Plan(args) => plan::plan(ctx, &args),
-        Command::Simulate(args) => plan::simulate(ctx, &args),
-        Command::CrmSimulate(rest) => simulate::run(ctx, rest.args),
-        Command::Pki(command) => pki::run(ctx, command),
-        Command::Dns(command) => dns::run(ctx, &command),
-        Command::Route(command) => route::run(ctx, &command),
-        Command::Trace(command) => trace::run(ctx, command),
+        Command::Plan(args) => plan::run(ctx, &args),
+        Command::Pki(args) => pki::run(ctx, args),
+        Command::Dns(args) => dns::run(ctx, &args),
+        Command::Route(args) => route::run(ctx, &args),
+        Command::Trace(args) => trace::run(ctx, args),
         Command::Report(args) => report::run(ctx, &args),
-        Command::Advise(command) => advise::run(ctx, &command),
-        Command::Drill(command) => drill::run(ctx, command),
-        Command::Demo(_) | Command::Lab(_) => Err(lab::instead(args)),
-        Command::Completion { shell } => shell::completion(ctx, shell),
-        Command::Man { dir } => shell::man(ctx, dir.as_deref()),
-        Command::Agent(rest) => Ok(Exit::Daemon(daemons::agent(rest.args))),
-        Command::Arbitrator(rest) => Ok(Exit::Daemon(daemons::arbitrator(rest.args))),
-        Command::Guard(rest) => Ok(Exit::Daemon(daemons::guard(rest.args))),
+        Command::Drill(args) => drill::run(ctx, args),
+        Command::Demo(_) | Command::Lab(_) => Err(programs::exec(programs::LAB, &args[1..])),
+        Command::CrmSimulate(rest) => simulate::run(ctx, rest.args),
+        Command::Completion { shell } => shell::completion(ctx, Cli::command(), shell),
+        Command::Man { dir } => shell::man(ctx, Cli::command(), dir.as_deref()),
     }
 }

@@ -30,3 +30,7 @@ pub(crate) const REPORT_RECORDS: usize = 20_000;
 
 /// Longest line of a recording for `trace replay`: a state of the largest size, as JSON.
 pub(crate) const MAX_EVENT_BYTES: u64 = 64 << 20;
+/// How long `tierce join` waits for the authority, after it has used its invitation up.
+pub(crate) const JOIN_PATIENCE: Duration = Duration::from_secs(30);
+/// The pause between its tries.
+pub(crate) const JOIN_AGAIN: Duration = Duration::from_secs(1);

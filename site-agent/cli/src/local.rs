@@ -2,12 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use tierce_agent::config::{Cluster, Config};
+use tierce_agent::config::Config;
 use tierce_console::client::{CONFIG_VARIABLE, Client, DEFAULT_SOCKET};
 
 use crate::Ctx;
-use crate::codes;
-use crate::failure::Failure;
 
 /// The file of an agent that a package has installed.
 pub(crate) const DEFAULT_CONFIG: &str = "/etc/tierce/agent.toml";
@@ -20,21 +18,6 @@ pub(crate) fn client(ctx: &Ctx) -> Client {
 /// The agent's file where none is named. On the machines of a lab the variable is set.
 pub(crate) fn usual_config() -> PathBuf {
     std::env::var_os(CONFIG_VARIABLE).map_or_else(|| DEFAULT_CONFIG.into(), PathBuf::from)
-}
-
-/// Refuses to ask one of Tierce's own nodes where Pacemaker runs them; `instead` is its command.
-pub(crate) fn has_own_nodes(node_socket: &Path, instead: &str) -> Result<(), Failure> {
-    let cluster = || Config::load(&usual_config()).ok()?.cluster();
-    if node_socket.exists() || !matches!(cluster(), Some(Cluster::Pacemaker { .. })) {
-        return Ok(());
-    }
-    Err(Failure::new(
-        codes::NO_SUCH,
-        "this command is for Tierce's own nodes, and Pacemaker runs the nodes of this site",
-        "nothing was done",
-        "crm_mon -1, or pcs status",
-        instead,
-    ))
 }
 
 fn usual_socket() -> PathBuf {

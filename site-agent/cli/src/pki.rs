@@ -4,94 +4,60 @@
 //! piped to where it is used. Everything that an operator should know besides is on stderr.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, IsTerminal as _, Read as _};
+use std::fs::{DirBuilder, File};
+use std::io::Read as _;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value, json};
 use tierce_agent::config::Config;
-use tierce_link::join::{self, JoinStringError};
+use tierce_link::join;
 use tierce_link::limits::MAX_ADDRESSES;
 use tierce_link::pki::{InviteState, IssuedInfo, KEY_FILE, MemberDir, Revoke, Serial};
 use tierce_link::{
-    Ca, CertInfo, IdentityError, JoinError, JoinRefusal, JoinString, Name, PkiError, Role, Tenant,
+    Ca, CertInfo, IdentityError, JoinError, JoinRefusal, Name, PkiError, Role, Tenant,
 };
 use tierce_store::secret;
+use tierce_wire::control::Ask;
 
 use crate::Ctx;
 use crate::approve;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::{moment, span, utc};
-use crate::limits::{CERTIFICATE_WARN, INVITE_TTL, MAX_INVITE_TTL, MAX_TYPED_BYTES};
-use crate::local::usual_config;
+use crate::format::{moment, utc};
+use crate::limits::CERTIFICATE_WARN;
+use crate::local::{self, usual_config};
+use crate::node::done;
 use crate::table::{Cell, Paint, Table};
-use tierce_console::args::duration;
+use crate::tickets::small;
 
-/// Commands on certificates.
+/// What is done with certificates.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PkiArgs {
+    #[command(subcommand)]
+    command: Option<PkiCommand>,
+    /// List the certificates and invitations of this authority [default: the one of agent.toml].
+    #[arg(long, value_name = "DIR", conflicts_with = "dir")]
+    ca: Option<PathBuf>,
+    /// Show the certificate in this member's folder.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum PkiCommand {
-    /// Makes the certificate authority of a tenant.
-    Init {
-        /// Name of the tenant.
-        #[arg(long, value_name = "NAME")]
-        tenant: String,
-        /// A new folder for the authority.
-        #[arg(long, value_name = "DIR")]
-        dir: PathBuf,
-    },
-    /// Makes a member's folder with key and certificate, where the authority is.
-    Issue {
-        #[command(flatten)]
-        who: Who,
-        /// The member's folder.
-        #[arg(long, value_name = "DIR")]
-        dir: PathBuf,
-        /// Also if the folder has a key: it is replaced.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Makes a join string: it works once, until it expires.
-    Invite {
-        #[command(flatten)]
-        who: Who,
-        /// Where a member that serves joins listens; several are tried in order.
-        #[arg(long = "address", value_name = "HOST:PORT", required = true, value_delimiter = ',')]
-        addresses: Vec<String>,
-        /// How long it is good [default: 24h].
-        #[arg(long, value_name = "DURATION", value_parser = duration)]
-        ttl: Option<Duration>,
-    },
-    /// Joins a tenant with a join string: makes a key here and fetches its certificate.
-    Join {
-        /// The join string, or - to read it from stdin, where no process list shows it.
-        string: String,
-        /// The member's folder.
-        #[arg(long, value_name = "DIR")]
-        dir: PathBuf,
-    },
-    /// Gives a member a new key and certificate, in place.
+enum PkiCommand {
+    /// Replaces this member's key and certificate, the authority, or the key of the ring.
     ///
-    /// Without an option it takes the folders that agent.toml names.
+    /// Without an option it renews the certificate of this machine.
     Rotate(RotateArgs),
-    /// Certificates and invitations of an authority, or a member's own certificate.
-    ///
-    /// Without an option it takes the folder that agent.toml names: `ca`, otherwise `pki`.
-    List {
-        /// The authority's folder.
-        #[arg(long, value_name = "DIR", conflicts_with = "dir")]
-        ca: Option<PathBuf>,
-        /// A member's folder.
-        #[arg(long, value_name = "DIR")]
-        dir: Option<PathBuf>,
-    },
-    /// Takes certificates back.
+    /// Revokes certificates.
     #[command(group(ArgGroup::new("what").required(true).args(["serial", "name"])))]
     Revoke {
-        /// The authority's folder.
+        /// The authority's folder [default: the one of agent.toml].
         #[arg(long, value_name = "DIR")]
-        ca: PathBuf,
+        ca: Option<PathBuf>,
         /// The one with this serial number.
         #[arg(long, value_name = "HEX")]
         serial: Option<String>,
@@ -101,23 +67,15 @@ pub(crate) enum PkiCommand {
     },
 }
 
-/// For whom.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Who {
-    /// The authority's folder.
-    #[arg(long, value_name = "DIR")]
-    ca: PathBuf,
-    /// What the member may do: site or arbitrator.
-    #[arg(long, value_name = "ROLE")]
-    role: Role,
-    /// The member's name.
-    #[arg(long, value_name = "NAME")]
-    name: String,
-}
-
 /// With the authority at hand, or over the network.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct RotateArgs {
+#[derive(Clone, Debug, Default, Args)]
+struct RotateArgs {
+    /// Make a new authority at this site, and move all members to it.
+    #[arg(long, conflicts_with_all = ["ring_key", "ca", "dir", "addresses"])]
+    authority: bool,
+    /// Make a new key for the ring in this file. Whoever has it is root on all nodes.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["ca", "dir", "addresses"])]
+    ring_key: Option<PathBuf>,
     /// The authority's folder.
     #[arg(long, value_name = "DIR", requires = "member_dir")]
     ca: Option<PathBuf>,
@@ -133,32 +91,72 @@ pub(crate) struct RotateArgs {
 }
 
 /// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: PkiCommand) -> Result<Exit, Failure> {
-    match command {
-        PkiCommand::Init { tenant, dir } => init(ctx, &tenant, &dir),
-        PkiCommand::Issue { who, dir, force } => {
-            let name = name(&who.name)?;
-            if !force && dir.join(KEY_FILE).exists() {
-                return Err(occupied(&dir));
-            }
-            let info = open(&who.ca)?.issue_to(who.role, &name, &dir).map_err(|e| pki(&e))?;
-            certificate(ctx, &info, &dir, "made")
-        }
-        PkiCommand::Invite { who, addresses, ttl } => {
-            invite(ctx, &who, &addresses, ttl.unwrap_or(INVITE_TTL))
-        }
-        PkiCommand::Join { string, dir } => join_tenant(ctx, &string, &dir),
-        PkiCommand::Rotate(args) => rotate(ctx, &args),
-        PkiCommand::List { ca: Some(ca), .. } => list(ctx, &ca),
-        PkiCommand::List { dir: Some(dir), .. } => own(ctx, &dir),
-        PkiCommand::List { .. } => {
-            let config = of_this_site("list")?;
+pub(crate) fn run(ctx: &Ctx, args: PkiArgs) -> Result<Exit, Failure> {
+    match (args.command, args.ca, args.dir) {
+        (None, Some(ca), _) => list(ctx, &ca),
+        (None, _, Some(dir)) => own(ctx, &dir),
+        (None, ..) => {
+            let config = of_this_site("")?;
             config.ca.as_ref().map_or_else(|| own(ctx, &config.pki_dir()), |ca| list(ctx, ca))
         }
-        PkiCommand::Revoke { ca, serial, name: member } => {
+        (Some(PkiCommand::Rotate(RotateArgs { authority: true, .. })), None, None) => {
+            let what = "All certificates and invitations of the old authority stop working. Go on?";
+            small(ctx, &local::client(ctx), what, Ask::NewAuthority)
+        }
+        (Some(PkiCommand::Rotate(RotateArgs { ring_key: Some(file), .. })), None, None) => {
+            make_ring_key(&file)?;
+            let next = "copy it to every node with scp -p, and add it to `keys` in [cluster]";
+            done(ctx, &format!("{} has a new key, which is not in use yet; {next}", file.display()))
+        }
+        (Some(PkiCommand::Rotate(args)), None, None) => rotate(ctx, &args),
+        (Some(PkiCommand::Revoke { ca, serial, name: member }), None, None) => {
+            let ca = match ca {
+                Some(ca) => ca,
+                None => of_this_site(" revoke")?.ca.ok_or_else(|| {
+                    let next = "type it on the machine that has it, or name its folder with --ca";
+                    let what = "this machine has no authority";
+                    Failure::new(codes::NOT_NOW, what, "nothing was revoked", "tierce pki", next)
+                })?,
+            };
             revoke(ctx, &ca, serial.as_deref(), member.as_deref())
         }
+        (Some(_), ..) => Err(Failure::misplaced("tierce pki", "a folder")),
     }
+}
+
+/// Makes a key for a site's ring, in a new file that others may not read.
+pub(crate) fn make_ring_key(to: &Path) -> Result<(), Failure> {
+    let mut key = [0; 32];
+    let made = File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut key));
+    let folder = |folder| DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    let made = made.and_then(|()| to.parent().map_or(Ok(()), folder));
+    made.and_then(|()| secret::make(to, &key)).map_err(|e| {
+        let exists = e.kind() == std::io::ErrorKind::AlreadyExists;
+        Failure::new(
+            if exists { codes::NOT_NOW } else { codes::ERROR },
+            format!("no key was made in {}: {e}", to.display()),
+            "nothing was changed",
+            format!("ls -l {}", to.display()),
+            "name a new file in a folder that you may write",
+        )
+    })
+}
+
+/// Makes a member's folder with key and certificate.
+pub(crate) fn issue(
+    ctx: &Ctx,
+    ca: &Path,
+    role: Role,
+    member: &str,
+    dir: &Path,
+    force: bool,
+) -> Result<Exit, Failure> {
+    let name = name(member)?;
+    if !force && dir.join(KEY_FILE).exists() {
+        return Err(occupied(dir));
+    }
+    let info = open(ca)?.issue_to(role, &name, dir).map_err(|e| failed(&e))?;
+    certificate(ctx, &info, dir, "made")
 }
 
 /// The agent's file, where the command names no folder.
@@ -169,7 +167,7 @@ fn of_this_site(command: &str) -> Result<Config, Failure> {
             codes::USAGE,
             format!("no folder is named, and {} says none", path.display()),
             "nothing was done",
-            format!("tierce pki {command} --help"),
+            format!("tierce pki{command} --help"),
             "--ca with the authority's folder, or --dir with a member's",
         )
     })
@@ -188,15 +186,15 @@ fn occupied(dir: &Path) -> Failure {
 
 // ----- the authority -------------------------------------------------------------------------
 
-fn open(dir: &Path) -> Result<Ca, Failure> {
+pub(crate) fn open(dir: &Path) -> Result<Ca, Failure> {
     let path = dir.join("ca-key.pem");
-    secret::check(&path).map_err(|source| pki(&PkiError::File { path, source }))?;
-    Ca::open(dir).map_err(|e| pki(&e))
+    secret::check(&path).map_err(|source| failed(&PkiError::File { path, source }))?;
+    Ca::open(dir).map_err(|e| failed(&e))
 }
 
-fn init(ctx: &Ctx, tenant: &str, dir: &Path) -> Result<Exit, Failure> {
+pub(crate) fn init(ctx: &Ctx, tenant: &str, dir: &Path) -> Result<Exit, Failure> {
     let tenant = Tenant::new(tenant).map_err(|e| identity(&e))?;
-    let ca = Ca::init(dir, &tenant).map_err(|e| pki(&e))?;
+    let ca = Ca::init(dir, &tenant).map_err(|e| failed(&e))?;
     let fingerprint = ca.fingerprint().to_string();
     if ctx.out.is_json() {
         ctx.out.json(&json!({ "tenant": tenant, "dir": dir, "fingerprint": fingerprint }))?;
@@ -205,23 +203,21 @@ fn init(ctx: &Ctx, tenant: &str, dir: &Path) -> Result<Exit, Failure> {
         ctx.out.line(&format!("fingerprint {fingerprint}"))?;
         eprintln!("keep that folder private and copy it to a safe place: it makes members");
         let at = dir.display();
-        eprintln!("next: tierce pki issue --ca {at} --role site --name NAME --dir DIR");
+        eprintln!("next: tierce invite NAME --ca {at} --role site --dir DIR");
     }
     Ok(Exit::Ok)
 }
 
-fn invite(ctx: &Ctx, who: &Who, addresses: &[String], ttl: Duration) -> Result<Exit, Failure> {
-    if ttl > MAX_INVITE_TTL || ttl < Duration::from_secs(1) {
-        return Err(Failure::new(
-            codes::USAGE,
-            format!("an invitation of {} is refused", span(ttl)),
-            "no invitation was made",
-            "tierce pki invite --help",
-            format!("choose --ttl from 1s to {}", span(MAX_INVITE_TTL)),
-        ));
-    }
-    let ca = open(&who.ca)?;
-    let string = ca.invite(who.role, &name(&who.name)?, addresses, ttl).map_err(|e| pki(&e))?;
+/// Prints a join string, which brings a certificate and nothing else.
+pub(crate) fn invite(
+    ctx: &Ctx,
+    ca: &Path,
+    role: Role,
+    member: &str,
+    addresses: &[String],
+    ttl: Duration,
+) -> Result<Exit, Failure> {
+    let string = open(ca)?.invite(role, &name(member)?, addresses, ttl).map_err(|e| failed(&e))?;
     let expires = utc(string.expires);
     if ctx.out.is_json() {
         ctx.out.json(&json!({
@@ -241,7 +237,7 @@ fn invite(ctx: &Ctx, who: &Who, addresses: &[String], ttl: Duration) -> Result<E
 
 fn list(ctx: &Ctx, dir: &Path) -> Result<Exit, Failure> {
     let ca = open(dir)?;
-    let listing = ca.list().map_err(|e| pki(&e))?;
+    let listing = ca.list().map_err(|e| failed(&e))?;
     let now = SystemTime::now();
     let in_use = newest(&listing.certificates);
     let state =
@@ -354,7 +350,7 @@ fn revoke(
         }
     };
     approve::ordinary(ctx, &format!("{text} of tenant {} is taken back. Go on?", ca.tenant()))?;
-    let count = ca.revoke(&what).map_err(|e| pki(&e))?;
+    let count = ca.revoke(&what).map_err(|e| failed(&e))?;
     if ctx.out.is_json() {
         ctx.out.json(&json!({ "revoked": count }))?;
     } else {
@@ -366,67 +362,40 @@ fn revoke(
 
 // ----- members -------------------------------------------------------------------------------
 
-fn join_tenant(ctx: &Ctx, string: &str, dir: &Path) -> Result<Exit, Failure> {
-    let typed;
-    let string = if string == "-" {
-        if std::io::stdin().is_terminal() {
-            eprintln!("paste the join string:");
-        }
-        let mut line = String::new();
-        // What cannot be read is no join string, and is refused as such.
-        let _ = std::io::stdin().lock().take(MAX_TYPED_BYTES).read_line(&mut line);
-        typed = line;
-        typed.as_str()
-    } else {
-        string
-    };
-    let string: JoinString = string.parse().map_err(|e: JoinStringError| {
-        Failure::sentence(
-            codes::USAGE,
-            &e.to_string(),
-            "tierce pki list --ca DIR, at the authority",
-        )
-    })?;
-    let now = SystemTime::now();
-    if string.is_expired(now) {
-        return Err(Failure::new(
-            codes::EXPIRED,
-            format!("the join string expired {}", moment(string.expires, now)),
-            "nothing was asked and nothing was changed",
-            "date; tierce pki list --ca DIR, at the authority",
-            "ask for a new one: tierce pki invite",
-        ));
-    }
-    let info = block_on(join::join(&string, dir))?.map_err(|e| joining(&e))?;
-    certificate(ctx, &info, dir, "fetched")
-}
-
 fn rotate(ctx: &Ctx, args: &RotateArgs) -> Result<Exit, Failure> {
     let (info, dir) = match (&args.ca, &args.member_dir, &args.dir) {
-        (Some(ca), Some(member), _) => (open(ca)?.rotate(member).map_err(|e| pki(&e))?, member),
+        (Some(ca), Some(member), _) => (open(ca)?.rotate(member).map_err(|e| failed(&e))?, member),
         (_, _, Some(dir)) => {
             let renewed = block_on(join::renew(dir, &args.addresses))?;
             (renewed.map_err(|e| joining(&e))?, dir)
         }
         _ => {
-            let config = of_this_site("rotate")?;
+            let config = of_this_site(" rotate")?;
             let (ca, dir) = (config.ca.clone(), config.pki_dir());
             let others = config.members.iter().filter(|m| m.name != config.site);
             let addresses = others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES).collect();
             let (member_dir, dir) =
                 if ca.is_some() { (Some(dir), None) } else { (None, Some(dir)) };
-            return rotate(ctx, &RotateArgs { ca, member_dir, dir, addresses });
+            return rotate(
+                ctx,
+                &RotateArgs { ca, member_dir, dir, addresses, ..RotateArgs::default() },
+            );
         }
     };
     certificate(ctx, &info, dir, "renewed")
 }
 
 fn own(ctx: &Ctx, dir: &Path) -> Result<Exit, Failure> {
-    let info = MemberDir::load(dir).map_err(|e| pki(&e))?.info;
+    let info = MemberDir::load(dir).map_err(|e| failed(&e))?.info;
     certificate(ctx, &info, dir, "found")
 }
 
-fn certificate(ctx: &Ctx, info: &CertInfo, dir: &Path, verb: &str) -> Result<Exit, Failure> {
+pub(crate) fn certificate(
+    ctx: &Ctx,
+    info: &CertInfo,
+    dir: &Path,
+    verb: &str,
+) -> Result<Exit, Failure> {
     let now = SystemTime::now();
     if ctx.out.is_json() {
         ctx.out.json(&json!({
@@ -445,7 +414,7 @@ fn certificate(ctx: &Ctx, info: &CertInfo, dir: &Path, verb: &str) -> Result<Exi
     Ok(Exit::Ok)
 }
 
-fn block_on<F: Future>(work: F) -> Result<F::Output, Failure> {
+pub(crate) fn block_on<F: Future>(work: F) -> Result<F::Output, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| {
         Failure::new(
@@ -464,15 +433,15 @@ fn block_on<F: Future>(work: F) -> Result<F::Output, Failure> {
 
 // ----- errors --------------------------------------------------------------------------------
 
-fn name(text: &str) -> Result<Name, Failure> {
+pub(crate) fn name(text: &str) -> Result<Name, Failure> {
     Name::new(text).map_err(|e| identity(&e))
 }
 
-fn identity(e: &IdentityError) -> Failure {
+pub(crate) fn identity(e: &IdentityError) -> Failure {
     Failure::sentence(codes::USAGE, &e.to_string(), "tierce pki --help")
 }
 
-fn pki(e: &PkiError) -> Failure {
+pub(crate) fn failed(e: &PkiError) -> Failure {
     let code = match e {
         PkiError::Identity(_) | PkiError::BadInvite(_) => codes::USAGE,
         PkiError::NothingToRevoke(_) => codes::NO_SUCH,
@@ -485,9 +454,9 @@ fn pki(e: &PkiError) -> Failure {
     Failure::sentence(code, &e.to_string(), "tierce pki list; ls -l the folder")
 }
 
-fn joining(e: &JoinError) -> Failure {
+pub(crate) fn joining(e: &JoinError) -> Failure {
     let code = match e {
-        JoinError::Pki(e) => return pki(e),
+        JoinError::Pki(e) => return failed(e),
         JoinError::Unreachable { .. } | JoinError::Refused(JoinRefusal::Internal) => {
             codes::UNAVAILABLE
         }

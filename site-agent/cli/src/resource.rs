@@ -1,10 +1,10 @@
-//! `tierce resource`: one action of a resource agent, run as a cluster would run it.
+//! `tierce cluster try`: one action of a resource agent, run as a cluster would run it.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, ValueEnum};
 use serde_json::json;
 use tierce_agent::config::Config;
 use tierce_agent::runner::executor_settings;
@@ -25,18 +25,7 @@ use crate::failure::Failure;
 use crate::format::plain;
 use crate::local::usual_config;
 use crate::table::Paint;
-use tierce_console::args::duration;
-
-/// Where a machine's node is described.
-pub(crate) const NODE: &str = "/etc/tierce/site.toml";
-
-/// What can be done with agents.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum ResourceCommand {
-    /// Runs one action on this machine and shows all that came of it.
-    /// The cluster does not hear of it.
-    Try(TryArgs),
-}
+use tierce_console::args::{duration, pair};
 
 /// What is run.
 #[derive(Clone, Debug, Args)]
@@ -63,9 +52,6 @@ pub(crate) struct TryArgs {
     /// Where the resource is described [default: the site's own CIB].
     #[arg(long, value_name = "FILE")]
     cib: Option<PathBuf>,
-    /// File of this machine's node; agents are told of its cluster.
-    #[arg(long, value_name = "FILE", default_value = NODE)]
-    node: PathBuf,
 }
 
 /// Actions that people try.
@@ -101,16 +87,10 @@ impl Wish {
     }
 }
 
-fn pair(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
-    Ok((name.to_owned(), value.to_owned()))
-}
-
 /// Runs it. The agent's own exit code decides: a monitor of something stopped is an answer,
 /// and no success.
-pub(crate) fn run(ctx: &Ctx, command: &ResourceCommand) -> Result<Exit, Failure> {
-    let ResourceCommand::Try(args) = command;
-    let node = node(&args.node)?;
+pub(crate) fn run(ctx: &Ctx, socket: &Path, args: &TryArgs) -> Result<Exit, Failure> {
+    let node = File { control: socket.to_owned(), ..crate::node::settings()? };
     // A site of one machine has its resources in the agent's file.
     let single = args.cib.is_none() && !args.what.contains(':') && !node.control.exists();
     let single = Config::load(&usual_config()).ok().filter(|c| single && c.cluster().is_none());
@@ -231,15 +211,6 @@ fn attempt(
         }
     });
     Ok((outcome, traced))
-}
-
-/// The node of this machine; where there is none, agents are run as on a node without a cluster.
-pub(crate) fn node(path: &Path) -> Result<File, Failure> {
-    if path.exists() {
-        return File::read(path).map_err(|e| unfit(&e.to_string()));
-    }
-    let name = nix::unistd::gethostname().unwrap_or_else(|_| "here".into());
-    Ok(File::alone(&name.to_string_lossy()))
 }
 
 fn of_the_file(config: &Config, id: &str) -> Result<ResourceSpec, Failure> {

@@ -7,7 +7,7 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use serde_json::{Value, json};
 use tierce_agent::config::{Config, RouteConfig};
 use tierce_agent::routes;
@@ -23,27 +23,20 @@ use crate::local;
 use crate::local::usual_config;
 use crate::table::{Cell, Paint, Table};
 
-/// Commands on routes.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum RouteCommand {
-    /// Who has been told of each route, with which metric, as the running agent sees it.
-    Show {
-        /// The ticket [default: all that have a route].
-        ticket: Option<String>,
-    },
-    /// Looks at all that a switch needs of the routers; announces nothing.
-    Test(Which),
-    /// The lines that a site's own routing daemon needs in its configuration, once.
-    Setup(Which),
-}
-
-/// Which routes of which file.
+/// Which routes, and what is done with them.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Which {
+#[command(group(clap::ArgGroup::new("from_file").args(["test", "setup"])))]
+pub(crate) struct RouteArgs {
+    /// Try all that a switch-over needs of the routers. Announces nothing.
+    #[arg(long)]
+    test: bool,
+    /// Print the lines that the site's own routing daemon needs in its configuration.
+    #[arg(long)]
+    setup: bool,
     /// The ticket [default: all that have a route].
     ticket: Option<String>,
     /// The agent's file [default: /etc/tierce/agent.toml].
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", requires = "from_file")]
     config: Option<PathBuf>,
 }
 
@@ -54,19 +47,18 @@ struct Seen {
 }
 
 /// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: &RouteCommand) -> Result<Exit, Failure> {
-    match command {
-        RouteCommand::Show { ticket } => {
-            let seen = of_the_agent(ctx, ticket.as_deref())?;
-            if seen.is_empty() {
-                return Err(nothing(ticket.as_deref(), "the running agent"));
-            }
-            show(ctx, &seen)?;
-            Ok(Exit::Ok)
-        }
-        RouteCommand::Test(which) => test(ctx, which),
-        RouteCommand::Setup(which) => setup(ctx, which),
+pub(crate) fn run(ctx: &Ctx, args: &RouteArgs) -> Result<Exit, Failure> {
+    if args.test {
+        return test(ctx, args);
+    } else if args.setup {
+        return setup(ctx, args);
     }
+    let seen = of_the_agent(ctx, args.ticket.as_deref())?;
+    if seen.is_empty() {
+        return Err(nothing(args.ticket.as_deref(), "the running agent"));
+    }
+    show(ctx, &seen)?;
+    Ok(Exit::Ok)
 }
 
 fn of_the_agent(ctx: &Ctx, wanted: Option<&str>) -> Result<Vec<Seen>, Failure> {
@@ -90,7 +82,7 @@ fn nothing(ticket: Option<&str>, place: &str) -> Failure {
     )
 }
 
-impl Which {
+impl RouteArgs {
     fn routes(&self) -> Result<Vec<(String, RouteConfig)>, Failure> {
         let path = self.config.clone().unwrap_or_else(usual_config);
         let config: Config = load(&path)?;
@@ -108,7 +100,7 @@ impl Which {
 
 // ----- test ----------------------------------------------------------------------------------
 
-fn test(ctx: &Ctx, which: &Which) -> Result<Exit, Failure> {
+fn test(ctx: &Ctx, which: &RouteArgs) -> Result<Exit, Failure> {
     // A file that is named is meant, whatever runs.
     let asked = if which.config.is_none() {
         of_the_agent(ctx, which.ticket.as_deref()).ok().filter(|seen| !seen.is_empty())
@@ -131,7 +123,7 @@ fn test(ctx: &Ctx, which: &Which) -> Result<Exit, Failure> {
     })
 }
 
-fn by_itself(ctx: &Ctx, which: &Which) -> Result<Vec<Seen>, Failure> {
+fn by_itself(ctx: &Ctx, which: &RouteArgs) -> Result<Vec<Seen>, Failure> {
     let routes = which.routes()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| {
@@ -189,7 +181,7 @@ fn show(ctx: &Ctx, seen: &[Seen]) -> Result<(), Failure> {
     ctx.out.line(&text)
 }
 
-fn setup(ctx: &Ctx, which: &Which) -> Result<Exit, Failure> {
+fn setup(ctx: &Ctx, which: &RouteArgs) -> Result<Exit, Failure> {
     let mut text = String::new();
     for (ticket, route) in which.routes()? {
         let Some(lines) = routes::needed_config(&route) else { continue };

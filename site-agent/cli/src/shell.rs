@@ -2,25 +2,24 @@
 
 use std::path::Path;
 
-use clap::{Command, CommandFactory as _};
+use clap::{Command, CommandFactory as _, Subcommand as _};
 use clap_complete::Shell;
+use tierce_console::lab::LabCommand;
 
 use crate::Ctx;
-use crate::args::Cli;
 use crate::codes::{self, Exit};
-use crate::daemons;
 use crate::failure::Failure;
 
 /// Prints the completion of a shell.
-pub(crate) fn completion(ctx: &Ctx, shell: Shell) -> Result<Exit, Failure> {
+pub(crate) fn completion(ctx: &Ctx, mut command: Command, shell: Shell) -> Result<Exit, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "tierce", &mut script);
+    clap_complete::generate(shell, &mut command, "tierce", &mut script);
     ctx.out.text(&String::from_utf8_lossy(&script))?;
     Ok(Exit::Ok)
 }
 
 /// Prints the page of the command, or writes the pages of all commands.
-pub(crate) fn man(ctx: &Ctx, dir: Option<&Path>) -> Result<Exit, Failure> {
+pub(crate) fn man(ctx: &Ctx, command: Command, dir: Option<&Path>) -> Result<Exit, Failure> {
     let failed = |e: std::io::Error| {
         let place = dir.map_or_else(|| "stdout".to_owned(), |d| d.display().to_string());
         Failure::new(
@@ -34,18 +33,15 @@ pub(crate) fn man(ctx: &Ctx, dir: Option<&Path>) -> Result<Exit, Failure> {
     match dir {
         None => {
             let mut page = Vec::new();
-            clap_mangen::Man::new(Cli::command()).render(&mut page).map_err(failed)?;
+            clap_mangen::Man::new(command).render(&mut page).map_err(failed)?;
             ctx.out.text(&String::from_utf8_lossy(&page))?;
         }
         Some(dir) => {
             std::fs::create_dir_all(dir).map_err(failed)?;
-            // Daemons have full pages of their own: `man tierce-agent` must not show another one.
-            let others = ["agent", "arbitrator", "guard"];
-            let hidden = |command: Command, name| command.mut_subcommand(name, |c| c.hide(true));
-            let command = others.into_iter().fold(Cli::command(), hidden);
-            pages(command, "1", dir).map_err(failed)?;
-            for daemon in daemons::commands() {
-                pages(daemon, "8", dir).map_err(failed)?;
+            let [agent, arbitrator, lab] = other_programs();
+            for (program, section) in [(command, "1"), (lab, "1"), (agent, "8"), (arbitrator, "8")]
+            {
+                pages(program, section, dir).map_err(failed)?;
             }
             ctx.out.line(&format!("manual pages written to {}", dir.display()))?;
         }
@@ -53,11 +49,19 @@ pub(crate) fn man(ctx: &Ctx, dir: Option<&Path>) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+/// The command lines of the programs that have manual pages of their own.
+pub(crate) fn other_programs() -> [Command; 3] {
+    let about = "Runs a network of real routers, name servers and sites on this machine";
+    let lab = LabCommand::augment_subcommands(Command::new("lab")).about(about);
+    let lab = Command::new("tierce-lab").about(about).subcommand(lab);
+    [tierce_agent::Cli::command(), tierce_arbitrator::Cli::command(), lab]
+}
+
 /// The pages of a command and of all below it.
 fn pages(command: Command, section: &str, dir: &Path) -> std::io::Result<()> {
     let mut command = command.disable_help_subcommand(true);
     command.build();
-    for below in command.get_subcommands().filter(|c| !c.is_hide_set()) {
+    for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
         pages(below.clone(), section, dir)?;
     }
     clap_mangen::Man::new(command).section(section).generate_to(dir).map(drop)
@@ -68,11 +72,33 @@ mod tests {
     use std::fmt::Write as _;
     use std::path::Path;
 
-    use clap::CommandFactory as _;
-
     use super::*;
+    use crate::args::Cli;
+    use crate::renamed::RENAMED;
 
     const PLACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
+
+    const PREFACE: &str = "\
+# Commands and exit codes
+
+This page is generated from the commands. `man tierce` has the same text.
+
+Two commands serve the installation: `tierce completion SHELL` and `tierce man`. The link
+`/usr/libexec/tierce/crm_simulate` takes the options of Pacemaker's program of that name.
+[Old names](#old-names) still work.
+
+";
+    const OLD_NAMES: &str = "
+## Old names
+
+On a terminal, an old command prints its new name. Only `cib push` is gone: it wrote to a folder
+that no node read. Use `cluster push`.
+
+| old | new |
+|---|---|
+| `agent`, `arbitrator`, `guard` | the programs `tierce-agent`, `tierce-arbitrator`, `tierce-guard` |
+| `crm-simulate` | the link `crm_simulate` |
+";
 
     /// Exit codes with their meaning, as the code has them.
     fn codes(out: &mut String) {
@@ -87,11 +113,18 @@ mod tests {
         }
     }
 
+    /// The commands below one that have an entry of their own. A flattened help shows its forms itself.
+    fn below(command: &Command) -> impl Iterator<Item = &Command> {
+        command
+            .get_subcommands()
+            .filter(|below| !below.is_hide_set() && !command.is_flatten_help_set())
+    }
+
     /// What each command says of itself; options that all of them have are said once.
     fn describe(out: &mut String, command: &Command, above: &str) {
         let name = format!("{above}{}", command.get_name());
         let top = above.is_empty();
-        let shown = command.clone().disable_help_flag(!top).term_width(120).bin_name(&name);
+        let shown = command.clone().disable_help_flag(!top).term_width(100).bin_name(&name);
         let shown = shown.mut_args(|arg| {
             if top {
                 arg
@@ -103,19 +136,24 @@ mod tests {
         let text = shown.clone().render_long_help().to_string();
         let text: Vec<&str> = text.lines().map(str::trim_end).collect();
         let _ = writeln!(out, "\n## {name}\n\n```text\n{}\n```", text.join("\n").trim_end());
-        for below in command.get_subcommands().filter(|c| !c.is_hide_set()) {
+        for below in below(command) {
             describe(out, below, &format!("{name} "));
         }
     }
 
     #[test]
     fn the_page_of_commands_says_what_they_say() {
-        let mut page = "# Commands and exit codes\n\nMade from the commands themselves; `man tierce` has the same.\n\n"
-            .to_owned();
+        let mut page = PREFACE.to_owned();
         codes(&mut page);
         let mut command = Cli::command().disable_help_subcommand(true);
         command.build();
         describe(&mut page, &command, "");
+        let entries = page.matches("\n## tierce").count();
+        assert!(entries <= 60, "{entries} commands are too many to learn; merge some");
+        page += OLD_NAMES;
+        for (old, new) in RENAMED {
+            let _ = writeln!(page, "| `{old}` | `{new}` |");
+        }
         if std::env::var_os("TIERCE_WRITE").is_some() {
             return std::fs::write(Path::new(PLACE), page).unwrap();
         }

@@ -51,7 +51,7 @@ pub(crate) fn run(ctx: &Ctx, args: Vec<OsString>) -> Result<Exit, Failure> {
                 "--save-output FILE keeps the result elsewhere",
             ));
         }
-        None => cib::of_this_node()?,
+        None => cib::of_this_node(ctx)?,
     };
     let input = input.as_str();
     if request.in_place && cib::file::is_packed(Path::new(input)) {

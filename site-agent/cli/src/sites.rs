@@ -1,8 +1,9 @@
-//! `tierce sites` and `tierce fence`: members, their declared states, and an operator's word.
+//! `tierce sites`: the members, and what an operator says about them.
 
-use clap::{Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use serde_json::json;
 use std::time::Duration;
+use tierce_console::args::pair;
 use tierce_wire::control::{Ask, StatusView};
 
 use crate::Ctx;
@@ -15,25 +16,26 @@ use crate::status;
 use crate::table::Table;
 use crate::tickets::{change, small};
 
-/// Commands on sites.
+/// What is done with sites.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SitesArgs {
+    #[command(subcommand)]
+    command: Option<SitesCommand>,
+    /// List only this member, with the tickets that it holds.
+    #[arg(long = "name", value_name = "NAME")]
+    only: Option<String>,
+}
+
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum SitesCommand {
-    /// All members: link, session, promises, declared state.
-    List,
-    /// One member, and the tickets that it holds.
-    Show {
-        /// The member.
-        name: String,
-    },
-    /// Declares the state of a site.
-    Declare {
-        /// The site.
+enum SitesCommand {
+    /// Sets the state or an attribute of a site.
+    Set(SetArgs),
+    /// Tells the cluster that a lost site is off. It switches nothing: make sure of it first.
+    ConfirmOff {
+        /// The site. Its tickets may then be granted elsewhere.
         site: String,
-        /// What it is in.
-        #[arg(value_enum)]
-        state: Declared,
-        /// Why, for the history.
-        #[arg(long, value_name = "TEXT", default_value = "")]
+        /// How you know, for the history.
+        #[arg(long, value_name = "TEXT")]
         note: String,
     },
     /// Admits a member that comes with a new store.
@@ -41,8 +43,6 @@ pub(crate) enum SitesCommand {
         /// The member.
         name: String,
     },
-    /// Confirms that all nodes of this site are upgraded, so that signatures can begin.
-    FinishUpgrade,
     /// Removes a voter for good.
     Remove {
         /// The member.
@@ -51,8 +51,6 @@ pub(crate) enum SitesCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Makes a new certificate authority at this site, and moves all members to it.
-    NewAuthority,
     /// Goes on with this site alone, after all other members are gone for good.
     GoAlone {
         /// Also if the authority's folder is lost: then the others cannot be told to stop.
@@ -86,26 +84,42 @@ impl Declared {
     }
 }
 
-/// An operator's word.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum FenceCommand {
-    /// Confirms that a lost site is down: its tickets may be granted elsewhere.
-    Confirm {
-        /// The site.
-        site: String,
-        /// How you know, for the history.
-        #[arg(long, value_name = "TEXT")]
-        note: String,
-    },
+/// One setting of a site.
+#[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("what").required(true).args(["state", "attribute", "unset", "upgraded"])))]
+struct SetArgs {
+    /// The site.
+    #[arg(required_unless_present = "upgraded")]
+    site: Option<String>,
+    /// Declare its state.
+    #[arg(long, value_enum)]
+    state: Option<Declared>,
+    /// Why the state changes, for the history.
+    #[arg(long, value_name = "TEXT", default_value = "", conflicts_with_all = ["attribute", "unset", "upgraded"])]
+    note: String,
+    /// Set an attribute, which a ticket may require.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    attribute: Option<(String, String)>,
+    /// Remove an attribute.
+    #[arg(long, value_name = "NAME")]
+    unset: Option<String>,
+    /// The attribute belongs to this ticket at the site, not to the site itself.
+    #[arg(long, value_name = "TICKET", conflicts_with_all = ["state", "upgraded"])]
+    ticket: Option<String>,
+    /// Confirm that all nodes of this machine's site are upgraded, so that signatures can begin.
+    #[arg(long, conflicts_with = "site")]
+    upgraded: bool,
 }
 
 /// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: SitesCommand) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &Ctx, args: SitesArgs) -> Result<Exit, Failure> {
     let client = local::client(ctx);
+    let Some(command) = args.command else { return list(ctx, &client, args.only.as_deref()) };
+    if args.only.is_some() {
+        return Err(Failure::misplaced("tierce sites", "--name"));
+    }
     match command {
-        SitesCommand::List => list(ctx, &client, None),
-        SitesCommand::Show { name } => list(ctx, &client, Some(&name)),
-        SitesCommand::Declare { site, state, note } => {
+        SitesCommand::Set(SetArgs { site: Some(site), state: Some(state), note, .. }) => {
             let word = state.word();
             let what = format!("{site} is declared: {word}");
             if state == Declared::Disaster {
@@ -116,11 +130,29 @@ pub(crate) fn run(ctx: &Ctx, command: SitesCommand) -> Result<Exit, Failure> {
             let ask = Ask::DeclareSite { site, state: word.to_owned(), note };
             change(ctx, &client, ask, Duration::ZERO)
         }
+        SitesCommand::Set(SetArgs { site: Some(site), attribute, unset, ticket, .. }) => {
+            let (name, value) = attribute.unzip();
+            let name = name.or(unset).unwrap_or_default();
+            let of = ticket.as_deref().map_or_else(|| site.clone(), |t| format!("{t} at {site}"));
+            let what = match &value {
+                Some(value) => format!("Attribute {name} of {of} becomes {value:?}. Go on?"),
+                None => format!("Attribute {name} of {of} is removed. Go on?"),
+            };
+            small(ctx, &client, &what, Ask::SetAttribute { site, ticket, name, value })
+        }
+        SitesCommand::ConfirmOff { site, note } => {
+            let what = format!(
+                "{site} will count as off, and its tickets start elsewhere. If it still runs, they \
+                 run twice"
+            );
+            approve::grave(ctx, &what, &site)?;
+            change(ctx, &client, Ask::ConfirmDown { site, note }, Duration::ZERO)
+        }
         SitesCommand::Admit { name } => {
             let what = format!("{name} is admitted with an empty store and votes again. Go on?");
             small(ctx, &client, &what, Ask::Admit { member: name })
         }
-        SitesCommand::FinishUpgrade => {
+        SitesCommand::Set(_) => {
             let what = "All nodes of this site must run this release, and none can go back. Go on?";
             small(ctx, &client, what, Ask::FinishUpgrade)
         }
@@ -129,10 +161,6 @@ pub(crate) fn run(ctx: &Ctx, command: SitesCommand) -> Result<Exit, Failure> {
             let what = format!("{name} loses its vote for good, and must join anew to come back");
             approve::grave(ctx, &what, &name)?;
             change(ctx, &client, Ask::RemoveMember { member: name }, Duration::ZERO)
-        }
-        SitesCommand::NewAuthority => {
-            let what = "All certificates and invitations of the old authority stop working. Go on?";
-            small(ctx, &client, what, Ask::NewAuthority)
         }
         SitesCommand::GoAlone { without_authority } => go_alone(ctx, &client, without_authority),
     }
@@ -182,17 +210,6 @@ fn go_alone(ctx: &Ctx, client: &Client, unsigned: bool) -> Result<Exit, Failure>
     let what = format!("{me} will decide alone, and {others} lose their votes for good");
     approve::risky(ctx, &risk, &what, me)?;
     change(ctx, client, Ask::GoAlone { unsigned }, Duration::ZERO)
-}
-
-/// Does what was asked.
-pub(crate) fn fence(ctx: &Ctx, command: FenceCommand) -> Result<Exit, Failure> {
-    let FenceCommand::Confirm { site, note } = command;
-    let what = format!(
-        "On your word {site} counts as down and its tickets start elsewhere; if it still runs, \
-         both run"
-    );
-    approve::grave(ctx, &what, &site)?;
-    change(ctx, &local::client(ctx), Ask::ConfirmDown { site, note }, Duration::ZERO)
 }
 
 fn list(ctx: &Ctx, client: &Client, only: Option<&str>) -> Result<Exit, Failure> {

@@ -10,7 +10,6 @@ use tierce_wire::control::{Ask, PlanView, PolicyView, Reply, TicketView};
 
 use crate::Ctx;
 use crate::approve;
-use crate::args::pair;
 use crate::client::Client;
 use crate::client::unfit;
 use crate::codes::{self, Exit};
@@ -21,6 +20,7 @@ use crate::local;
 use crate::status;
 use crate::table::{Cell, Paint, Table};
 use tierce_console::args::duration;
+use tierce_console::args::pair;
 
 /// How long to wait for the end of a change.
 #[derive(Clone, Debug, Args)]
@@ -41,15 +41,26 @@ impl WaitArgs {
     }
 }
 
-/// Commands on tickets.
+/// What is done with tickets.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct TicketsArgs {
+    #[command(subcommand)]
+    command: Option<TicketsCommand>,
+}
+
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum TicketsCommand {
-    /// All tickets.
-    List,
-    /// Everything known of one ticket.
+enum TicketsCommand {
+    /// Shows all that is known of a ticket, or its history.
     Show {
-        /// The ticket.
-        ticket: String,
+        /// The ticket. The history is that of all tickets without it.
+        #[arg(required_unless_present = "history")]
+        ticket: Option<String>,
+        /// Show the decisions, newest first.
+        #[arg(long)]
+        history: bool,
+        /// Show at most so many decisions.
+        #[arg(long, value_name = "N", default_value_t = HISTORY, requires = "history")]
+        limit: u32,
     },
     /// Gives a free ticket to a site; done when its resources run there.
     Grant {
@@ -83,24 +94,17 @@ pub(crate) enum TicketsCommand {
         /// At the holder: stop its resources without waiting for a majority.
         #[arg(long, conflicts_with_all = ["plan", "note"])]
         force: bool,
-    },
-    /// Takes a ticket back from a holder that does not give it up: waits until its lease ends.
-    TakeBack {
-        /// The ticket.
-        ticket: String,
-        /// Why, for the history.
-        #[arg(long, value_name = "TEXT", default_value = "")]
-        note: String,
-        #[command(flatten)]
-        wait: WaitArgs,
+        /// Do not wait for a holder that does not give the ticket up: let its lease expire.
+        #[arg(long, conflicts_with_all = ["plan", "force"])]
+        expire: bool,
     },
     /// Moves a ticket to another site; done when its resources run there.
     Move {
         /// The ticket.
         ticket: String,
         /// The site.
-        #[arg(long, value_name = "SITE")]
-        to: String,
+        #[arg(long, value_name = "SITE", required_unless_present = "cancel")]
+        to: Option<String>,
         /// Why, for the history.
         #[arg(long, value_name = "TEXT", default_value = "")]
         note: String,
@@ -109,14 +113,9 @@ pub(crate) enum TicketsCommand {
         /// Show the plan and change nothing.
         #[arg(long)]
         plan: bool,
-    },
-    /// Calls a handover off.
-    CancelMove {
-        /// The ticket.
-        ticket: String,
-        /// Why, for the history.
-        #[arg(long, value_name = "TEXT", default_value = "")]
-        note: String,
+        /// Cancel a move that is under way. The holder keeps the ticket.
+        #[arg(long, conflicts_with_all = ["to", "plan", "wait"])]
+        cancel: bool,
     },
     /// Keeps a ticket where it is: it does not move by itself.
     Hold {
@@ -131,29 +130,8 @@ pub(crate) enum TicketsCommand {
         /// The ticket.
         ticket: String,
     },
-    /// What a move or grant (with --to) or a revoke would do; changes nothing.
-    Plan {
-        /// The ticket.
-        ticket: String,
-        /// The site.
-        #[arg(long, value_name = "SITE")]
-        to: Option<String>,
-    },
-    /// Decisions, newest first.
-    History {
-        /// Of this ticket only.
-        ticket: Option<String>,
-        /// At the most so many.
-        #[arg(long, value_name = "N", default_value_t = HISTORY)]
-        limit: u32,
-    },
-    /// Makes a ticket, or changes its policy; what is left out stays.
+    /// Makes a ticket, changes its policy, or removes it. Settings that you leave out stay.
     Set(SetArgs),
-    /// Removes a free ticket.
-    Remove {
-        /// The ticket.
-        ticket: String,
-    },
 }
 
 /// A policy on the command line; the words are those of the site's file.
@@ -185,6 +163,9 @@ pub(crate) struct SetArgs {
     /// Time to stop the resources in.
     #[arg(long, value_name = "DURATION")]
     stop_budget: Option<String>,
+    /// Remove the ticket. It must be free.
+    #[arg(long, conflicts_with_all = ["mode", "regrant", "loss_policy", "prefer", "one_move_per", "require", "max_lag", "stop_budget"])]
+    remove: bool,
 }
 
 impl SetArgs {
@@ -203,15 +184,15 @@ impl SetArgs {
 }
 
 /// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: TicketsCommand) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &Ctx, args: TicketsArgs) -> Result<Exit, Failure> {
     use TicketsCommand as T;
     let client = local::client(ctx);
+    let Some(command) = args.command else { return list(ctx, &client) };
     match command {
-        T::List => list(ctx, &client),
-        T::Show { ticket } => show(ctx, &client, ticket),
-        T::Plan { ticket, to } => show_plan(ctx, &client, &ticket, to.as_deref()),
-        T::History { ticket, limit } => history(ctx, &client, ticket, limit),
-        T::Grant { ticket, to, plan: true, .. } | T::Move { ticket, to, plan: true, .. } => {
+        T::Show { ticket: Some(ticket), history: false, .. } => show(ctx, &client, ticket),
+        T::Show { ticket, limit, .. } => history(ctx, &client, ticket, limit),
+        T::Grant { ticket, to, plan: true, .. }
+        | T::Move { ticket, to: Some(to), plan: true, .. } => {
             show_plan(ctx, &client, &ticket, Some(&to))
         }
         T::Revoke { ticket, plan: true, .. } => show_plan(ctx, &client, &ticket, None),
@@ -236,17 +217,17 @@ pub(crate) fn run(ctx: &Ctx, command: TicketsCommand) -> Result<Exit, Failure> {
             let ask = Ask::Grant { name: ticket, to, wait_ms: wait.ms() };
             change(ctx, &client, ask, wait.limit())
         }
-        T::Move { ticket, to, note, wait, .. } => {
+        T::Move { ticket, to: Some(to), note, wait, .. } => {
             approve::planned(ctx, &client, &ticket, Some(&to))?;
             let ask = Ask::Move { name: ticket, to, note, wait_ms: wait.ms() };
             change(ctx, &client, ask, wait.limit())
         }
-        T::Revoke { ticket, note, wait, .. } => {
+        T::Revoke { ticket, note, wait, expire: false, .. } => {
             approve::planned(ctx, &client, &ticket, None)?;
             let ask = Ask::Revoke { name: ticket, note, wait_ms: wait.ms() };
             change(ctx, &client, ask, wait.limit())
         }
-        T::TakeBack { ticket, note, wait } => {
+        T::Revoke { ticket, note, wait, .. } => {
             let what = format!(
                 "Ticket {ticket} is taken back: the voters let its lease run out, and its \
                  resources stop by then, however they are. Go on?"
@@ -255,7 +236,7 @@ pub(crate) fn run(ctx: &Ctx, command: TicketsCommand) -> Result<Exit, Failure> {
             let ask = Ask::TakeBack { name: ticket, note, wait_ms: wait.ms() };
             change(ctx, &client, ask, wait.limit())
         }
-        T::CancelMove { ticket, note } => {
+        T::Move { ticket, note, .. } => {
             let what =
                 format!("The handover of {ticket} is called off; its holder keeps it. Go on?");
             small(ctx, &client, &what, Ask::CancelMove { name: ticket, note })
@@ -269,12 +250,12 @@ pub(crate) fn run(ctx: &Ctx, command: TicketsCommand) -> Result<Exit, Failure> {
                 format!("This clears the hold, failed starts and warnings of {ticket}. Go on?");
             small(ctx, &client, &what, Ask::Resume { name: ticket })
         }
-        T::Set(args) => {
+        T::Set(args) if !args.remove => {
             let what = format!("The policy of {} is set at all sites. Go on?", args.ticket);
             let policy = args.policy();
             small(ctx, &client, &what, Ask::SetTicket { name: args.ticket, policy })
         }
-        T::Remove { ticket } => {
+        T::Set(SetArgs { ticket, .. }) => {
             let what = format!("Ticket {ticket} is removed with its history of terms. Go on?");
             small(ctx, &client, &what, Ask::RemoveTicket { name: ticket })
         }

@@ -10,11 +10,15 @@ use crate::out::Format;
 
 /// What every command understands.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Options of all commands")]
 pub struct Globals {
     /// Control socket of the daemon [default: /run/tierce/control.sock, else the one that
     /// /etc/tierce/agent.toml names].
     #[arg(long, global = true, value_name = "PATH", env = "TIERCE_SOCKET")]
     pub socket: Option<PathBuf>,
+    /// Socket of the node process, where it does not lie beside the agent's.
+    #[arg(long, global = true, hide = true, value_name = "PATH", env = "TIERCE_SITE_SOCKET")]
+    pub node_socket: Option<PathBuf>,
     /// Form of the answer.
     #[arg(short, long, global = true, value_enum, value_name = "FORM", default_value = "table")]
     pub output: Format,
@@ -29,6 +33,14 @@ pub struct Globals {
 /// A duration with its unit.
 pub fn duration(text: &str) -> Result<Duration, String> {
     text.parse::<Span>().map(Duration::from).map_err(|e| e.to_string())
+}
+
+/// `NAME=VALUE`.
+pub fn pair(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        _ => Err("write NAME=VALUE".to_owned()),
+    }
 }
 
 #[cfg(test)]

@@ -80,6 +80,13 @@ impl Failure {
         Self::new(codes::USAGE, error, "nothing was done", format!("{command} --help"), safer)
     }
 
+    /// An option of a group's own listing stands before one of its commands.
+    pub fn misplaced(group: &str, option: &str) -> Self {
+        let what = format!("{option} does not go before a command of {group}");
+        let next = "leave it out, or put it after the command";
+        Self::new(codes::USAGE, what, "nothing was done", format!("{group} --help"), next)
+    }
+
     /// Says it on stderr.
     pub fn tell(&self) {
         // Nothing is left to be done about a stderr that cannot be written.

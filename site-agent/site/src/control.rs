@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream as Stream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use crate::agent;
 use crate::error::SiteError;
 use crate::limits::{ANSWER, MAX_ASK_BYTES};
+use crate::settings::File;
 use crate::task::{Ask, Site, State};
 use crate::view::{FencingView, MembershipView, Trial};
 
@@ -65,6 +66,8 @@ pub enum Question {
     /// The agent that acts may hold a ticket again under the term that it has released. With the
     /// time of the request, on `CLOCK_BOOTTIME`.
     Reopen(String, Duration),
+    /// Take other nodes, keys and times from this file.
+    Reload(PathBuf),
     /// Give up the journal of the site's agent.
     Forget,
     /// Which nodes of the site were switched off: [`FencingView`]s, the newest last.
@@ -233,6 +236,10 @@ async fn answer(site: &Site, question: Question) -> Result<Result<String, String
         }
         Question::Reopen(ticket, at) => {
             done(site.answer(|tell| Ask::Reopen(ticket, at, tell)).await?)
+        }
+        Question::Reload(path) => {
+            let file = Box::new(File::read(&path)?);
+            done(site.answer(|tell| Ask::Reload(file, tell)).await?.map(Ok)?)
         }
         Question::Forget => done(site.answer(Ask::Forget).await?),
         Question::Release(ticket, term) => {

@@ -16,6 +16,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::fcntl::{Flock, FlockArg};
 use nix::time::{ClockId, clock_gettime};
 use sd_notify::NotifyState;
 use tierce_scheduler::history::Change;
@@ -24,6 +25,7 @@ use tierce_site::control::{Held, Question, ask, serve};
 use tierce_site::limits::ASKS;
 use tierce_site::settings::File;
 use tierce_site::{Ask, Site, SiteError, metrics, stop_ticket};
+use tierce_store::secret;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
@@ -32,23 +34,23 @@ use tokio::sync::Semaphore;
 const USAGE: u8 = 64;
 
 const HELP: &str = "\
-tierce-site-node: one of the many nodes of a site
+tierce-site-node: the node process of a site with many nodes
 
-usage: tierce-site-node run FILE                    runs it until SIGTERM, which stops everything here or hands it over
-       tierce-site-node stop-ticket FILE TICKET     stops here what runs under a ticket, without the node's process
-       tierce-site-node ask FILE QUESTION           asks the node that runs
+tierce-agent starts and watches this program. Operators use `tierce nodes` and `tierce cluster`.
 
-  FILE is the node's own, usually /etc/tierce/site.toml. Questions:
+usage: tierce-site-node run FILE                 runs until SIGTERM, then hands its resources over
+       tierce-site-node stop-ticket FILE TICKET  stops a ticket's resources without the node
+       tierce-site-node ask FILE QUESTION        asks the running node
 
-  state, membership, cib    how the node is; who is in the ring, and who is not; the configuration with its status
+  FILE has the node's settings. The agent writes them to /var/lib/tierce/node.toml. Questions:
+
+  state, membership, cib    the node's state; the members of the ring; the CIB with its status
   patch PATCHSET            changes the configuration
-  ticket NAME grant|revoke  gives a ticket to the site, or takes it
+  ticket NAME grant|revoke  grants a ticket to the site, or revokes it
   ticket NAME hold TERM MS  holds it for a time, as the site's agent does
   ticket NAME release       gives it back when nothing runs under it any more
-  forget-journal            gives up the journal of the site's agent, when the ledger's other members have found
-                            it to be an older copy
-
-`tierce cluster` shows and changes the same in more words.
+  forget-journal            discards the journal of the site's agent, after the other members
+                            have found that it is an older copy
 ";
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -107,6 +109,7 @@ fn main() -> ExitCode {
 
 fn run(path: &Path) -> Result<(), Failure> {
     let file = File::read(path)?;
+    let _alone = lock(&file.control.with_extension("lock"))?;
     let _log = tierce_trace::init(tierce_trace::Options {
         owner: file.control.display().to_string(),
         ..tierce_trace::Options::daemon(format!("site@{}", file.node))
@@ -156,6 +159,19 @@ fn run(path: &Path) -> Result<(), Failure> {
             }
         }
     })
+}
+
+/// Keeps a second process of this node from taking the socket of the first.
+fn lock(path: &Path) -> Result<Flock<std::fs::File>, Failure> {
+    // A process that was killed just now holds the lock for some more milliseconds.
+    for _ in 0..50 {
+        let file = secret::lock_file(path).map_err(|e| format!("{}: {e}", path.display()))?;
+        if let Ok(lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            return Ok(lock);
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Err(format!("this node runs already: another process holds {}", path.display()).into())
 }
 
 /// Tells the service manager, if there is one.

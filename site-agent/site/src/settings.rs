@@ -1,31 +1,13 @@
-//! A node's file.
+//! The settings of a node process.
 //!
-//! ```toml
-//! node = "n1"
-//! folder = "/var/lib/tierce/site"        # CIB and ring's number
-//! control = "/run/tierce/site.sock"
-//! keys = ["/etc/tierce/site.key"]        # made by `tierce cluster keygen`; the newest last
-//! metrics = "127.0.0.1:9933"             # for a scraper on this machine; none: not served
-//!
-//! [guard]                                # stops in time what tickets allow, whatever becomes of the node's process
-//! last-resort = "watchdog"               # watchdog[:DEVICE], sysrq or kill (default); off
-//!
-//! [arbitrator]                           # of two halves of the site, it lets one go on
-//! name = "zurich"
-//! addresses = ["zurich.example:7801"]
-//! pki = "/var/lib/tierce/pki"            # the site's certificate, as its agent has it
-//!
-//! [[nodes]]                              # all of them, the same on every node
-//! name = "n1"
-//! id = 1
-//! addresses = ["10.0.0.1:5411", "10.1.0.1:5411"]
-//! ```
+//! The agent derives them from its own file. Earlier releases had the operator write them into
+//! `site.toml`, which is still read.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tierce_membership::SiteKey;
 use tierce_node::NodeList;
@@ -36,7 +18,7 @@ use tierce_store::secret;
 use crate::control::USUAL_SOCKET;
 
 /// See the module.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct File {
     /// This node's name.
@@ -75,7 +57,7 @@ pub struct File {
 
 /// The tenant's arbitrator, as the site's nodes ask it. It has a say while their votes are an even
 /// number: an odd one has no halves.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ArbitratorSettings {
     /// Its name.
@@ -87,7 +69,7 @@ pub struct ArbitratorSettings {
 }
 
 /// The node's guard.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct GuardSettings {
     /// What it does when a stop has not helped in time, as `tierce-guard` takes it; "off":
@@ -112,7 +94,7 @@ impl GuardSettings {
 }
 
 /// A node.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct One {
     /// Its name, as the CIB has it.
@@ -194,6 +176,12 @@ impl File {
         settings.keys.extend(absent.iter().filter_map(|_| SiteKey::new(&[1; 32]).ok()));
         settings.check().map_err(|e| e.to_string())?;
         Ok(absent)
+    }
+
+    /// Whether a ring can work with these nodes and votes, whatever its keys are.
+    pub fn check_without_keys(&self) -> Result<(), String> {
+        let keys = self.keys.iter().map(|_| PathBuf::new()).collect();
+        Self { keys, ..self.clone() }.check_ring().map(drop)
     }
 
     /// That of a machine that is in no site, for agents that are run there by hand.

@@ -197,7 +197,7 @@ pub(crate) async fn run(
     }
     let turn = match config.cluster() {
         Some(Cluster::Nodes(socket)) => {
-            match standby::wait(&config, &socket, &mut signals).await? {
+            match standby::wait(&mut config, &path, &socket, &mut signals).await? {
                 Some(turn) => {
                     config = start::newest(config, &path);
                     Some(turn)

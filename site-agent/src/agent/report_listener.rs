@@ -1,5 +1,4 @@
-//! An agent that stands by is no member, and tells sites that ask for a report what its machine
-//! knows.
+//! An agent that stands by is no member. It still answers for reports, invitations and joins.
 
 use std::thread::JoinHandle;
 
@@ -29,6 +28,7 @@ impl ReportListener {
                 let told = config.clone();
                 let teller = std::sync::Arc::new(move |_: &_| report::packed(&told));
                 let link = Link::stand_by(listen, &pki, teller).map_err(std::io::Error::other)?;
+                super::start::serve_newcomers(&link, &config);
                 tokio::select! {
                     _ = ended => {}
                     () = certificate::keep(&link, &config) => {}

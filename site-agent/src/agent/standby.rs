@@ -4,7 +4,7 @@
 //! people. When its turn comes it begins as after a restart, with the journal that the nodes have
 //! kept. When it ends it begins anew as a process, so that nothing of the turn is left.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tierce_member::{MemberHandle, SiteJournal, SiteWritten, ToSite};
 use tierce_site::agent::{FromNode, Journal, Listener, Place, Record, Speaker, ToNode, Write};
@@ -24,6 +24,7 @@ use crate::config::Config;
 use crate::control::{self, relay};
 use crate::limits::{LAST_RENEWAL, TURN_QUEUE, TURN_RETRY};
 use crate::metrics;
+use crate::node_process::reload_standby;
 
 /// The site's journal, and the connection on which it is kept.
 pub(super) struct Turn {
@@ -37,21 +38,44 @@ pub(super) struct Turn {
 
 /// Waits for this agent's turn; nothing: it was told to end.
 pub(super) async fn wait(
-    config: &Config,
+    config: &mut Config,
+    path: &Path,
     socket: &Path,
     signals: &mut Signals,
 ) -> Result<Option<Turn>, StartError> {
-    let inspect = format!("tierce membership --node-socket {}", socket.display());
-    let standby = Standby::begin(config, inspect).await?;
-    let uplink = Uplink::watch(config, socket);
+    let begin = async |config: &Config| {
+        Standby::begin(config, "tierce nodes".to_owned(), Some(path.to_owned())).await
+    };
+    let mut standby = begin(config).await?;
+    // It lasts through a reload: a turn that the node has just given must not get lost.
+    let mut next = std::pin::pin!(next(socket, Uplink::watch(config, socket)));
     let turn = loop {
-        tokio::select! {
-            turn = next(socket, uplink.clone()) => break Some(turn),
-            heard = signals.next() => if let Heard::End = heard { break None },
+        let heard = tokio::select! {
+            turn = &mut next => break Some(turn),
+            heard = signals.next() => heard,
+        };
+        let Heard::Reload = heard else { break None };
+        match reload_standby(config, path).await {
+            Ok(new) if new == *config => {}
+            Ok(new) => {
+                *config = new;
+                standby.end().await;
+                standby = begin(config).await?;
+            }
+            Err(why) => tracing::error!("the reload was refused: {why}"),
         }
     };
     standby.end().await;
     Ok(turn)
+}
+
+/// Tells the service manager that this agent lives. It would kill one that says nothing.
+async fn feed_watchdog() {
+    let Some(limit) = sd_notify::watchdog_enabled() else { return };
+    loop {
+        notify(&[sd_notify::NotifyState::Watchdog]);
+        sleep(limit / 3).await;
+    }
 }
 
 /// What an agent does for people while another node acts for the site: it passes their commands
@@ -63,14 +87,20 @@ pub(super) struct Standby {
 
 impl Standby {
     /// `inspect`: the command that shows which node acts.
-    pub(super) async fn begin(config: &Config, inspect: String) -> Result<Self, StartError> {
+    /// `file`: the agent's file, if `tierce config reload` may read it again here.
+    pub(super) async fn begin(
+        config: &Config,
+        inspect: String,
+        file: Option<PathBuf>,
+    ) -> Result<Self, StartError> {
         let path = config.control_path();
         let bound = control::bind(&path);
         let bound = bound.map_err(StartError::io(format!("binding {}", path.display())))?;
         let status = format!("standing by: another node may act for {}", config.site);
         notify(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status(&status)]);
         tracing::info!(site = config.site, "standing by");
-        let mut serving = vec![tokio::spawn(relay::serve(bound, config.clone(), inspect))];
+        let relay = relay::serve(bound, config.clone(), inspect, file);
+        let mut serving = vec![tokio::spawn(relay), tokio::spawn(feed_watchdog())];
         let (tenant, site) = (config.tenant.clone(), config.site.clone());
         let scraped = bind_metrics(config).await?;
         serving.extend(scraped.map(|at| tokio::spawn(metrics::stand_by(at, tenant, site))));

@@ -18,7 +18,7 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use sd_notify::NotifyState;
 use tierce_link::pki::{CERT_FILE, MemberDir};
-use tierce_link::{Ca, Settings, TenantQuota};
+use tierce_link::{Ca, Link, Settings, TenantQuota};
 use tierce_member::{
     Host, HostError, HostOptions, MemberHandle, MemberOptions, OLDER_STORE, PeerAddress,
 };
@@ -101,8 +101,8 @@ impl StartError {
             ),
             Self::Uncertified(_) => (
                 format!("{effect}: it could not act for its site if the other nodes were lost"),
-                "the same folder on the node that has joined",
-                "copy that folder to this node: all nodes of a site have the same certificate",
+                "tierce config check",
+                "on a node that has joined: tierce invite NODE; then here: tierce join",
             ),
             _ => (effect, "tierce config check", "remove the cause, then try again"),
         }
@@ -308,10 +308,16 @@ pub(crate) fn serve_joins(host: &Host, member: &MemberHandle, config: &Config) {
     } else if config.ca.is_some() {
         let _ = member.keep_authority("has the authority (`ca` in agent.toml, or DATA/authority)");
     }
+    serve_newcomers(host.link(), config);
+}
+
+/// Serves this machine's invitations, and joins and renewals if it has the authority.
+pub(super) fn serve_newcomers(link: &Link, config: &Config) {
+    link.serve_invitations(&config.invitations());
     let Some(dir) = &config.ca else { return };
     let closed = secret::check(&dir.join("ca-key.pem")).map_err(|e| e.to_string());
     let served = closed.and_then(|()| Ca::open(dir).map_err(|e| e.to_string()));
-    let served = served.and_then(|ca| host.link().serve_joins(ca).map_err(|e| e.to_string()));
+    let served = served.and_then(|ca| link.serve_joins(ca).map_err(|e| e.to_string()));
     if let Err(e) = served {
         tracing::warn!("joins are not served here: {e}");
     }

@@ -21,6 +21,7 @@ use super::Agent;
 use super::start::peers;
 use crate::config::Config;
 use crate::limits::OWN_COMMANDS;
+use crate::node_process;
 use crate::report::redactor;
 use crate::runner::TicketRun;
 use crate::shared::Shared;
@@ -97,6 +98,7 @@ impl Agent {
                  tierce tickets revoke {name}"
             ));
         }
+        node_process::reload(&new, &self.shared.config_path).await?;
         let told = self.shared.member.input(Input::Digest(new.digest()));
         told.map_err(|_| "the member is busy; nothing was changed, ask again".to_owned())?;
         let mut said = Vec::new();

@@ -27,7 +27,9 @@ impl Config {
         must(self.metrics == new.metrics, "metrics", restart);
         must(self.recorder == new.recorder, "recorder", restart);
         must(self.guard == new.guard, "guard", restart);
-        must(self.cluster == new.cluster, "cluster", restart);
+        // The node process judges changes of its own settings.
+        must(self.cluster() == new.cluster(), "cluster", restart);
+        must(self.node == new.node, "node", restart);
         must(
             self.timing() == new.timing(),
             "the lease times",

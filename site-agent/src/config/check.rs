@@ -16,7 +16,7 @@ use tierce_ticket::timing::{Profile, Timing, show};
 use super::derive::{self, DEFAULT_PROFILE};
 use super::faults::address_fault;
 use super::place::nearest;
-use super::types::{Cluster, Config};
+use super::types::{Cluster, ClusterConfig, Config};
 
 /// How much a finding matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -66,6 +66,8 @@ pub fn check(config: &Config) -> Vec<Finding> {
         Checker { found: Vec::new(), timing: config.timing(), cluster: config.cluster.is_some() };
     c.names(config);
     c.members(config);
+    c.nodes(config);
+    c.own_node(config);
     c.times(config);
     c.sockets(config);
     c.guard(config);
@@ -180,6 +182,79 @@ impl Checker {
             Some(_) => {}
         }
         self.voters(c);
+    }
+
+    fn nodes(&mut self, c: &Config) {
+        let mut names: BTreeSet<&str> = c.members.iter().map(|m| m.name.as_str()).collect();
+        for member in &c.members {
+            let place = format!("[[member]] {}, nodes", member.name);
+            if !member.nodes.is_empty() && member.role() == Some(Role::Arbitrator) {
+                self.error(&place, "an arbitrator has no nodes", "give it `addresses`");
+            }
+            let mut ids = BTreeSet::new();
+            for node in &member.nodes {
+                let name = &node.name;
+                if name.is_empty() || !name.chars().all(|c| c.is_ascii_graphic()) {
+                    self.error(&place, format!("the name {name:?} is refused"), "use a host name");
+                } else if !names.insert(name) {
+                    let next = "give each member and each node a name of its own";
+                    self.error(&place, format!("the name {name} appears twice"), next);
+                }
+                if !ids.insert(node.id) {
+                    let what = format!("{name} and another node have the same name or id");
+                    self.error(&place, what, "give each node of a site its own id");
+                }
+                let what = match node.ring_addresses() {
+                    Ok(all) if all.is_empty() => format!("{name} has no address"),
+                    Ok(_) => continue,
+                    Err(text) => format!("{text:?} is no IP address"),
+                };
+                self.error(&place, what, "write IP or IP:PORT; the ring does not look names up");
+            }
+        }
+    }
+
+    /// The keys that only a site with `nodes` has.
+    fn own_node(&mut self, c: &Config) {
+        let names: Vec<&str> = c.own_nodes().iter().map(|node| node.name.as_str()).collect();
+        let cluster = c.cluster.clone().unwrap_or_default();
+        if names.is_empty() {
+            let what = format!("the [[member]] {} lists no nodes", c.site);
+            let next = "add `nodes` there, or delete this key";
+            let ClusterConfig { manager, follows, socket, .. } = cluster.clone();
+            if cluster != (ClusterConfig { manager, follows, socket, ..ClusterConfig::default() }) {
+                self.error("[cluster]", format!("it has keys for nodes, but {what}"), next);
+            }
+            if c.node.is_some() {
+                self.error("node", what, next);
+            }
+            return;
+        }
+        if c.node.as_deref().is_none_or(|node| !names.contains(&node)) {
+            let next =
+                format!("write node = \"NAME\" at the top, with one of {}", names.join(", "));
+            self.error("node", "the file does not say which node this machine is", next);
+        }
+        if matches!(c.cluster(), Some(Cluster::Pacemaker { .. })) {
+            let next = "list the addresses of its machines in `addresses`, and delete `nodes`";
+            self.error("[cluster] manager", "Pacemaker has its own list of nodes", next);
+        }
+        if let Some(name) = &cluster.arbitrator
+            && !c.members.iter().any(|m| m.name == *name && m.role() == Some(Role::Arbitrator))
+        {
+            let next = "name a [[member]] whose role is arbitrator";
+            self.error("[cluster] arbitrator", format!("{name} is no arbitrator"), next);
+        }
+        if cluster.metrics.is_some_and(|at| !at.ip().is_loopback() || Some(at) == c.metrics) {
+            let next = "use 127.0.0.1 or [::1], with a port of its own";
+            self.error("[cluster] metrics", "the address is not local, or it is the agent's", next);
+        }
+        // Keys are no part of the file: `check_keys` looks at them.
+        let ring = c.node_settings().filter(|_| self.found.iter().all(|f| f.level != Level::Error));
+        if let Some(Err(why)) = ring.map(|ring| ring.check_without_keys()) {
+            let place = format!("[[member]] {}, nodes", c.site);
+            self.error(&place, why, "correct the nodes or [cluster]");
+        }
     }
 
     fn voters(&mut self, c: &Config) {

@@ -262,7 +262,20 @@ impl Config {
         ] {
             p.iter_mut().for_each(fix);
         }
-        self.cluster.iter_mut().flat_map(|cluster| &mut cluster.socket).for_each(fix);
+        if let Some(cluster) = &mut self.cluster {
+            let own = [&mut cluster.socket, &mut cluster.folder, &mut cluster.fence_agents];
+            own.into_iter().flatten().chain(cluster.keys.iter_mut().flatten()).for_each(fix);
+        }
+    }
+
+    /// Where `tierce init` puts the authority.
+    pub fn first_authority(&self) -> PathBuf {
+        self.data.join("tenant-ca")
+    }
+
+    /// The folder with the encrypted set-ups of the invitations that this machine has made.
+    pub fn invitations(&self) -> PathBuf {
+        self.data.join("invitations")
     }
 
     /// Where `tierce sites new-authority` puts the authority.

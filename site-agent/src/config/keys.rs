@@ -33,8 +33,7 @@ pub fn check_keys(config: &Config, file: &Path) -> Vec<Finding> {
         }
         Err(_) if config.cluster().is_some() && matches!(key.try_exists(), Ok(false)) => {
             let what = "this node has no certificate: its agent does not start".to_owned();
-            let next =
-                format!("copy {} from a node of this site, or tierce pki join", pki.display());
+            let next = "on the first machine: tierce init; on any other: tierce join".to_owned();
             say(Level::Warning, "pki", what, next);
         }
         Err(PkiError::Damaged { path, what }) => {
@@ -53,6 +52,21 @@ pub fn check_keys(config: &Config, file: &Path) -> Vec<Finding> {
     {
         let what = format!("{why}: no member can join, and no certificate is renewed");
         say(Level::Warning, "ca", what, next);
+    }
+    for key in config.node_settings().into_iter().flat_map(|node| node.keys) {
+        if matches!(key.try_exists(), Ok(false)) {
+            let what = format!("{} is missing: the node does not start", key.display());
+            let next = "on the first machine: tierce init; on any other: tierce join".to_owned();
+            say(Level::Warning, "[cluster] keys", what, next);
+        } else if is_open(&key) {
+            let what = format!("others may read {}: the node does not start", key.display());
+            say(Level::Error, "[cluster] keys", what, format!("chmod 600 {}", key.display()));
+        }
+    }
+    if let Some(old) = config.old_node_file(file) {
+        let what = format!("{} is the second file of an earlier release", old.display());
+        let next = format!("tierce config check {} shows its keys for this file", old.display());
+        say(Level::Info, "cluster", what, next);
     }
     if let Some(place) = secret_in(config)
         && is_open(file)

@@ -16,8 +16,10 @@ mod derive;
 mod explain;
 mod faults;
 mod fences;
+mod invited;
 mod keys;
 mod names;
+mod nodes;
 mod place;
 mod tickets;
 pub mod types;
@@ -28,13 +30,15 @@ use std::path::{Path, PathBuf};
 pub use check::{Finding, Level, check};
 pub(crate) use derive::{loss, mode, regrant};
 pub use explain::explain_timing;
+pub use invited::InvitedFile;
 pub use keys::check_keys;
+pub use nodes::{NODE_SOCKET, node_keys};
 pub use place::nearest;
 use serde::de::DeserializeOwned;
 pub use tierce_wire::units::{Span, SpanError};
 pub use types::{
     AddressConfig, BgpConfig, BgpPeerConfig, Cluster, ClusterConfig, Config, DnsConfig,
-    FenceConfig, FenceDeviceConfig, GateConfig, GuardConfig, MemberConfig, OspfConfig,
+    FenceConfig, FenceDeviceConfig, GateConfig, GuardConfig, MemberConfig, NodeConfig, OspfConfig,
     ResourceConfig, RouteConfig, RouterConfig, TicketConfig, TimingConfig,
 };
 
@@ -89,18 +93,20 @@ impl Config {
     /// The same from a text; `path` names the file in errors and is the base of relative paths.
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
         let mut config: Self = read_toml(text, path)?;
+        config.complete();
         let findings = check(&config);
         if findings.iter().any(|f| f.level == Level::Error) {
             return Err(ConfigError::Unsound { path: path.to_owned(), findings });
         }
         config.resolve_paths(path);
         if config.ca.is_none() {
-            config.ca = Some(config.own_authority()).filter(|dir| dir.is_dir());
+            let made = [config.own_authority(), config.first_authority()];
+            config.ca = made.into_iter().find(|dir| dir.is_dir());
         }
         // The nodes have guards of their own. One beside an agent that stands by would give the
         // ticket back that the acting one holds.
         if matches!(config.cluster(), Some(Cluster::Nodes(_))) {
-            config.guard.last_resort = Some("off".to_owned());
+            config.guard.of_node = config.guard.last_resort.replace("off".to_owned());
         }
         Ok(config)
     }
@@ -293,7 +299,7 @@ pub(crate) mod tests {
     /// Whatever somebody saved as the file: an answer, and an error that says where and what.
     #[test]
     fn any_text_is_a_configuration_or_an_error_that_says_what() {
-        let files = [SOUND.as_bytes().to_vec(), everything().into_bytes()];
+        let files = [SOUND, nodes::NODES, &everything()].map(|file| file.as_bytes().to_vec());
         bolero::check!().for_each(|bytes: &[u8]| {
             for text in fuzz::inputs(&files, bytes) {
                 let text = String::from_utf8_lossy(&text);

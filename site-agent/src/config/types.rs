@@ -11,6 +11,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tierce_wire::units::Span;
 
+/// UDP port between members, where the file names none.
+pub const MEMBER_PORT: u16 = 9930;
+
 /// The whole file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
@@ -19,15 +22,20 @@ pub struct Config {
     pub tenant: String,
     /// This member's name.
     pub site: String,
-    /// Directory of store, index, locks.
+    /// This machine's name among the `nodes` of its site. Only a site with `nodes` has this key.
+    pub node: Option<String>,
+    /// Directory of store, index and locks; default `/var/lib/tierce`.
+    #[serde(default)]
     pub data: PathBuf,
     /// Directory of ca.pem, cert.pem, key.pem; default: `data`/pki.
     pub pki: Option<PathBuf>,
-    /// Directory of the tenant's CA, at one site only; default: `data`/authority, if that exists.
+    /// Directory of the tenant's CA, on one machine only; default: the one that `tierce init` or
+    /// `tierce pki rotate --authority` has made in `data`.
     pub ca: Option<PathBuf>,
-    /// Where QUIC listens.
+    /// Where QUIC listens; default 0.0.0.0:9930.
+    #[serde(default = "all_addresses")]
     pub listen: SocketAddr,
-    /// Control socket; default: `data`/control.sock.
+    /// Control socket; default `/run/tierce/control.sock`, or `data`/control.sock if `data` is set.
     pub control: Option<PathBuf>,
     /// Where metrics and health listen; local addresses only.
     pub metrics: Option<SocketAddr>,
@@ -45,7 +53,7 @@ pub struct Config {
     /// Fence devices of other sites.
     #[serde(default, rename = "fence")]
     pub fences: Vec<FenceConfig>,
-    /// This site has many nodes: what depends on the tickets is in their cluster's CIB.
+    /// Settings of a site with many nodes. Its resources are in the CIB of those nodes.
     pub cluster: Option<ClusterConfig>,
     /// The node guard.
     #[serde(default)]
@@ -54,6 +62,10 @@ pub struct Config {
     pub ocf_root: Option<PathBuf>,
     /// Directory of the flight recorder, on tmpfs if it can be; default chosen by the trace crate.
     pub recorder: Option<PathBuf>,
+}
+
+fn all_addresses() -> SocketAddr {
+    (Ipv4Addr::UNSPECIFIED, MEMBER_PORT).into()
 }
 
 /// Lease times; each absent one comes from the profile.
@@ -91,8 +103,26 @@ pub struct MemberConfig {
     pub name: String,
     /// "site" or "arbitrator".
     pub role: String,
-    /// `host:port`, best first.
+    /// `host:port`, best first; default: the first address of each node, with port 9930.
+    #[serde(default)]
     pub addresses: Vec<String>,
+    /// The machines of a site that Tierce runs as a cluster.
+    #[serde(default)]
+    pub nodes: Vec<NodeConfig>,
+}
+
+/// One machine of a site with many nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct NodeConfig {
+    /// Its name, unique among all members and nodes.
+    pub name: String,
+    /// Its number, unique at its site. It must never change.
+    pub id: u32,
+    /// One IP address for each ring network, in the same order for all nodes; default port 5411.
+    pub addresses: Vec<String>,
+    /// Its votes in the site's quorum; default 1.
+    pub votes: Option<u32>,
 }
 
 /// How this site has another one's machines switched off.
@@ -373,8 +403,29 @@ pub struct ClusterConfig {
     pub manager: Option<String>,
     /// Of "pacemaker": true on every node but the one whose agent acts for the site.
     pub follows: Option<bool>,
-    /// Of "tierce": the socket of this node (`tierce-site-node`); default `/run/tierce/site.sock`.
+    /// The internal socket of the node process; default: site.sock beside `control`.
     pub socket: Option<PathBuf>,
+    /// Where the node keeps its CIB; default `data`/site.
+    pub folder: Option<PathBuf>,
+    /// Files with the keys of the ring, the newest last; default `data`/site.key.
+    pub keys: Option<Vec<PathBuf>>,
+    /// Where the node's metrics listen; local addresses only.
+    pub metrics: Option<SocketAddr>,
+    /// Milliseconds without the token after which the ring counts as broken; default 600.
+    pub token_ms: Option<u64>,
+    /// One of two nodes has quorum after it has fenced the other; default false.
+    pub two_node: Option<bool>,
+    /// The site has no quorum until all nodes were seen once; default false.
+    pub wait_for_all: Option<bool>,
+    /// Of two equal halves, the one with the lowest id continues; default false.
+    pub tie_breaker: Option<bool>,
+    /// The member that decides which of two equal halves continues: an arbitrator.
+    pub arbitrator: Option<String>,
+    /// Where the `fence_*` agents are; default `/usr/sbin`.
+    pub fence_agents: Option<PathBuf>,
+    /// The node's guard takes its last resort so many milliseconds before the lease ends;
+    /// default 1000.
+    pub guard_margin_ms: Option<u64>,
 }
 
 /// Who runs what depends on the tickets, at a site of many nodes.
@@ -403,4 +454,7 @@ pub struct GuardConfig {
     pub spawn: Option<bool>,
     /// Program to start as the guard; default: this program's sibling `tierce-guard`.
     pub program: Option<Vec<String>>,
+    /// At a site with `nodes`: the file's last resort. The node has the guard there, not the agent.
+    #[serde(skip)]
+    pub(super) of_node: Option<String>,
 }

@@ -9,7 +9,7 @@ mod ask;
 pub(crate) mod relay;
 mod wait;
 
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -28,6 +28,9 @@ use crate::shared::Shared;
 /// Binds the socket. The caller holds the lock on the data directory, so a socket that is there
 /// belongs to a process that is gone.
 pub(crate) fn bind(path: &Path) -> std::io::Result<UnixListener> {
+    if let Some(folder) = path.parent() {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    }
     let new = path.with_extension("new");
     match std::fs::remove_file(&new) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e),

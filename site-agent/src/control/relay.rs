@@ -1,7 +1,9 @@
 //! The control socket of an agent that does not act: it passes requests on to the one that does.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use nix::sys::signal::{Signal, raise};
 use tierce_link::relay::Relay;
 use tierce_wire::control::{Ask, Reply};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -13,16 +15,24 @@ use super::answer::{code, error};
 use super::{accept, request, send};
 use crate::config::Config;
 use crate::limits::{ANSWER_WAIT, RELAY_PATIENCE, TURN_RETRY};
+use crate::node_process::reload_standby;
 
 struct Site {
     config: Config,
     /// The command that shows the site's nodes.
     inspect: String,
+    /// The file that a reload reads, if this agent takes reloads.
+    file: Option<PathBuf>,
 }
 
 /// Serves clients until it is dropped. Requests under way go on.
-pub(crate) async fn serve(listener: UnixListener, config: Config, inspect: String) {
-    let site = Arc::new(Site { config, inspect });
+pub(crate) async fn serve(
+    listener: UnixListener,
+    config: Config,
+    inspect: String,
+    file: Option<PathBuf>,
+) {
+    let site = Arc::new(Site { config, inspect, file });
     accept(listener, |reader, writer| client(reader, writer, site.clone())).await;
 }
 
@@ -39,12 +49,29 @@ async fn client(mut reader: OwnedReadHalf, mut writer: OwnedWriteHalf, site: Arc
 }
 
 impl Site {
-    /// Returns the error for a client that has got no answer.
+    /// Reloads the node here, and then the rest of this agent by its own signal.
+    async fn reload(&self, file: &std::path::Path) -> Reply {
+        let begun = Instant::now();
+        if let Err(why) = reload_standby(&self.config, file).await {
+            let (effect, next) = ("the old settings stay", "correct the file, and reload again");
+            return Reply::Error(error(code::CONFIG, why, effect, "tierce config check", next));
+        }
+        let _ = raise(Signal::SIGHUP);
+        let text = "this node has read its file again; its agent stands by, so tickets change only \
+                    when you reload the node that acts";
+        let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Reply::Done { text: text.to_owned(), term: None, index: None, took_ms }
+    }
+
+    /// Returns the reply for a client that the acting agent has not answered.
     async fn pass_on(&self, ask: &Ask, line: &[u8], writer: &mut OwnedWriteHalf) -> Option<Reply> {
         let site = &self.config.site;
         let refuse = |what: String, effect: &str, next: &str| {
             Some(Reply::Error(error(code::UNAVAILABLE, what, effect, self.inspect.clone(), next)))
         };
+        if let (Ask::Reload, Some(file)) = (ask, &self.file) {
+            return Some(self.reload(file).await);
+        }
         // These mean the process and the file of this machine.
         if matches!(ask, Ask::Reload | Ask::Stop { .. }) {
             return refuse(

@@ -14,8 +14,20 @@ use crate::config::Config;
 /// Longer than any file of a key.
 const KEY_FILE_BYTES: u64 = 4096;
 /// Keys of the agent's file whose values are names.
-const NAMES: &[&str] =
-    &["agent", "id", "interface", "machine", "name", "plug", "prefer", "site", "tenant", "zone"];
+const NAMES: &[&str] = &[
+    "agent",
+    "arbitrator",
+    "id",
+    "interface",
+    "machine",
+    "name",
+    "node",
+    "plug",
+    "prefer",
+    "site",
+    "tenant",
+    "zone",
+];
 /// Keys whose values are harmless, too.
 const PLAIN: &[&str] = &[
     "address",
@@ -25,8 +37,11 @@ const PLAIN: &[&str] = &[
     "control",
     "daemon",
     "data",
+    "fence-agents",
+    "folder",
     "gate",
     "key-file",
+    "keys",
     "last-resort",
     "listen",
     "loss-policy",

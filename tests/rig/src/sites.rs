@@ -40,16 +40,19 @@ pub const THIRD: usize = 2 * NODES;
 const BMCS: usize = THIRD + 1;
 const TENANT: &str = "rig";
 
-/// Runs node and agent as a service manager does, after the time that a boot takes but for the
-/// first one.
+/// Runs the agent as a service manager does. Every boot but the first takes time.
+/// An earlier release has a second service for the node, until the upgrade removes it.
 const BOOT: &str = r#"cd "$1" || exit 1
 mkdir -p data; ln -sfn "$1/data" /run/data
 # What the kernel of a real machine does when its guard resets it, but for the new start.
 : > /run/tierce/sysrq
 (while [ ! -s /run/tierce/sysrq ]; do sleep 0.05; done; echo "the guard resets this machine"; kill -9 -1) >> node.log 2>&1 &
 [ -e booted ] && sleep "$2"; touch booted
-[ "$3" = 0 ] || (while :; do "$0/tierce-site-node" run site.toml; sleep 0.2; done) >> node.log 2>&1 &
+(while [ -e two-services ]; do "$0/tierce-site-node" run site.toml; sleep 0.2; done) >> node.log 2>&1 &
 while :; do "$0/tierce-agent" run --config agent.toml; sleep 0.2; done >> agent.log 2>&1"#;
+
+/// In a machine's folder: the node has a service of its own.
+const TWO_SERVICES: &str = "two-services";
 
 /// In a machine's folder: a link to the programs that it starts.
 const PROGRAMS: &str = "programs";
@@ -149,15 +152,13 @@ impl Sites {
                 let folder = dir.path().join(Cluster::name(n));
                 std::fs::create_dir_all(&folder).map_err(what())?;
                 install(&installed, &folder).map_err(what())?;
-                let node = site_file(n, machines(site), &folder, &key);
-                let mut node = format!("ocf-root = \"{}/ocf\"\n{node}", dir.path().display());
-                if plan.halves {
-                    node = node.replacen("addresses", "votes = 2\naddresses", 1);
-                    node += &arbitrator_of(&dir.path().join(format!("pki-{name}")));
+                if plan.manager == Manager::Tierce && plan.previous.is_some() {
+                    let node = site_file(n, machines(site), &folder, &key);
+                    let node = format!("ocf-root = \"{}/ocf\"\n{node}", dir.path().display());
+                    std::fs::write(folder.join("site.toml"), node).map_err(what())?;
+                    std::fs::write(folder.join(TWO_SERVICES), "").map_err(what())?;
                 }
-                std::fs::write(folder.join("site.toml"), node).map_err(what())?;
-                let follows = plan.manager == Manager::Pacemaker && n > machines(site).start;
-                let agent = agent_file(plan, site, follows, &folder, dir.path());
+                let agent = agent_file(plan, n, &folder, dir.path());
                 std::fs::write(folder.join("agent.toml"), agent).map_err(what())?;
             }
         }
@@ -180,7 +181,7 @@ impl Sites {
                     return;
                 }
                 // The agent first, which has to wait for its cluster.
-                power_up(machine, &folder, boot, own);
+                power_up(machine, &folder, boot);
                 if !own {
                     pacemaker::start(machine, &corosync, &folder.join("node.log"));
                 }
@@ -209,7 +210,8 @@ impl Sites {
         let machine = self.node(n).machine();
         let mut old = machine.processes();
         old.retain(|(_, name)| name.starts_with("tierce-agent") || name.starts_with("tierce-site"));
-        for (pid, _) in &old {
+        let both = std::fs::remove_file(folder.join(TWO_SERVICES)).is_ok();
+        for (pid, _) in old.iter().filter(|(_, name)| both || name.starts_with("tierce-agent")) {
             // One of them may end by itself meanwhile, because the other one does.
             let _ = kill(*pid, Signal::SIGTERM);
         }
@@ -256,6 +258,12 @@ impl Sites {
         self.path(&Cluster::name(n)).join(name).display().to_string()
     }
 
+    /// The settings of a machine's node process, for `tierce-site-node ask`.
+    pub fn node_file(&self, n: usize) -> String {
+        let old = Some(self.file(n, "site.toml")).filter(|old| Path::new(old).exists());
+        old.unwrap_or_else(|| self.file(n, "agent/node.toml"))
+    }
+
     /// A path that all machines see.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
@@ -276,8 +284,7 @@ impl Sites {
         if self.manager == Manager::Pacemaker {
             return self.give_pacemaker(site, resources, constraints);
         }
-        let (file, what) =
-            (self.file(first, "site.toml"), format!("{} is configured", NAMES[site]));
+        let (file, what) = (self.node_file(first), format!("{} is configured", NAMES[site]));
         let ask = |words: &[&str]| {
             self.run(first, "tierce-site-node", &[&["ask", file.as_str()], words].concat())
         };
@@ -388,7 +395,7 @@ impl Sites {
                 online.is_some_and(|l| nodes.clone().all(|n| l.contains(&Cluster::name(n))));
             return !nodes.contains(&n) || whole;
         }
-        let state = self.run(n, "tierce-site-node", &["ask", &self.file(n, "site.toml"), "state"]);
+        let state = self.run(n, "tierce-site-node", &["ask", &self.node_file(n), "state"]);
         let state = state.and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok());
         state.is_some_and(|state| {
             let members = state["members"].as_array().map_or(0, Vec::len);
@@ -544,11 +551,10 @@ fn install(program: &Path, folder: &Path) -> std::io::Result<()> {
     std::fs::rename(new, folder.join(PROGRAMS))
 }
 
-fn power_up(machine: &Machine, folder: &Path, boot: u32, node: bool) {
+fn power_up(machine: &Machine, folder: &Path, boot: u32) {
     let made = machine.file("/run/tierce").map(std::fs::create_dir_all);
     let mut daemons = Command::new("sh");
     daemons.args(["-c", BOOT]).arg(folder.join(PROGRAMS)).arg(folder).arg(boot.to_string());
-    daemons.arg(u8::from(node).to_string());
     daemons.env("RUNTIME_DIRECTORY", "/run/tierce").env("TIERCE_LOG", "info");
     if let (Some(Ok(())), Ok(started)) =
         (made, machine.start("boot", daemons, &folder.join("boot.log")))
@@ -601,21 +607,34 @@ fn agents(tool: &Path, dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// What a node's file says of the arbitrator.
-fn arbitrator_of(pki: &Path) -> String {
-    let (name, at) = (NAMES[2], Net::address(THIRD));
-    format!(
-        "[arbitrator]\nname = \"{name}\"\naddresses = [\"{at}:{PORT}\"]\npki = \"{}\"\n",
-        pki.display()
-    )
+/// The `nodes` of a site in the agent's file.
+fn nodes_of(plan: &Plan, site: usize) -> String {
+    let node = |n: usize| {
+        let (name, id) = (Cluster::name(n), n + 1);
+        let votes = if plan.halves && n == machines(site).start { 2 } else { 1 };
+        format!(
+            "{{ name = \"{name}\", id = {id}, votes = {votes}, addresses = [\"{name}:5411\"] }}"
+        )
+    };
+    format!("nodes = [{}]\n", machines(site).map(node).collect::<Vec<_>>().join(", "))
 }
 
-fn agent_file(plan: &Plan, site: usize, follows: bool, folder: &Path, dir: &Path) -> String {
+fn agent_file(plan: &Plan, machine: usize, folder: &Path, dir: &Path) -> String {
+    let site = machine / NODES;
     let (name, pki) = (NAMES[site], dir.join(format!("pki-{}", NAMES[site])));
-    let own = plan.manager == Manager::Tierce;
-    let cluster = if own {
-        "[cluster]\nsocket = \"/run/tierce/site.sock\"\n[guard]\nlast-resort = \"off\"\n".to_owned()
+    let one_file = plan.manager == Manager::Tierce && plan.previous.is_none();
+    let cluster = if one_file {
+        let (node, dir, folder) = (Cluster::name(machine), dir.display(), folder.display());
+        let halves =
+            if plan.halves { format!("arbitrator = \"{}\"\n", NAMES[2]) } else { String::new() };
+        format!(
+            "node = \"{node}\"\nocf-root = \"{dir}/ocf\"\n[cluster]\nfolder = \"{folder}\"\n\
+             keys = [\"{dir}/{name}.key\"]\n{halves}"
+        )
+    } else if plan.manager == Manager::Tierce {
+        "[cluster]\nsocket = \"/run/tierce/site.sock\"\n".to_owned()
     } else {
+        let follows = machine > machines(site).start;
         format!(
             "[cluster]\nmanager = \"pacemaker\"\nfollows = {follows}\n[guard]\n\
              last-resort = \"sysrq:/run/tierce/sysrq\"\n"
@@ -639,6 +658,9 @@ fn agent_file(plan: &Plan, site: usize, follows: bool, folder: &Path, dir: &Path
             "[[member]]\nname = \"{member}\"\nrole = \"{role}\"\naddresses = [{}]\n",
             addresses.join(", ")
         );
+        if one_file && n < 2 {
+            text += &nodes_of(plan, n);
+        }
     }
     for ticket in &plan.tickets {
         let regrant = if plan.proof { "fenced" } else { "lapse" };

@@ -13,6 +13,7 @@ use thiserror::Error;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
+use super::invitation::Invitation;
 use super::{JOIN_ALPN, JoinRefusal, JoinRequest, JoinResponse, JoinString, check_addresses};
 use crate::error::{LinkError, Refusal};
 use crate::exchange::{Failure, exchange};
@@ -109,6 +110,22 @@ pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinE
     grant.store(dir, &key, &address)
 }
 
+/// Fetches and decrypts the set-up of an invitation. This uses the invitation up.
+pub async fn fetch_setup(invitation: &Invitation) -> Result<Vec<u8>, JoinError> {
+    let JoinString { identity, addresses, ca, .. } = &invitation.0;
+    let trust = || Trust::Pinned { tenant: identity.tenant.clone(), ca: *ca };
+    let request = JoinRequest::Setup(invitation.id());
+    match ask_any(addresses, &identity.tenant, &trust, None, &request).await {
+        Ok((JoinResponse::Setup(sealed), address)) => {
+            let what = "the inviter did not make this set-up";
+            invitation.open(sealed).ok_or(JoinError::Answer { address, what })
+        }
+        Ok((JoinResponse::Refused(refusal), _)) => Err(JoinError::Refused(refusal)),
+        Ok((_, address)) => Err(JoinError::Answer { address, what: "it is no set-up" }),
+        Err(e) => Err(e),
+    }
+}
+
 /// Renews a member's certificate with a new key, in place. A running daemon takes it up with
 /// `Link::reload_tenant`.
 pub async fn renew(dir: &Path, addresses: &[String]) -> Result<CertInfo, JoinError> {
@@ -143,8 +160,8 @@ pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinErr
             Ok(crate::pki::take_up_crl(dir, &MemberDir::load(dir)?.ca, der.as_deref())?)
         }
         JoinResponse::Refused(refusal) => Err(JoinError::Refused(refusal)),
-        JoinResponse::Granted { .. } => {
-            Err(JoinError::Answer { address, what: "a certificate nobody asked for" })
+        JoinResponse::Granted { .. } | JoinResponse::Setup(_) => {
+            Err(JoinError::Answer { address, what: "it is no revocation list" })
         }
     }
 }
@@ -189,7 +206,9 @@ impl Grant {
         let (cert, ca, crl) = match response {
             JoinResponse::Granted { cert, ca, crl } => (cert, ca, crl),
             JoinResponse::Refused(refusal) => return Err(JoinError::Refused(refusal)),
-            JoinResponse::Crl(_) => return Err(bad("a list nobody asked for")),
+            JoinResponse::Crl(_) | JoinResponse::Setup(_) => {
+                return Err(bad("it is no certificate"));
+            }
         };
         let info = CertInfo::from_der(&cert).ok_or_else(|| bad("not a member's certificate"))?;
         let signed = x509_parser::parse_x509_certificate(&ca).is_ok_and(|(_, ca)| {

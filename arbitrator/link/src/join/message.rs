@@ -26,6 +26,8 @@ pub enum JoinRequest {
     },
     /// The revocation list; a certificate must be shown.
     Crl,
+    /// The encrypted set-up of an invitation, by its id.
+    Setup([u8; 32]),
 }
 
 /// What the server answers.
@@ -44,6 +46,8 @@ pub enum JoinResponse {
     Crl(Option<Vec<u8>>),
     /// No, and why.
     Refused(JoinRefusal),
+    /// Here is the encrypted set-up.
+    Setup(Vec<u8>),
 }
 
 /// Why a join or a renewal was refused.

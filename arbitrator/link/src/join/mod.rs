@@ -9,14 +9,18 @@
 //! Renewal goes the same way without a string: the member shows the certificate that it has. So a
 //! certificate rolls while the daemon runs: [`renew`], then reload the tenant.
 //!
-//! Reading order: `string`, `message` (what travels), `client`, `server`.
+//! An [`Invitation`] also brings the configuration, and lets a node join its own site.
+//!
+//! Reading order: `string`, `invitation`, `message` (what travels), `client`, `server`.
 
 mod client;
+mod invitation;
 mod message;
 pub(crate) mod server;
 mod string;
 
-pub use client::{JoinError, PendingKey, fetch_crl, join, renew};
+pub use client::{JoinError, PendingKey, fetch_crl, fetch_setup, join, renew};
+pub use invitation::Invitation;
 pub use message::{JoinRefusal, JoinRequest, JoinResponse};
 pub(crate) use string::check_addresses;
 pub use string::{JoinString, JoinStringError, Secret};

@@ -4,6 +4,7 @@
 //! when a request has been read, and of those who say nothing the oldest gives way.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::invitation;
 use super::{JoinRefusal, JoinRequest, JoinResponse};
 use crate::counters::Counters;
 use crate::error::Refusal;
@@ -22,6 +24,14 @@ use crate::sync::lock;
 
 /// The answer may take this long to arrive after it was written.
 const LINGER: Duration = Duration::from_secs(2);
+
+/// What this member can hand out.
+pub(crate) struct Offers {
+    /// Certificates, if it has the authority.
+    pub(crate) ca: Option<Arc<Ca>>,
+    /// Set-ups, if it has made invitations: their folder.
+    pub(crate) invitations: Option<PathBuf>,
+}
 
 /// The places of those who ask the authority.
 #[derive(Debug)]
@@ -58,7 +68,7 @@ impl Queue {
 /// and of the same tenant.
 pub(crate) async fn serve(
     conn: quinn::Connection,
-    ca: Arc<Ca>,
+    offers: Offers,
     shown: Option<CertInfo>,
     queue: &Queue,
     counters: &Counters,
@@ -70,7 +80,7 @@ pub(crate) async fn serve(
         Ok(Some((send, bytes))) => {
             let answering = async {
                 let _place = queue.served.acquire().await.ok()?;
-                answer(&conn, send, bytes, ca, shown, counters).await
+                answer(&conn, send, bytes, offers, shown, counters).await
             };
             timeout(JOIN_TIMEOUT, answering).await
         }
@@ -92,14 +102,21 @@ async fn answer(
     conn: &quinn::Connection,
     mut send: quinn::SendStream,
     bytes: Vec<u8>,
-    ca: Arc<Ca>,
+    offers: Offers,
     shown: Option<CertInfo>,
     counters: &Counters,
 ) -> Option<()> {
     // The authority blocks on its disk; the daemon's one thread must not.
-    let response = tokio::task::spawn_blocking(move || decide(&ca, shown.as_ref(), &bytes))
+    let response = tokio::task::spawn_blocking(move || decide(&offers, shown.as_ref(), &bytes))
         .await
-        .unwrap_or(JoinResponse::Refused(JoinRefusal::Internal));
+        .unwrap_or(Some(JoinResponse::Refused(JoinRefusal::Internal)));
+    // An answer would be final. After a closed connection the client asks the next address.
+    let Some(response) = response else {
+        let refusal = Refusal::JoinNotServed;
+        counters.refuse(refusal);
+        conn.close(refusal.code(), refusal.as_str().as_bytes());
+        return None;
+    };
     Counters::bump(outcome(&response, counters));
     if let JoinResponse::Refused(refusal) = &response {
         tracing::warn!(remote = %conn.remote_address(), %refusal, "join refused");
@@ -108,29 +125,35 @@ async fn answer(
     send.finish().ok()
 }
 
-fn decide(ca: &Ca, shown: Option<&CertInfo>, bytes: &[u8]) -> JoinResponse {
+/// `None`: this member does not have what is asked for.
+fn decide(offers: &Offers, shown: Option<&CertInfo>, bytes: &[u8]) -> Option<JoinResponse> {
+    let ca = offers.ca.as_deref();
     let granted = match (JoinRequest::decode(bytes), shown) {
         (None, _) => Err(JoinRefusal::BadRequest),
+        (Some(JoinRequest::Setup(id)), _) => {
+            let taken = invitation::take(offers.invitations.as_ref()?, &id)?;
+            return Some(taken.map_or_else(JoinResponse::Refused, JoinResponse::Setup));
+        }
         (Some(JoinRequest::Join { identity, secret, csr }), _) => {
-            ca.redeem(&secret, &identity, &csr)
+            ca?.redeem(&secret, &identity, &csr)
         }
         // It is signed and no secret, and whom it names can show no certificate any more.
-        (Some(JoinRequest::Crl), _) => match ca.crl() {
-            Ok(crl) => return JoinResponse::Crl(crl),
+        (Some(JoinRequest::Crl), _) => match ca?.crl() {
+            Ok(crl) => return Some(JoinResponse::Crl(crl)),
             Err(_) => Err(JoinRefusal::Internal),
         },
         (Some(JoinRequest::Renew { .. }), None) => Err(JoinRefusal::NoCertificate),
-        (Some(JoinRequest::Renew { csr }), Some(shown)) => ca.renew(shown, &csr),
+        (Some(JoinRequest::Renew { csr }), Some(shown)) => ca?.renew(shown, &csr),
     };
-    match granted {
+    Some(match granted {
         Ok(Granted { cert, ca, crl }) => JoinResponse::Granted { cert, ca, crl },
         Err(refusal) => JoinResponse::Refused(refusal),
-    }
+    })
 }
 
 fn outcome<'a>(response: &JoinResponse, counters: &'a Counters) -> &'a AtomicU64 {
     match response {
-        JoinResponse::Granted { .. } => &counters.joins_granted,
+        JoinResponse::Granted { .. } | JoinResponse::Setup(_) => &counters.joins_granted,
         JoinResponse::Crl(_) => &counters.crls_served,
         JoinResponse::Refused(_) => &counters.joins_refused,
     }

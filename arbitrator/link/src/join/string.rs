@@ -16,7 +16,7 @@ use crate::identity::Identity;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_ADDRESSES, MAX_JOIN_STRING_BYTES};
 use crate::pki::Fingerprint;
 
-const PREFIX: &str = "tierce1-";
+pub(super) const PREFIX: &str = "tierce1-";
 const CHECKSUM_BYTES: usize = 4;
 /// The year 9999: beyond it, times do not fit what X.509 and people can write.
 const LAST_UNIX_SECOND: u64 = 253_402_300_799;
@@ -50,13 +50,13 @@ pub struct JoinString {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum JoinStringError {
     /// It does not begin as one.
-    #[error("not a join string: it begins with `tierce1-`; copy it again from `pki invite`")]
+    #[error("this is no invitation, or not of this kind; copy it again from `tierce invite`")]
     Prefix,
     /// It is cut short, or a character changed.
-    #[error("the join string is damaged or incomplete; copy it again from `pki invite`")]
+    #[error("the join string is damaged or incomplete; copy it again from `tierce invite`")]
     Damaged,
     /// It says something that cannot be.
-    #[error("the join string is not usable: {0}; make a new one with `pki invite`")]
+    #[error("the join string is not usable: {0}; make a new one with `tierce invite`")]
     Content(String),
 }
 

@@ -131,10 +131,14 @@ async fn welcome(
         }
         Admitted::Joiner { tenant, shown } => {
             let ca = lock(&inner.joins).get(&tenant).cloned();
-            let ca = ca.ok_or_else(|| turn(Refusal::JoinNotServed, None))?;
+            let invitations = inner.invitations.get().filter(|dir| dir.is_dir()).cloned();
+            if ca.is_none() && invitations.is_none() {
+                return Err(turn(Refusal::JoinNotServed, None));
+            }
             drop(guard);
             let queue = if shown.is_some() { &inner.renewals } else { &inner.newcomers };
-            server::serve(quic, ca, shown, queue, &inner.counters).await;
+            let offers = server::Offers { ca, invitations };
+            server::serve(quic, offers, shown, queue, &inner.counters).await;
             Ok(())
         }
         // It has shown no certificate, so it counts as an open handshake until it ends.

@@ -335,6 +335,11 @@ impl Link {
         Ok(())
     }
 
+    /// Hands out the set-ups of the invitations in a folder, from now on.
+    pub fn serve_invitations(&self, folder: &Path) {
+        let _ = self.inner.invitations.set(folder.to_owned());
+    }
+
     /// Answers sites that ask for a report, from now on; the first teller stays.
     pub fn tell_reports(&self, teller: Teller) {
         let _ = self.inner.teller.set(teller);

@@ -53,6 +53,8 @@ pub(super) struct Inner {
     pub(super) lessor: OnceLock<Lessor>,
     /// The control socket that the other nodes of this site may use.
     pub(super) relay: OnceLock<std::path::PathBuf>,
+    /// The folder with the set-ups of invitations.
+    pub(super) invitations: OnceLock<std::path::PathBuf>,
     pub(super) follower_permits: Semaphore,
     pub(super) dial_permits: Semaphore,
     pub(super) open_handshakes: Arc<AtomicUsize>,
@@ -125,6 +127,7 @@ impl Inner {
             report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
             lessor: OnceLock::new(),
             relay: OnceLock::new(),
+            invitations: OnceLock::new(),
             follower_permits: Semaphore::new(MAX_FOLLOWERS),
             dial_permits: Semaphore::new(MAX_CONCURRENT_DIALS),
             open_handshakes: Arc::default(),

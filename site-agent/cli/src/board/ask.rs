@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use clap::Args;
 use serde::de::DeserializeOwned;
 use tierce_site::State;
-use tierce_site::control::{Question, USUAL_SOCKET, question};
+use tierce_site::control::{Question, question};
 use tierce_site::view::MembershipView;
 use tierce_wire::control::{Ask, DecisionView, ErrorView, Reply, StatusView};
 use tokio::sync::Mutex;
@@ -33,9 +33,6 @@ pub(crate) struct BoardArgs {
     /// Control socket of another site's agent: with its word, an overlap is seen; may be repeated.
     #[arg(long, value_name = "PATH")]
     observer: Vec<PathBuf>,
-    /// Control socket of the site's own node, where the site has nodes.
-    #[arg(long, value_name = "PATH", env = "TIERCE_SITE_SOCKET", default_value = USUAL_SOCKET)]
-    node_socket: PathBuf,
     /// The agent's file, for the names that follow tickets [default: /etc/tierce/agent.toml if it
     /// is the file of the agent that is asked].
     #[arg(long, value_name = "PATH")]
@@ -70,7 +67,7 @@ impl Eye {
         Ok(Self {
             socket: client.socket().to_owned(),
             observers: args.observer.clone(),
-            node: args.node_socket.clone(),
+            node: crate::node::socket(ctx),
             patience: ctx.globals.timeout.map_or(PATIENCE, |t| t.min(PATIENCE)),
             names: Names::of(args.config.as_deref(), &client)?,
             memory: Mutex::default(),

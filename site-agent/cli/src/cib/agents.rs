@@ -1,16 +1,14 @@
 //! What the agents of this machine say of a configuration.
 
-use std::path::Path;
-
 use tierce_cib::agents::{Fit, Installed, check, used};
 use tierce_cib::schema::Problem;
 use tierce_cib::xml::Document;
 
-use crate::resource::{NODE, node};
+use crate::node;
 
 /// Asks the agents that a configuration names; otherwise why they could not be asked.
 fn ask(doc: &Document) -> Result<Installed, String> {
-    let node = node(Path::new(NODE)).map_err(|e| e.view.error)?;
+    let node = node::settings().map_err(|e| e.view.error)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let (runtime, used) = (runtime.map_err(|e| e.to_string())?, used(doc));
     runtime.block_on(tierce_site::installed(&node, &used)).map_err(|e| e.to_string())

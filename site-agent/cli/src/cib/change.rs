@@ -1,19 +1,17 @@
-//! `tierce cib diff`, `patch` and `push`.
+//! `tierce cib diff`: patches, made and applied.
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use serde_json::json;
-use tierce_agent::cib::Rule;
 use tierce_cib::patch::{self, MakeError};
 use tierce_cib::verify::verify;
-use tierce_cib::version::{Change, Version};
+use tierce_cib::version::Version;
 use tierce_cib::xml::{Document, Element};
 
 use super::lines::lines;
-use super::{file, load, load_as_is, name_of, open, store_failure};
+use super::{file, load_as_is, name_of};
 use crate::Ctx;
-use crate::approve;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::plain;
@@ -25,52 +23,17 @@ pub(crate) struct DiffArgs {
     #[arg(value_name = "OLD")]
     old: PathBuf,
     /// The CIB after.
-    #[arg(value_name = "NEW")]
-    new: PathBuf,
-    /// A patch (format 2) instead of lines: for `patch apply`, crm_diff --patch, cibadmin --patch.
+    #[arg(value_name = "NEW", required_unless_present = "apply")]
+    new: Option<PathBuf>,
+    /// Print a patch (format 2), for --apply, crm_diff --patch or cibadmin --patch.
     #[arg(long)]
     patch: bool,
-}
-
-/// What is done with a patch.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum PatchCommand {
-    /// Applies a patch to a CIB and shows the result.
-    Apply(ApplyArgs),
-}
-
-/// A CIB and a patch for it.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct ApplyArgs {
-    /// The CIB.
-    #[arg(value_name = "CIB")]
-    cib: PathBuf,
-    /// The patch.
-    #[arg(value_name = "PATCH")]
-    patch: PathBuf,
-    /// Write the result into the CIB's own file, in one moment, instead of showing it.
-    #[arg(long)]
+    /// Apply this patch to OLD, and show the result.
+    #[arg(long, value_name = "PATCH", conflicts_with_all = ["new", "patch"])]
+    apply: Option<PathBuf>,
+    /// Replace the file OLD with that result.
+    #[arg(long, conflicts_with_all = ["new", "patch"])]
     write: bool,
-}
-
-/// A CIB for a store.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct PushArgs {
-    /// The CIB.
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
-    /// The folder of the store.
-    #[arg(long, value_name = "DIR", default_value = super::DEFAULT_STORE)]
-    store: PathBuf,
-    /// Raise epoch above that of the stored CIB.
-    #[arg(long)]
-    bump: bool,
-    /// Also put an older version there: the newer one is kept as a numbered file.
-    #[arg(long)]
-    force: bool,
-    /// Only check and show what would change.
-    #[arg(long)]
-    dry_run: bool,
 }
 
 fn make(old: &Document, new: &Document) -> Result<Document, Failure> {
@@ -84,7 +47,10 @@ fn make(old: &Document, new: &Document) -> Result<Document, Failure> {
 }
 
 pub(super) fn diff(ctx: &Ctx, args: &DiffArgs) -> Result<Exit, Failure> {
-    let (old, new) = (load_as_is(&args.old)?, load_as_is(&args.new)?);
+    let Some(new) = &args.new else {
+        return apply(ctx, &args.old, &args.apply.clone().unwrap_or_default(), args.write);
+    };
+    let (old, new) = (load_as_is(&args.old)?, load_as_is(new)?);
     let patch = make(&old, &new)?;
     let lines = lines(&old, &patch);
     if ctx.out.is_json() {
@@ -104,20 +70,19 @@ pub(crate) fn text_of(lines: &[String]) -> String {
     lines.iter().map(|line| plain(line) + "\n").collect::<Vec<_>>().concat()
 }
 
-pub(super) fn patch(ctx: &Ctx, command: &PatchCommand) -> Result<Exit, Failure> {
-    let PatchCommand::Apply(args) = command;
-    let (cib, patch) = (load_as_is(&args.cib)?, load_as_is(&args.patch)?);
+fn apply(ctx: &Ctx, path: &Path, patch_path: &Path, write: bool) -> Result<Exit, Failure> {
+    let (cib, patch) = (load_as_is(path)?, load_as_is(patch_path)?);
     let result = patch::apply(&cib, &patch).map_err(|e| {
         Failure::new(
             codes::NOT_NOW,
-            format!("{} is not applied to {}: {e}", name_of(&args.patch), name_of(&args.cib)),
+            format!("{} is not applied to {}: {e}", name_of(patch_path), name_of(path)),
             "the CIB is as it was",
-            format!("tierce cib show {} --xpath /cib", args.cib.display()),
+            format!("tierce cib show {} --xpath /cib", path.display()),
             "make the patch again from this CIB: tierce cib diff OLD NEW --patch",
         )
     })?;
     let text = result.write();
-    if !args.write {
+    if !write {
         if ctx.out.is_json() {
             ctx.out.json(&json!({ "xml": text }))?;
         } else {
@@ -125,17 +90,17 @@ pub(super) fn patch(ctx: &Ctx, command: &PatchCommand) -> Result<Exit, Failure> 
         }
         return Ok(Exit::Ok);
     }
-    if file::is_packed(&args.cib) {
+    if file::is_packed(path) {
         return Err(Failure::new(
             codes::USAGE,
-            format!("{} is packed, and what would be written is not", name_of(&args.cib)),
+            format!("{} is packed, and what would be written is not", name_of(path)),
             "the file is as it was",
             "tierce cib patch apply --help",
             "without --write the result is shown: redirect it into a new file",
         ));
     }
-    replace(&args.cib, &text)?;
-    done(ctx, &format!("{} is patched", name_of(&args.cib)), Version::of(result.root()).ok())
+    replace(path, &text)?;
+    done(ctx, &format!("{} is patched", name_of(path)), Version::of(result.root()).ok())
 }
 
 /// Puts a text in the place of a file, durably and in one moment.
@@ -172,91 +137,32 @@ fn done(ctx: &Ctx, what: &str, version: Option<Version>) -> Result<Exit, Failure
     Ok(Exit::Ok)
 }
 
-pub(super) fn push(ctx: &Ctx, args: &PushArgs) -> Result<Exit, Failure> {
-    let mut new = load(&args.file)?;
-    check(&args.file, &new)?;
-    let store = open(&args.store)?;
-    let refuse = |e| store_failure(&args.store, &e);
-    let stored = store.read().map_err(refuse)?;
-    if let Some(stored) = &stored
-        && args.bump
-    {
-        bump(stored, &mut new)?;
-    }
-    let lines = match &stored {
-        Some(stored) => changes(stored, &new)?,
-        None => vec![format!("+ everything: the store in {} is empty", args.store.display())],
-    };
-    if ctx.out.is_json() && args.dry_run {
-        ctx.out.json(&json!({ "changes": lines }))?;
-        return Ok(Exit::Ok);
-    }
-    if args.dry_run {
-        ctx.out.text(&text_of(&lines))?;
-        return Ok(Exit::Ok);
-    }
-    let misfits = super::agents::misfits(stored.as_ref().unwrap_or(&Document::new("cib")), &new);
-    let absent = super::agents::absent(&misfits);
-    let misfits: Vec<String> =
-        misfits.problems.iter().map(ToString::to_string).chain(absent).collect();
-    eprint!("{}{}", text_of(&lines), text_of(&misfits));
-    approve::ordinary(ctx, &format!("Put this into {}?", args.store.display()))?;
-    let rule = if args.force { Rule::Any } else { Rule::Newer };
-    let version = store.write(&new, rule).map_err(refuse)?;
-    done(ctx, &format!("{} is in {}", name_of(&args.file), args.store.display()), Some(version))
-}
-
 /// What differs in the configurations, in lines.
 pub(crate) fn changes(old: &Document, new: &Document) -> Result<Vec<String>, Failure> {
     Ok(lines(old, &make(&without_status(old), &without_status(new))?))
 }
 
-/// A CIB with errors does not get into a store, nor to a site.
-pub(crate) fn check(path: &Path, doc: &Document) -> Result<(), Failure> {
-    let inspect = format!("tierce cib verify {}", path.display());
-    let report = verify(doc).map_err(|e| {
-        let name = name_of(path);
+/// Refuses a CIB with errors. It comes from `file`, or else from a command line.
+pub(crate) fn check(file: Option<&Path>, doc: &Document) -> Result<(), Failure> {
+    let name = file.map_or("the new configuration".to_owned(), name_of);
+    let inspect = file.map_or("tierce cib verify".to_owned(), |file| {
+        format!("tierce cib verify {}", file.display())
+    });
+    let refused = |what: String| {
         Failure::new(
             codes::CONFIG,
-            format!("{name}: {e}"),
-            "nothing was stored",
+            what,
+            "nothing was changed",
             &inspect,
-            "see there",
+            "correct it and try again",
         )
-    })?;
-    let Some(first) = report.refused().next() else {
-        return Ok(());
     };
-    Err(Failure::new(
-        codes::CONFIG,
-        format!("{}: {} errors; the first: {first}", name_of(path), report.refused().count()),
-        "nothing was stored",
-        inspect,
-        "correct them all and push again",
-    ))
+    let report = verify(doc).map_err(|e| refused(format!("{name}: {e}")))?;
+    let Some(first) = report.refused().next() else { return Ok(()) };
+    Err(refused(format!("{name}: {} errors; the first: {first}", report.refused().count())))
 }
 
-/// Raises the new CIB's version above that of the stored one.
-fn bump(stored: &Document, new: &mut Document) -> Result<(), Failure> {
-    let version = |doc: &Document| {
-        Version::of(doc.root()).map_err(|e| {
-            Failure::new(
-                codes::CONFIG,
-                e.to_string(),
-                "nothing was stored",
-                "tierce cib show --xpath /cib",
-                "write all three numbers",
-            )
-        })
-    };
-    let (stored, own) = (version(stored)?, version(new)?);
-    if (own.admin_epoch, own.epoch) <= (stored.admin_epoch, stored.epoch) {
-        stored.bumped(Change::Configuration).set(new);
-    }
-    Ok(())
-}
-
-/// Stores have no status: it is no difference.
+/// The status is no part of a configuration.
 fn without_status(doc: &Document) -> Document {
     let mut doc = doc.clone();
     let status = doc.root().child("status").map(Element::node_id);

@@ -4,7 +4,6 @@
 
 use std::fmt::Write as _;
 
-use clap::Args;
 use serde_json::{Value, json};
 use tierce_cib::values::show_score;
 use tierce_scheduler::simulate::moment;
@@ -16,21 +15,14 @@ use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::plain;
 
-/// What is explained.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct ExplainArgs {
-    /// A resource; of a group or clone each member, with its number for an instance of a clone.
-    #[arg(value_name = "RESOURCE")]
-    resource: String,
-    #[command(flatten)]
-    source: Source,
-    /// Only this node.
-    #[arg(long, value_name = "NODE")]
-    node: Option<String>,
-}
-
-pub(super) fn explain(ctx: &Ctx, args: &ExplainArgs) -> Result<Exit, Failure> {
-    let (mut doc, name) = args.source.load()?;
+/// Explains a resource, on all nodes or on one. Of a group or clone it explains each member.
+pub(crate) fn explain(
+    ctx: &Ctx,
+    source: &Source,
+    resource: &str,
+    node: Option<&String>,
+) -> Result<Exit, Failure> {
+    let (mut doc, name) = source.load(ctx)?;
     crate::simulate::valid(&name, &doc)?;
     let refused = |e: tierce_scheduler::Error| {
         Failure::sentence(codes::CONFIG, &format!("{name}: {e}"), "tierce cib verify FILE")
@@ -39,17 +31,17 @@ pub(super) fn explain(ctx: &Ctx, args: &ExplainArgs) -> Result<Exit, Failure> {
     let now = moment(&doc, None, crate::simulate::clock()?).map_err(refused)?;
     let plan = schedule(&mut doc, now).map_err(refused)?;
     let mut all: Vec<Explanation> =
-        plan.parts(&args.resource).iter().filter_map(|part| plan.explain(part)).collect();
+        plan.parts(resource).iter().filter_map(|part| plan.explain(part)).collect();
     if all.is_empty() {
         return Err(Failure::new(
             codes::NO_SUCH,
-            format!("{name} has no resource {}", args.resource),
+            format!("{name} has no resource {resource}"),
             "nothing was explained",
             "tierce cib resources",
             "name a resource, or an instance of a clone: NAME:0",
         ));
     }
-    if let Some(node) = &args.node {
+    if let Some(node) = node {
         for one in &mut all {
             one.nodes.retain(|n| n.node == *node);
             one.actions.retain(|a| a.node.as_ref().is_none_or(|n| n == node));

@@ -19,7 +19,7 @@ use crate::codes::Exit;
 use crate::failure::Failure;
 
 pub(super) fn run(ctx: &Ctx, source: &Source) -> Result<Exit, Failure> {
-    let (doc, _) = source.load()?;
+    let (doc, _) = source.load(ctx)?;
     let dot = dot(&doc);
     if ctx.out.is_json() {
         ctx.out.json(&json!({ "dot": dot }))?;

@@ -27,7 +27,7 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(super) fn verify(ctx: &Ctx, args: &VerifyArgs) -> Result<Exit, Failure> {
-    let (doc, name) = args.source.load_as_is()?;
+    let (doc, name) = args.source.load_as_is(ctx)?;
     let mut report = verify::verify(&doc).map_err(|e| {
         Failure::new(
             codes::CONFIG,
@@ -105,19 +105,8 @@ pub(super) fn verify(ctx: &Ctx, args: &VerifyArgs) -> Result<Exit, Failure> {
     Ok(if sound { Exit::Ok } else { Exit::Unwell(codes::CONFIG) })
 }
 
-/// What is translated.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct UpgradeArgs {
-    #[command(flatten)]
-    source: Source,
-    /// The schema that it is to declare, as pacemaker-3.9 [default:
-    /// the oldest of today's that accepts it].
-    #[arg(long, value_name = "SCHEMA")]
-    to: Option<String>,
-}
-
-pub(super) fn upgrade(ctx: &Ctx, args: &UpgradeArgs) -> Result<Exit, Failure> {
-    let (doc, name) = args.source.load_as_is()?;
+pub(super) fn upgrade(ctx: &Ctx, source: &Source, to: Option<&str>) -> Result<Exit, Failure> {
+    let (doc, name) = source.load_as_is(ctx)?;
     let mut upgraded = match Schema::declared(&doc) {
         Err(SchemaError::TooOld(_)) => upgrade::upgrade(&doc).map_err(|p| not_valid(&name, &p))?,
         Ok(_) | Err(SchemaError::Undeclared | SchemaError::TurnedOff) => {
@@ -125,7 +114,7 @@ pub(super) fn upgrade(ctx: &Ctx, args: &UpgradeArgs) -> Result<Exit, Failure> {
         }
         Err(other) => return Err(unknown(&name, &other)),
     };
-    if let Some(to) = &args.to {
+    if let Some(to) = to {
         let schema = Schema::named(to).map_err(|e| unknown("--to", &e))?;
         if schema == Schema::NEWEST {
             let Upgraded { doc, lost } = upgrade::to_series_4(&upgraded.doc);
@@ -168,7 +157,7 @@ fn not_valid(name: &str, problems: &[Problem]) -> Failure {
 }
 
 pub(super) fn resources(ctx: &Ctx, source: &Source) -> Result<Exit, Failure> {
-    let (doc, _) = source.load()?;
+    let (doc, _) = source.load(ctx)?;
     let ids = Ids::of(&doc);
     let all = all_resources(&doc, &ids);
     if ctx.out.is_json() {

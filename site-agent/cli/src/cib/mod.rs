@@ -1,8 +1,7 @@
-//! `tierce cib`: configurations in Pacemaker's format, as files and in a store.
+//! `tierce cib`: configurations in Pacemaker's format.
 //!
-//! Everything here works on files: a saved `cibadmin --query`, an export of crmsh or pcs, what
-//! Pacemaker keeps of its plans (`pe-input-7.bz2`), or the CIB that a store holds. Only `push` and
-//! `patch apply --write` change anything, and both check first and replace the file in one moment.
+//! A CIB comes from the running node, or from a file: a saved `cibadmin --query`, an export of
+//! crmsh or pcs, or one of Pacemaker's `pe-input-7.bz2`. Only `diff --apply --write` changes a file.
 
 pub(crate) mod agents;
 pub(crate) mod change;
@@ -16,73 +15,63 @@ mod show;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use tierce_agent::cib::{Store, StoreError, peek};
 use tierce_cib::schema::{Schema, SchemaError, upgrade};
 use tierce_cib::xml::Document;
+use tierce_site::store::{StoreError, peek};
 
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::plain;
+use crate::node;
 
 /// Commands on configurations.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum CibCommand {
-    /// Shows a CIB, one section of it, or what a query finds.
+    /// Shows a CIB: all of it, a part, its resources, or its graph.
     Show(show::ShowArgs),
-    /// Shows what an XPath query finds (as cibadmin --query --xpath).
-    Query(show::QueryArgs),
-    /// Shows what differs between two CIBs, in lines or as a patch.
+    /// Shows what differs between two CIBs, or applies such a patch.
     Diff(change::DiffArgs),
-    /// Patches: made by `diff --patch` or crm_diff.
-    #[command(subcommand)]
-    Patch(change::PatchCommand),
-    /// Checks a CIB and puts it into a store.
-    Push(change::PushArgs),
-    /// Checks schema, references, orderings, values and this machine's agents;
-    /// every problem has its line.
+    /// Checks schema, references, orderings, values and this machine's agents.
     Verify(look::VerifyArgs),
-    /// Translates a configuration of an older schema, and shows it;
-    /// all other commands do so while they read.
-    Upgrade(look::UpgradeArgs),
-    /// Lists the resources, with agent and operations.
-    Resources(Source),
-    /// Says why a resource is where it is, or why not there: constraints, scores,
-    /// tickets, failures.
-    Explain(explain::ExplainArgs),
-    /// Draws resources and constraints as a graph for Graphviz (dot).
-    Graph(Source),
 }
 
 /// Which CIB.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Source {
-    /// The file, packed or not (cib.xml, pe-input-7.bz2); - is standard input [default:
-    /// what the store holds].
+    /// A file, packed or not (cib.xml, pe-input-7.bz2); - is standard input [default: the CIB of
+    /// the running node].
     #[arg(value_name = "FILE", conflicts_with = "store")]
     file: Option<PathBuf>,
-    /// The folder of a store.
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_STORE)]
-    store: PathBuf,
+    /// The folder of a node that does not run, such as /var/lib/tierce/site.
+    #[arg(long, value_name = "DIR")]
+    store: Option<PathBuf>,
 }
 
-/// Where a node keeps its CIB.
-const DEFAULT_STORE: &str = "/var/lib/tierce/cib";
-
 impl Source {
-    /// The CIB that is meant as one of today, and what to call it.
-    pub(crate) fn load(&self) -> Result<(Document, String), Failure> {
-        let (doc, name) = self.load_as_is()?;
+    /// The CIB in a present schema, and its name for messages.
+    pub(crate) fn load(&self, ctx: &Ctx) -> Result<(Document, String), Failure> {
+        let (doc, name) = self.load_as_is(ctx)?;
         Ok((of_today(doc), name))
     }
 
     /// The same with its own schema.
-    fn load_as_is(&self) -> Result<(Document, String), Failure> {
-        match &self.file {
-            Some(path) => Ok((load_as_is(path)?, name_of(path))),
-            None => Ok((stored(&self.store)?, self.store.display().to_string())),
+    fn load_as_is(&self, ctx: &Ctx) -> Result<(Document, String), Failure> {
+        match (&self.file, &self.store) {
+            (Some(path), _) => Ok((load_as_is(path)?, name_of(path))),
+            (_, Some(folder)) => Ok((stored(folder)?, folder.display().to_string())),
+            _ => running(ctx),
         }
     }
+}
+
+fn running(ctx: &Ctx) -> Result<(Document, String), Failure> {
+    let socket = node::own(ctx, "cibadmin --query > cib.xml, then name that file")?;
+    let doc = node::cib(&socket).map_err(|mut failure| {
+        "start tierce-agent, or name a FILE with a CIB".clone_into(&mut failure.view.safer);
+        failure
+    })?;
+    Ok((doc, "the CIB of this site".to_owned()))
 }
 
 /// The first line of an answer about a CIB, if something keeps all of it from starting.
@@ -93,10 +82,10 @@ pub(crate) fn first_of_all(doc: &Document) -> String {
 
 /// The CIB of this node, and what to call it; a file where `CIB_file` names one, as for Pacemaker's
 /// own tools.
-pub(crate) fn of_this_node() -> Result<(Document, String), Failure> {
+pub(crate) fn of_this_node(ctx: &Ctx) -> Result<(Document, String), Failure> {
     match std::env::var_os("CIB_file").filter(|path| !path.is_empty()).map(PathBuf::from) {
         Some(path) => Ok((load(&path)?, name_of(&path))),
-        None => Ok((stored(Path::new(DEFAULT_STORE))?, DEFAULT_STORE.to_owned())),
+        None => running(ctx),
     }
 }
 
@@ -104,15 +93,8 @@ pub(crate) fn of_this_node() -> Result<(Document, String), Failure> {
 pub(crate) fn run(ctx: &Ctx, command: CibCommand) -> Result<Exit, Failure> {
     match command {
         CibCommand::Show(args) => show::show(ctx, &args),
-        CibCommand::Query(args) => show::query(ctx, &args),
         CibCommand::Diff(args) => change::diff(ctx, &args),
-        CibCommand::Patch(command) => change::patch(ctx, &command),
-        CibCommand::Push(args) => change::push(ctx, &args),
         CibCommand::Verify(args) => look::verify(ctx, &args),
-        CibCommand::Upgrade(args) => look::upgrade(ctx, &args),
-        CibCommand::Resources(source) => look::resources(ctx, &source),
-        CibCommand::Explain(args) => explain::explain(ctx, &args),
-        CibCommand::Graph(source) => graph::run(ctx, &source),
     }
 }
 
@@ -167,15 +149,11 @@ fn stored(folder: &Path) -> Result<Document, Failure> {
             format!("there is no CIB in {}", folder.display()),
             "nothing was shown",
             format!("ls -l {}", folder.display()),
-            "name a file or another --store, or put a CIB there: tierce cib push FILE --store DIR",
+            "name a file, or the folder of a node",
         )
     };
     // Without its lock: what is shown may be held by an agent that runs.
     peek(folder).map_err(|e| store_failure(folder, &e))?.ok_or_else(none)
-}
-
-fn open(folder: &Path) -> Result<Store, Failure> {
-    Store::open(folder).map_err(|e| store_failure(folder, &e))
 }
 
 fn store_failure(folder: &Path, error: &StoreError) -> Failure {

@@ -1,40 +1,51 @@
-//! `tierce cib show` and `query`.
+//! `tierce cib show`.
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use serde_json::json;
 use tierce_cib::xml::{Document, Element};
 use tierce_cib::xpath::{Found, Query};
 
-use super::Source;
+use super::{Source, graph, look};
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 
 /// What is shown.
 #[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("part").args(["section", "xpath", "resources", "graph", "upgrade"])))]
 pub(crate) struct ShowArgs {
     #[command(flatten)]
     source: Source,
     /// Only one section: configuration, status, resources, constraints, nodes, crm_config…
-    #[arg(long, value_name = "NAME", conflicts_with = "xpath")]
+    #[arg(long, value_name = "NAME")]
     section: Option<String>,
-    /// Only what this query finds.
+    /// Only what this query finds: /cib/status, //nvpair[@name='x']/@value…
     #[arg(long, value_name = "XPATH")]
     xpath: Option<String>,
-}
-
-/// A query.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct QueryArgs {
-    /// The query: /cib/status, //primitive[@id='db'], //nvpair[@name='x']/@value…
-    #[arg(value_name = "XPATH")]
-    xpath: String,
-    #[command(flatten)]
-    source: Source,
+    /// The resources as a list, with agents and operations.
+    #[arg(long)]
+    resources: bool,
+    /// Resources and constraints as a graph for Graphviz (dot).
+    #[arg(long)]
+    graph: bool,
+    /// The CIB translated from an older schema.
+    #[arg(long)]
+    upgrade: bool,
+    /// The schema to translate to, such as pacemaker-3.9 [default: the oldest present one that
+    /// fits].
+    #[arg(long, value_name = "SCHEMA", requires = "upgrade")]
+    to: Option<String>,
 }
 
 pub(super) fn show(ctx: &Ctx, args: &ShowArgs) -> Result<Exit, Failure> {
-    let (doc, name) = args.source.load_as_is()?;
+    if args.resources {
+        return look::resources(ctx, &args.source);
+    } else if args.graph {
+        return graph::run(ctx, &args.source);
+    } else if args.upgrade {
+        return look::upgrade(ctx, &args.source, args.to.as_deref());
+    }
+    let (doc, name) = args.source.load_as_is(ctx)?;
     if let Some(xpath) = &args.xpath {
         return find(ctx, &doc, &name, xpath);
     }
@@ -62,11 +73,6 @@ pub(super) fn show(ctx: &Ctx, args: &ShowArgs) -> Result<Exit, Failure> {
         "tierce cib show",
         format!("one of: {}", known.join(", ")),
     ))
-}
-
-pub(super) fn query(ctx: &Ctx, args: &QueryArgs) -> Result<Exit, Failure> {
-    let (doc, name) = args.source.load_as_is()?;
-    find(ctx, &doc, &name, &args.xpath)
 }
 
 fn find(ctx: &Ctx, doc: &Document, name: &str, xpath: &str) -> Result<Exit, Failure> {

@@ -4,12 +4,12 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use clap::Args;
 use serde_json::json;
 use tierce_cib::schema::Problem;
 use tierce_cib::xml::Document;
 use tierce_site::control::{Finding, Question, ask, compare};
 
-use super::{done, failed, refused};
 use crate::Ctx;
 use crate::approve;
 use crate::cib::agents::misfits;
@@ -18,23 +18,42 @@ use crate::cib::load;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::plain;
+use crate::node::{self, done, failed};
 use crate::table::Paint;
 
-pub(super) fn push(
+/// How far a new configuration gets.
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct Mode {
+    /// Only check it and show what would change.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Apply it although the site would refuse it. The consequences are shown first.
+    #[arg(long)]
+    pub(super) force: bool,
+}
+
+pub(super) fn push(ctx: &Ctx, socket: &Path, file: &Path, mode: Mode) -> Result<Exit, Failure> {
+    let new = load(file)?;
+    let said = "every node has it; before the next change, fetch it again: tierce cib show";
+    offer(ctx, socket, &node::cib(socket)?, &new, mode, Some(file), said)
+}
+
+/// Gives the site a new configuration, which comes from `file` or else from a command line.
+pub(super) fn offer(
     ctx: &Ctx,
     socket: &Path,
-    file: &Path,
-    dry_run: bool,
-    force: bool,
+    old: &Document,
+    new: &Document,
+    Mode { dry_run, force }: Mode,
+    file: Option<&Path>,
+    success: &str,
 ) -> Result<Exit, Failure> {
-    let new = load(file)?;
-    check(file, &new)?;
-    let text = ask(socket, &Question::Cib).map_err(|e| failed(&e))?;
-    let old = Document::parse(text).map_err(|e| refused(&e.to_string()))?;
-    let changes = changes(&old, &new)?;
-    let mut found = compare(socket, &new).map_err(|e| failed(&e))?;
+    check(file, new)?;
+    let changes = changes(old, new)?;
+    let mut found = compare(socket, new).map_err(|e| failed(&e))?;
     let unfit = |problem: Problem| Finding::Unfit { what: problem.to_string() };
-    let misfits = misfits(&old, &new);
+    eprintln!("asking the agents of this machine for their parameters");
+    let misfits = misfits(old, new);
     found.extend(misfits.problems.into_iter().map(unfit));
     if !misfits.absent.is_empty() {
         found.push(Finding::Absent { agents: misfits.absent.into_iter().collect() });
@@ -55,17 +74,19 @@ pub(super) fn push(
     eprint!("{}{}", text_of(&changes), text_of_findings(&found, force, false));
     if refuses {
         let first = found.iter().find(|finding| finding.refuses());
-        return Err(Failure::new(
-            codes::UNSAFE,
-            first.map_or_else(String::new, |finding| plain(&finding.to_string())),
-            "nothing was changed",
-            format!("tierce cluster push --dry-run {}", file.display()),
-            "correct the file; --force takes it as it is, and --dry-run --force says what follows",
-        ));
+        let what = first.map_or_else(String::new, |finding| plain(&finding.to_string()));
+        let (inspect, next) = match file {
+            Some(file) => (
+                format!("tierce cluster push --dry-run {}", file.display()),
+                "correct the file; --force applies it as it is, and --dry-run --force shows how",
+            ),
+            None => ("the same command with --dry-run".to_owned(), "correct the command"),
+        };
+        return Err(Failure::new(codes::UNSAFE, what, "nothing was changed", inspect, next));
     }
     approve::ordinary(ctx, "Give this to the site?")?;
     ask(socket, &Question::Push { cib: new.write(), force }).map_err(|e| failed(&e))?;
-    done(ctx, "every node has it; before the next change take it again: tierce cluster cib")
+    done(ctx, success)
 }
 
 /// For programs.

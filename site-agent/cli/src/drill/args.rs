@@ -77,24 +77,6 @@ pub(crate) struct LabArgs {
     allowance: u64,
 }
 
-/// What is looked at, and who looks.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct CheckArgs {
-    /// A drill file, or the name of one in /etc/tierce/drills: it is checked, then its preflight.
-    #[arg(value_name = "FILE", conflicts_with_all = ["ticket", "to", "observers"])]
-    pub(super) file: Option<PathBuf>,
-    /// The ticket.
-    #[arg(long, value_name = "TICKET", required_unless_present = "file")]
-    ticket: Option<String>,
-    /// The other site [default: the most wanted one that may hold it].
-    #[arg(long, value_name = "SITE")]
-    to: Option<String>,
-    /// Control socket of another member, so that a site's own word is heard; may be repeated. For a
-    /// machine elsewhere: ssh -L.
-    #[arg(long = "observer", value_name = "PATH")]
-    observers: Vec<PathBuf>,
-}
-
 /// What a switch-over is told.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SwitchArgs {
@@ -184,14 +166,6 @@ impl LabArgs {
         let expect = Expect { allowance: Some(ms(self.allowance)), ..Expect::default() };
         let drill = Drill { expect, lab, ..Drill::bare(Level::Lab) };
         (drill, Way { report: self.report, keep: self.keep })
-    }
-}
-
-impl CheckArgs {
-    /// The drill that would be run.
-    pub(super) fn drill(self) -> Drill {
-        let Self { ticket, to, observers, .. } = self;
-        Drill { ticket, to, observers, ..Drill::bare(Level::SwitchOver) }
     }
 }
 

@@ -79,20 +79,33 @@ A drill that is repeated is a file:
 
 Every key of a file: /usr/share/doc/tierce/drills.md.";
 
-/// Commands on drills.
-#[derive(Clone, Debug, Subcommand)]
+/// What is done with drills.
+#[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub(crate) enum DrillCommand {
-    /// The drill files with their last and next runs, and the levels that there are.
-    List(library::Place),
-    /// Whether a drill could be run now; changes nothing.
-    Check(args::CheckArgs),
-    /// Runs a drill: one of these, or a file.
+pub(crate) struct DrillArgs {
+    #[command(subcommand)]
+    command: Option<DrillCommand>,
+    /// Show when each drill is due next, and what delays it.
+    #[arg(long, conflicts_with = "due")]
+    schedule: bool,
+    /// Show the drills that are due now.
+    #[arg(long)]
+    due: bool,
+    #[command(flatten)]
+    place: library::Place,
+}
+
+impl DrillArgs {
+    /// Whether it shows a report, which has forms of its own.
+    pub(crate) fn is_report(&self) -> bool {
+        matches!(self.command, Some(DrillCommand::Report(_)))
+    }
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum DrillCommand {
+    /// Runs a drill from a file, or one of the built-in levels.
     Run(Box<RunArgs>),
-    /// What is due next, and why not sooner.
-    Schedule(library::Place),
-    /// What is due now.
-    Due(library::DueArgs),
     /// Shows the last report of a drill and how its runs went, or any report: -o table (text),
     /// json, junit, html.
     Report(library::ReportArgs),
@@ -100,17 +113,23 @@ pub(crate) enum DrillCommand {
 
 /// Which drill.
 #[derive(Clone, Debug, Args)]
-#[command(subcommand_negates_reqs = true, after_help = HELP)]
+#[command(subcommand_negates_reqs = true, flatten_help = true, disable_help_subcommand = true, after_help = HELP)]
 pub(crate) struct RunArgs {
     /// One that needs no file.
     #[command(subcommand)]
     kind: Option<args::Kind>,
     /// A drill file, or the name of one in /etc/tierce/drills.
-    #[arg(value_name = "FILE", required = true)]
+    #[arg(value_name = "FILE", required_unless_present = "due")]
     file: Option<PathBuf>,
-    /// Its report is kept below this folder [default: /var/lib/tierce/drills].
-    #[arg(long, value_name = "DIR")]
-    kept: Option<PathBuf>,
+    /// Only check whether it could run now. Changes nothing.
+    #[arg(long, global = true)]
+    check: bool,
+    /// Run the drill that is longest overdue, as tierce-drill.timer does. It moves a ticket only if
+    /// its file says `unattended = true`.
+    #[arg(long, conflicts_with_all = ["file", "check", "even_blocked"])]
+    due: bool,
+    #[command(flatten)]
+    place: library::Place,
     /// On a blocked day, too.
     #[arg(long)]
     even_blocked: bool,
@@ -126,31 +145,38 @@ struct Way {
 }
 
 /// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: DrillCommand) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &Ctx, args: DrillArgs) -> Result<Exit, Failure> {
+    let Some(command) = args.command else {
+        return match (args.schedule, args.due) {
+            (true, _) => library::schedule(ctx, &args.place),
+            (_, true) => library::due(ctx, &args.place, false),
+            _ => library::list(ctx, &args.place),
+        };
+    };
+    if args.schedule || args.due || args.place.is_named() {
+        return Err(Failure::misplaced("tierce drill", "this option"));
+    }
     match command {
-        DrillCommand::List(place) => library::list(ctx, &place),
-        DrillCommand::Check(args) => match &args.file {
-            Some(file) => library::check(ctx, file),
-            None => perform_check(ctx, &args.drill()),
-        },
         DrillCommand::Run(args) => match (args.kind, args.file) {
-            (None, Some(file)) => {
-                library::run(ctx, &file, &library::kept(args.kept), args.even_blocked)
+            (None, None) => library::due(ctx, &args.place, true),
+            (None, Some(file)) if args.place.dir.is_none() && args.check => {
+                library::check(ctx, &file)
             }
-            (Some(kind), None) if args.kept.is_none() && !args.even_blocked => {
+            (None, Some(file)) if args.place.dir.is_none() => {
+                library::run(ctx, &file, &library::kept(args.place.kept), args.even_blocked)
+            }
+            (Some(kind), None) if !args.place.is_named() && !args.even_blocked && !args.due => {
                 let (drill, way) = kind.drill();
-                perform(ctx, &drill, &way)
+                if args.check { perform_check(ctx, &drill) } else { perform(ctx, &drill, &way) }
             }
             _ => Err(Failure::new(
                 codes::USAGE,
-                "a file with its options, or one of the drills: both is too much",
+                "name one of these only: a file with its options, a level, or --due with --dir",
                 "nothing was done",
                 "tierce drill run --help",
                 "tierce drill run FILE",
             )),
         },
-        DrillCommand::Schedule(place) => library::schedule(ctx, &place),
-        DrillCommand::Due(args) => library::due(ctx, &args),
         DrillCommand::Report(args) => library::report(ctx, args),
     }
 }
@@ -209,7 +235,7 @@ fn lab(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {
     let all = vec![Fault::Cut, Fault::Kill, Fault::Freeze, Fault::ArbitratorLost];
     let lab = drill.lab.clone().unwrap_or_default();
     let profile = lab.profile.and_then(|word| profile(&word).ok());
-    let code = crate::lab::run(&Program {
+    let code = crate::programs::drill(&Program {
         drill: true,
         faults: if lab.faults.is_empty() { all } else { lab.faults },
         seed: lab.seed.unwrap_or_else(Program::any_seed),

@@ -22,10 +22,10 @@ use super::{
     Compared, Finding, Made, To, Worth, checked, profiles, read, refused, uncopied, usage,
 };
 use crate::Ctx;
-use crate::args::pair;
 use crate::cib::load;
 use crate::codes::Exit;
 use crate::failure::Failure;
+use tierce_console::args::pair;
 
 /// Where `tierce pki init` puts the authority.
 const AUTHORITY: &str = "/etc/tierce/ca";

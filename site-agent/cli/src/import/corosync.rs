@@ -1,4 +1,4 @@
-//! corosync.conf → site.toml, the file of one node of a site.
+//! corosync.conf → the keys of agent.toml for one node of a site.
 
 mod conf;
 mod nodes;
@@ -7,8 +7,8 @@ mod times;
 use std::path::PathBuf;
 
 use clap::Args;
-use tierce_agent::config::Level;
 use tierce_agent::config::Level::{Info, Warning};
+use tierce_agent::config::{Level, node_keys};
 use tierce_site::settings::File;
 
 use self::conf::{Conf, Entry, Fault};
@@ -16,9 +16,9 @@ use self::nodes::{Node, nodes};
 use super::page::Page;
 use super::{Finding, Made, To, read, refused, uncopied, usage};
 use crate::Ctx;
-use crate::args::pair;
 use crate::codes::Exit;
 use crate::failure::Failure;
+use tierce_console::args::pair;
 
 /// Token timeouts that the ring takes, in ms.
 const TOKEN: std::ops::RangeInclusive<u32> = 50..=60_000;
@@ -41,12 +41,13 @@ pub(crate) struct CorosyncArgs {
 }
 
 pub(super) fn run(ctx: &Ctx, args: &CorosyncArgs) -> Result<Exit, Failure> {
-    make(&read(&args.file)?, args)?.deliver(ctx, args.to.to.as_deref())
+    let (made, settings) = make(&read(&args.file)?, args)?;
+    Made { text: node_keys(&settings), ..made }.deliver(ctx, args.to.to.as_deref())
 }
 
 // ----- the file ------------------------------------------------------------------------------
 
-fn make(text: &str, args: &CorosyncArgs) -> Result<Made, Failure> {
+fn make(text: &str, args: &CorosyncArgs) -> Result<(Made, File), Failure> {
     let wrong = |(line, what, next): Fault| match line {
         0 => usage("corosync", format!("{}: {what}", args.file.display()), next),
         _ => refused(&args.file, line, &what, &next),
@@ -82,11 +83,11 @@ fn make(text: &str, args: &CorosyncArgs) -> Result<Made, Failure> {
             Finding::new(e.line, key.trim_start_matches('.'), level, what)
         })
         .collect();
-    let key = "make one with `tierce cluster keygen`, and copy it to all nodes";
+    let key = "`tierce init` or `tierce join` makes the key, and invitations bring it to all nodes";
     findings.push(Finding::new(None, "keys", Info, key.to_owned()));
     findings.extend(import.unsaid());
     findings.extend(uncopied(text));
-    Ok(Made { text: page, findings, times, ..Made::default() })
+    Ok((Made { text: page, findings, times, ..Made::default() }, file))
 }
 
 struct Import<'a> {
@@ -118,7 +119,7 @@ impl Import<'_> {
         let no_number =
             "made of its first address, as corosync makes it; compare with crm_node -l".to_owned();
         let halves = "there is none: when half of the votes are lost, the other half stops everything, too; name the \
-                      tenant's arbitrator in [arbitrator]; without one, see With two nodes, or four in docs/site.md"
+                      tenant's arbitrator in [cluster] arbitrator; without one, see With two nodes, or four in docs/site.md"
             .to_owned();
         [
             (!numbered, "nodeid", no_number),
@@ -136,7 +137,7 @@ impl Import<'_> {
         page.key("node", own);
         page.key("folder", "/var/lib/tierce/site");
         page.key("control", "/run/tierce/site.sock");
-        page.key("keys", vec!["/etc/tierce/site.key"]);
+        page.key("keys", vec!["/var/lib/tierce/site.key"]);
         if let Some(token) = token(conf) {
             page.key("token-ms", i64::from(token));
         }
@@ -172,29 +173,27 @@ impl Import<'_> {
     fn became(&self, e: &Entry) -> (Level, String) {
         let conf = self.conf;
         let (level, what) = match (e.section.as_str(), e.key.as_str()) {
-            ("nodelist.node", "name" | "nodeid" | "quorum_votes") => {
-                (Info, "as it is, in [[nodes]]")
-            }
+            ("nodelist.node", "name" | "nodeid" | "quorum_votes") => (Info, "as it is, in `nodes`"),
             ("nodelist.node", key) if key.starts_with("ring") && key.ends_with("_addr") => (
                 Info,
-                "an address in [[nodes]], port 5411 on every link: corosync can run on beside it",
+                "an address in `nodes`, port 5411 on every link: corosync can run on beside it",
             ),
             ("totem", "token") if token(conf).is_some() => (
                 Info,
                 "token-ms; without it the ring takes 600 ms and finds a dead node within a second: see the times below",
             ),
             ("totem", "ip_version") => {
-                (Info, "it has chosen among the addresses of a name; [[nodes]] has addresses")
+                (Info, "it has chosen among the addresses of a name; `nodes` has addresses")
             }
             ("totem", "nodeid") => {
-                (Warning, "not carried over: each node has its number in [[nodes]]")
+                (Warning, "not carried over: each node has its number in `nodes`")
             }
             (
                 "totem.interface",
                 "bindnetaddr" | "mcastaddr" | "mcastport" | "broadcast" | "ttl",
-            ) => (Info, "not needed: nodes speak to the addresses in [[nodes]], without multicast"),
+            ) => (Info, "not needed: nodes speak to the addresses in `nodes`, without multicast"),
             ("totem.interface.member", _) if conf.parts("nodelist.node").is_empty() => {
-                (Info, "an address in [[nodes]]")
+                (Info, "an address in `nodes`")
             }
             ("totem.interface.member", _) => (Info, "not needed: the nodelist counts"),
             ("totem", "token") => (Warning, "not carried over: token-ms is 50 to 60000"),
@@ -214,7 +213,7 @@ impl Import<'_> {
                 Warning,
                 "the nodes have another number of votes together, and that is what counts here: is one missing?",
             ),
-            ("quorum", "expected_votes") => (Info, "the sum of the votes in [[nodes]]"),
+            ("quorum", "expected_votes") => (Info, "the sum of the votes in `nodes`"),
             ("quorum", "two_node") if self.is_for_two() => {
                 (Info, "two-node = true: one node goes on alone; only fencing makes that safe")
             }
@@ -240,12 +239,12 @@ impl Import<'_> {
             ),
             ("quorum", "allow_downscale" | "expected_votes_tracking") if conf.is_on(&e.key) => (
                 Warning,
-                "not carried over: take a node that has gone for good out of [[nodes]], on all others",
+                "not carried over: take a node that has gone for good out of `nodes`, on all others",
             ),
             ("quorum", _) => (Info, "off, or of no use without what it belongs to"),
             (section, _) if section.starts_with("quorum.device") => (
                 Warning,
-                "the tenant's arbitrator does this: name it in [arbitrator]; it has a say while the votes are an even number",
+                "the tenant's arbitrator does this: name it in [cluster] arbitrator; it has a say while the votes are an even number",
             ),
             (section, _) if section.starts_with("logging") => {
                 (Info, "not carried over; TIERCE_LOG says what is logged")

@@ -5,22 +5,19 @@
 //! holder has yet to stop: so `acquire-after` is a renewal and the stop budget. One time is no
 //! whole number of seconds, for booth rounds what is left of a lease down to seconds otherwise.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
-use clap::Args;
 use tierce_agent::config::Level::{Info, Warning};
 use tierce_agent::config::{Config, Level, MemberConfig, TicketConfig, TimingConfig};
 use tierce_ticket::timing::{Timing, show};
 
 use super::booth::file::File;
 use super::page::Page;
-use super::{Compared, Finding, Made, To, Worth};
+use super::{Compared, Finding, Made, Worth};
 use crate::Ctx;
 use crate::codes::{self, Exit};
-use crate::config::load;
 use crate::failure::Failure;
-use crate::local::DEFAULT_CONFIG;
 
 /// First line of the file; the import knows by it how `acquire-after` was made.
 pub(super) const MARK: &str =
@@ -30,19 +27,9 @@ const RETRIES: u32 = 3;
 /// booth's longest value.
 const VALUE_BYTES: usize = 64;
 
-/// Which file.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct ExportArgs {
-    /// The site's file.
-    #[arg(value_name = "PATH", default_value = DEFAULT_CONFIG)]
-    file: PathBuf,
-    #[command(flatten)]
-    to: To,
-}
-
-pub(super) fn run(ctx: &Ctx, args: &ExportArgs) -> Result<Exit, Failure> {
-    let config = load(&args.file)?;
-    make(&config)?.deliver(ctx, args.to.to.as_deref())
+/// Shows the booth.conf, or writes it into a new file.
+pub(crate) fn run(ctx: &Ctx, config: &Config, to: Option<&Path>) -> Result<Exit, Failure> {
+    make(config)?.deliver(ctx, to)
 }
 
 /// booth's times for ours.
@@ -152,7 +139,7 @@ impl Export<'_> {
     }
 
     fn member(&mut self, member: &MemberConfig) -> Result<String, Failure> {
-        let MemberConfig { name, role, addresses } = member;
+        let MemberConfig { name, role, addresses, .. } = member;
         let host = addresses.first().and_then(|address| address.rsplit_once(':'));
         let Some((host, _)) = host else {
             return Err(refused(&format!("the member {name} has no address")));

@@ -8,7 +8,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `booth` | booth.conf → agent.toml, with the times before and after |
-//! | `corosync` | corosync.conf → site.toml |
+//! | `corosync` | corosync.conf → the keys of agent.toml for the nodes of a site |
 //! | `cib` | a CIB's `rsc_ticket` constraints → tickets |
 //! | `export` | agent.toml → booth.conf |
 //! | `page` | a file, line by line |
@@ -30,6 +30,7 @@ use serde_json::{Value, json};
 use tierce_agent::config::{Config, Level, MAX_FILE_BYTES, Span};
 use tierce_ticket::timing::{Profile, Timing, show};
 
+pub(crate) use self::export::run as export;
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
@@ -40,17 +41,10 @@ use crate::table::{Cell, Table};
 pub(crate) enum ImportCommand {
     /// Makes the site's file from a booth.conf.
     Booth(booth::BoothArgs),
-    /// Makes the file of a node of our own from a corosync.conf.
+    /// Makes the keys for the site's nodes from a corosync.conf.
     Corosync(corosync::CorosyncArgs),
     /// Makes the tickets from the rsc_ticket constraints of a CIB.
     Cib(cib::CibArgs),
-}
-
-/// For whom.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum ExportCommand {
-    /// Writes a booth.conf, for the way back.
-    Booth(export::ExportArgs),
 }
 
 /// Does what was asked.
@@ -59,13 +53,6 @@ pub(crate) fn import(ctx: &Ctx, command: &ImportCommand) -> Result<Exit, Failure
         ImportCommand::Booth(args) => booth::run(ctx, args),
         ImportCommand::Corosync(args) => corosync::run(ctx, args),
         ImportCommand::Cib(args) => cib::run(ctx, args),
-    }
-}
-
-/// The same for the way back.
-pub(crate) fn export(ctx: &Ctx, command: &ExportCommand) -> Result<Exit, Failure> {
-    match command {
-        ExportCommand::Booth(args) => export::run(ctx, args),
     }
 }
 

@@ -1,9 +1,7 @@
-//! `tierce plan` and `tierce simulate`: what a cluster would do with a CIB,
-//! now or after events told in words.
+//! `tierce plan`: what a cluster would do with a CIB, now or after events.
 //!
-//! Both ask the same engine as `tierce crm-simulate` (`tierce_scheduler::simulate`); here are the
-//! words of people and how the answer looks. `plan` touches nothing and plays nothing. `simulate`
-//! plays the plan on a copy and shows what would be then.
+//! It asks the same engine as `crm_simulate` (`tierce_scheduler::simulate`). With events it plays
+//! the plan on a copy, and shows the state afterwards.
 
 mod event;
 mod show;
@@ -16,6 +14,7 @@ use tierce_scheduler::history::{self, Change, Presence};
 use tierce_scheduler::simulate::{self, Outcome, Request};
 
 use crate::Ctx;
+use crate::cib::explain::explain;
 use crate::cib::{Source, first_of_all};
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
@@ -23,26 +22,26 @@ use event::Event;
 
 /// What is planned.
 #[derive(Clone, Debug, Args)]
+#[command(after_help = event::HELP)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
     source: Source,
-    #[command(flatten)]
-    picture: Picture,
-    /// Exit with 1 when there is anything to do, or something that should be done can not.
-    #[arg(long)]
-    check: bool,
-}
-
-/// What is simulated.
-#[derive(Clone, Debug, Args)]
-#[command(after_help = event::HELP)]
-pub(crate) struct SimulateArgs {
-    #[command(flatten)]
-    source: Source,
-    /// An event: 'node n1 fails', 'ticket T revoked', 'quorum lost', 'web monitor 10s on n1 returns
-    /// 7'; again for more.
+    /// Assume an event, such as 'node n1 fails'. May be repeated. Implies --simulate.
     #[arg(long, value_name = "EVENT", value_parser = event::parse)]
     what_if: Vec<Event>,
+    /// Play the plan on a copy, and show the state afterwards.
+    #[arg(long)]
+    simulate: bool,
+    /// Exit with 1 if there is anything to do, or if something cannot be done.
+    #[arg(long, conflicts_with_all = ["what_if", "simulate"])]
+    check: bool,
+    /// Say why this resource runs where it does: constraints, scores, tickets, failures.
+    #[arg(long, value_name = "RESOURCE")]
+    #[arg(conflicts_with_all = ["what_if", "simulate", "check", "at", "dot", "svg", "all"])]
+    explain: Option<String>,
+    /// Explain it for this node only.
+    #[arg(long, value_name = "NODE", requires = "explain")]
+    node: Option<String>,
     #[command(flatten)]
     picture: Picture,
 }
@@ -97,9 +96,17 @@ fn not_written(path: &Path, e: &std::io::Error) -> Failure {
     )
 }
 
-/// Plans.
-pub(crate) fn plan(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
-    let (doc, name) = args.source.load()?;
+/// Does what was asked.
+pub(crate) fn run(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
+    match &args.explain {
+        Some(resource) => explain(ctx, &args.source, resource, args.node.as_ref()),
+        None if args.simulate || !args.what_if.is_empty() => simulate(ctx, args),
+        None => plan(ctx, args),
+    }
+}
+
+fn plan(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
+    let (doc, name) = args.source.load(ctx)?;
     let (first, outcome) = ask(doc, &name, &args.picture.request())?;
     let held = !first.is_empty();
     args.picture.draw(&outcome)?;
@@ -113,13 +120,13 @@ pub(crate) fn plan(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
 }
 
 /// Plans after events, and plays the plan.
-pub(crate) fn simulate(ctx: &Ctx, args: &SimulateArgs) -> Result<Exit, Failure> {
+fn simulate(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
     let mut request = args.picture.request();
     request.simulate = true;
     for event in &args.what_if {
         event.put_into(&mut request);
     }
-    let (doc, name) = args.source.load()?;
+    let (doc, name) = args.source.load(ctx)?;
     if let Some(why) = args.what_if.iter().find_map(|event| event.unknown(&doc)) {
         let next = "tierce cib resources FILE";
         return Err(Failure::sentence(codes::NO_SUCH, &format!("{name}: {why}"), next));

@@ -40,14 +40,15 @@ const PAPER: (u16, u16) = (120, 40);
 #[command(
     after_help = "Keys: arrows or j k choose a ticket, Enter shows all of it, / filters, s sorts, Tab \
                         changes what is below, q ends.\n\nExamples:\n  tierce top\n  tierce top --once \
-                        > now.txt\n  tierce top --observer /run/rome.sock"
+                        > now.txt\n  tierce top --observer /run/rome.sock\n  \
+                        ssh -L 9934:localhost:9934 paris tierce top --web"
 )]
 pub(crate) struct TopArgs {
     /// Print one frame as text and end.
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    board: BoardArgs,
+    pub(crate) board: BoardArgs,
 }
 
 /// Shows it until somebody ends it.

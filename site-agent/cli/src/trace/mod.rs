@@ -8,7 +8,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::Args;
 use tierce_trace::{Entry, Parcel, Recording, merge, render};
 use tierce_wire::control::Ask;
 
@@ -19,42 +19,40 @@ use crate::limits::MAX_RECORDINGS;
 use crate::local;
 use crate::tickets::change;
 
-/// Commands on recordings.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum TraceCommand {
-    /// Merges recordings of any number of members, in the order of cause and effect.
-    Show {
-        /// Recordings (.tfr), folders with recordings, or reports (.tar.gz) [default:
-        /// this machine's own].
-        #[arg(value_name = "FILE")]
-        files: Vec<PathBuf>,
-        /// One JSON object per line.
-        #[arg(long)]
-        json: bool,
-        /// The newest so many records only.
-        #[arg(long, value_name = "N")]
-        last: Option<usize>,
-    },
-    /// Lets members live through a recording again, with breakpoints.
-    Replay(replay::ReplayArgs),
-    /// Lets the daemon keep a copy of its recording; prints where it is.
-    Dump {
-        /// Why, for the name of the file.
-        #[arg(long, value_name = "TEXT", default_value = "asked-for")]
-        reason: String,
-    },
+/// Which recordings, and what is done with them.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct TraceArgs {
+    /// Recordings (.tfr), folders with recordings, or reports (.tar.gz) [default: those of this
+    /// machine].
+    #[arg(value_name = "FILE", conflicts_with_all = ["dump", "replay"])]
+    files: Vec<PathBuf>,
+    /// Print one JSON object per line.
+    #[arg(long, conflicts_with_all = ["dump", "replay"])]
+    json: bool,
+    /// Show only the newest N records.
+    #[arg(long, value_name = "N", conflicts_with_all = ["dump", "replay"])]
+    last: Option<usize>,
+    /// Make the daemon save a copy of its recording, and print where it is.
+    #[arg(long, conflicts_with = "replay")]
+    dump: bool,
+    /// The reason for that copy, for the name of its file.
+    #[arg(long, value_name = "TEXT", default_value = "asked-for", requires = "dump")]
+    reason: String,
+    /// Replay events that the simulator has written with --events, with breakpoints.
+    #[arg(long, value_name = "FILE", help_heading = "Replay")]
+    replay: Option<PathBuf>,
+    #[command(flatten)]
+    debugger: replay::ReplayArgs,
 }
 
 /// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: TraceCommand) -> Result<Exit, Failure> {
-    match command {
-        TraceCommand::Show { files, json, last } => {
-            show(ctx, &files, json || ctx.out.is_json(), last)
+pub(crate) fn run(ctx: &Ctx, args: TraceArgs) -> Result<Exit, Failure> {
+    match args.replay {
+        Some(file) => replay::replay(ctx, &file, args.debugger),
+        None if args.dump => {
+            change(ctx, &local::client(ctx), Ask::Dump { reason: args.reason }, Duration::ZERO)
         }
-        TraceCommand::Replay(args) => replay::replay(ctx, args),
-        TraceCommand::Dump { reason } => {
-            change(ctx, &local::client(ctx), Ask::Dump { reason }, Duration::ZERO)
-        }
+        None => show(ctx, &args.files, args.json || ctx.out.is_json(), args.last),
     }
 }
 

@@ -23,10 +23,9 @@ use crate::limits::MAX_EVENT_BYTES;
 
 /// What to play, and where to stop.
 #[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Replay")]
+#[group(requires = "replay")]
 pub(crate) struct ReplayArgs {
-    /// The recording: one event a line, as the simulator writes it with --events.
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
     /// Only what happens to this member is shown; all are played. May be given several times.
     #[arg(long = "member", value_name = "NAME")]
     members: Vec<String>,
@@ -52,9 +51,8 @@ pub(crate) struct ReplayArgs {
 }
 
 /// Plays it.
-pub(crate) fn replay(ctx: &Ctx, args: ReplayArgs) -> Result<Exit, Failure> {
-    let path = args.file.clone();
-    let events = Events::open(&path)?;
+pub(crate) fn replay(ctx: &Ctx, path: &Path, args: ReplayArgs) -> Result<Exit, Failure> {
+    let events = Events::open(path)?;
     let asks = !args.batch
         && !ctx.out.is_json()
         && std::io::stdin().is_terminal()

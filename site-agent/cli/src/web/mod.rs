@@ -32,27 +32,24 @@ use crate::failure::Failure;
 
 /// Where the page is, and for whom.
 #[derive(Clone, Debug, Args)]
-#[command(
-    after_help = "Examples:\n  tierce web\n  ssh -L 9934:localhost:9934 paris tierce web    \
-                        look from elsewhere, through ssh\n  tierce web --observer \
-                        /run/rome.sock           see overlaps with rome's own word"
-)]
+#[command(next_help_heading = "As a web page")]
 pub(crate) struct WebArgs {
+    /// Serve a page for browsers. It shows everything and changes nothing.
+    #[arg(long, conflicts_with = "once")]
+    pub(crate) web: bool,
     /// Where to listen.
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9934")]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9934", requires = "web")]
     listen: SocketAddr,
     /// Listen where other machines reach it: there is no password, so they see all of it.
-    #[arg(long)]
+    #[arg(long, requires = "web")]
     allow_remote: bool,
     /// A name by which browsers may ask, beside addresses and localhost; may be repeated.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", requires = "web")]
     host: Vec<String>,
-    #[command(flatten)]
-    board: BoardArgs,
 }
 
 /// Serves until it is ended.
-pub(crate) fn run(ctx: &Ctx, args: &WebArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &Ctx, args: &WebArgs, board: &BoardArgs) -> Result<Exit, Failure> {
     if !args.listen.ip().is_loopback() && !args.allow_remote {
         return Err(Failure::new(
             codes::UNSAFE,
@@ -66,7 +63,7 @@ pub(crate) fn run(ctx: &Ctx, args: &WebArgs) -> Result<Exit, Failure> {
              --allow-remote",
         ));
     }
-    let eye = Eye::new(ctx, &args.board)?;
+    let eye = Eye::new(ctx, board)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| trouble(&format!("the system gives no timers: {e}")))?;
     runtime.block_on(async {

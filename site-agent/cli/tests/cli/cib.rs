@@ -224,22 +224,16 @@ fn a_patch_leads_from_one_cib_to_the_other() {
 }
 
 #[test]
-fn a_store_takes_only_what_is_sound_and_newer() {
+fn the_folder_of_a_node_is_read_and_never_written() {
+    use tierce_site::store::{Rule, Store};
     let files = Files::new();
     let store = files.path("store");
     let cib = files.file("cib.xml", CIB);
+    let run = tierce(&["cib", "push", &cib, "--store", &store]).failed(64);
+    assert!(run.err.contains("tierce cluster push"), "{run:#?}");
     tierce(&["cib", "show", "--store", &store]).failed(105);
-    tierce(&["cib", "push", &cib, "--store", &store]).ok();
-    let run = tierce(&["cib", "push", &cib, "--store", &store]).failed(113);
-    assert!(run.err.contains("the store has version 0.7.0"), "{run:#?}");
-    let next = files.file("next.xml", &CIB.replace("20s", "30s"));
-    let dry = tierce(&["cib", "push", &next, "--store", &store, "--dry-run"]).ok();
-    assert!(dry.out.contains("timeout \"20s\" -> \"30s\""), "{dry:#?}");
-    let run = tierce(&["cib", "push", &next, "--store", &store, "--bump"]).ok();
-    assert!(run.out.contains("version 0.8.0"), "{run:#?}");
-    let bad = files.file("bad.xml", &CIB.replace("rsc=\"web\"", "rsc=\"wed\""));
-    let run = tierce(&["cib", "push", &bad, "--store", &store, "--bump"]).failed(78);
-    assert!(run.err.contains("1 errors; the first: line 16"), "{run:#?}");
+    let doc = tierce_cib::xml::Document::parse(CIB.replace("20s", "30s")).unwrap();
+    Store::open(Path::new(&store)).unwrap().write(&doc, Rule::Any).unwrap();
     let shown = tierce(&["cib", "show", "--store", &store, "--xpath", "//op/@timeout"]).ok();
     assert_eq!(shown.out, "30s\n");
     let inside = Path::new(&store).join("cib.xml");

@@ -16,6 +16,7 @@ mod plan;
 mod report;
 mod route;
 mod screens;
+mod setup;
 mod support;
 mod truth;
 mod world;

@@ -1,4 +1,4 @@
-//! Two sites and an arbitrator on loopback, all of them this very program.
+//! Two sites and an arbitrator on loopback.
 
 use std::fmt::Write as _;
 use std::net::UdpSocket;

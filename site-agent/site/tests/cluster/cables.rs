@@ -48,12 +48,12 @@ fn wire(sites: &Sites) {
         sites.net().space(n).cable("eth1", switch, &format!("port{n}")).unwrap();
         ip(switch, &format!("link set port{n} master switch"));
         ip(sites.net().space(n), &format!("address add 10.78.0.{}/24 dev eth1", n + 1));
-        let mut file = std::fs::read_to_string(sites.file(n, "site.toml")).unwrap();
+        let mut file = std::fs::read_to_string(sites.file(n, "agent.toml")).unwrap();
         for other in machines(0) {
             let first = format!("\"{}:5411\"", Net::address(other));
             file = file.replace(&first, &format!("{first}, \"10.78.0.{}:5411\"", other + 1));
         }
-        std::fs::write(sites.file(n, "site.toml"), file).unwrap();
+        std::fs::write(sites.file(n, "agent.toml"), file).unwrap();
     }
     for (pid, name) in machines(0).flat_map(|n| sites.node(n).machine().processes()) {
         if name.starts_with("tierce-site") {

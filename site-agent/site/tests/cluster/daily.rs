@@ -60,7 +60,7 @@ fn every_node_takes_commands_and_each_cure_helps() {
     std::fs::write(&file, good.replace("pki-rome", "pki-paris")).unwrap();
     for (pid, name) in sites.node(bare).machine().processes() {
         if name.starts_with("tierce-agent") {
-            kill(pid, Signal::SIGTERM).unwrap();
+            kill(pid, Signal::SIGKILL).unwrap();
         }
     }
 
@@ -86,14 +86,14 @@ fn every_node_takes_commands_and_each_cure_helps() {
     assert!(
         cluster(&sites, 0, &format!("remove {}", Cluster::name(1)))
             .unwrap_err()
-            .contains("site.toml")
+            .contains("agent.toml")
     );
 
     // The guard stops a resource behind the back of its node.
     let mark = "/run/resource-agents/Dummy-quiet.state";
     let quiet = || machines(0).find(|n| sites.node(*n).machine().file(mark).unwrap().exists());
     let n = quiet().unwrap();
-    sites.run(n, "tierce-site-node", &["stop-ticket", &sites.file(n, "site.toml"), "web"]).unwrap();
+    sites.run(n, "tierce-site-node", &["stop-ticket", &sites.node_file(n), "web"]).unwrap();
     wait(&sites, "the cluster has started it again", quiet);
     assert!(typed(n, "status").contains("the guard has stopped quiet"));
 

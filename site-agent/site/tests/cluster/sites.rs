@@ -167,7 +167,7 @@ fn nodes_are_upgraded_one_after_the_other_and_no_ticket_moves() {
         sites.upgrade(n).unwrap_or_else(|e| panic!("{e}{}", sites.tails()));
         wait(&sites, &format!("machine {n} is back, and the ticket is where it was"), || {
             let members =
-                sites.run(n, "tierce-site-node", &["ask", &sites.file(n, "site.toml"), "state"])?;
+                sites.run(n, "tierce-site-node", &["ask", &sites.node_file(n), "state"])?;
             let state: serde_json::Value = serde_json::from_str(&members).ok()?;
             let ticket = sites.ticket(0, "web")?;
             assert_eq!(ticket.term, term, "{}", sites.tails());
@@ -204,7 +204,8 @@ fn nodes_are_upgraded_one_after_the_other_and_no_ticket_moves() {
 
     // The releases have understood each other.
     for n in 0..2 * NODES {
-        let log = std::fs::read_to_string(sites.file(n, "node.log")).unwrap();
+        let log = |name| std::fs::read_to_string(sites.file(n, name)).unwrap();
+        let log = log("node.log") + &log("agent.log");
         let odd: Vec<&str> = log.lines().filter(|line| line.contains("talks oddly")).collect();
         assert!(odd.is_empty(), "{odd:#?}");
     }
@@ -227,7 +228,7 @@ fn of_two_halves_of_a_site_the_arbitrator_lets_one_go_on() {
     let (sites, _) = served(&Plan { halves: true, ..plan(5, Manager::Tierce) });
     let term = sites.ticket(0, "web").unwrap().term;
     let quorate = |n: usize| {
-        let file = sites.file(n, "site.toml");
+        let file = sites.node_file(n);
         let said = sites.run(n, "tierce-site-node", &["ask", &file, "membership"]);
         let said: Option<serde_json::Value> =
             said.and_then(|text| serde_json::from_str(&text).ok());
@@ -257,7 +258,7 @@ fn of_two_halves_of_a_site_the_arbitrator_lets_one_go_on() {
     // Half of it loses its power.
     sites.node(first).machine().power_off();
     wait(&sites, "the other half goes on", || {
-        let file = sites.file(first + 1, "site.toml");
+        let file = sites.node_file(first + 1);
         let state = sites.run(first + 1, "tierce-site-node", &["ask", &file, "state"])?;
         let state: serde_json::Value = serde_json::from_str(&state).ok()?;
         (state["quorate"] == true && state["members"].as_array()?.len() == 2).then_some(())

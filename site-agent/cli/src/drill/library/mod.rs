@@ -27,22 +27,17 @@ use crate::failure::Failure;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Place {
     /// Folder of drill files [default: /etc/tierce/drills].
-    #[arg(value_name = "DIR")]
-    dir: Option<PathBuf>,
+    #[arg(long, value_name = "DIR")]
+    pub(super) dir: Option<PathBuf>,
     /// Folder below which reports are kept [default: /var/lib/tierce/drills].
     #[arg(long, value_name = "DIR")]
-    kept: Option<PathBuf>,
+    pub(super) kept: Option<PathBuf>,
 }
 
-/// What is done with what is due.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct DueArgs {
-    #[command(flatten)]
-    place: Place,
-    /// Runs the one that has waited longest; for a timer (tierce-drill.timer). A ticket is moved
-    /// only if the file says `unattended = true`.
-    #[arg(long)]
-    run: bool,
+impl Place {
+    pub(super) fn is_named(&self) -> bool {
+        self.dir.is_some() || self.kept.is_some()
+    }
 }
 
 /// Where reports are kept.
@@ -216,23 +211,23 @@ fn begin(ctx: &Ctx, drill: &Drill, kept: &Reports) -> Result<Exit, Failure> {
     done
 }
 
-/// `tierce drill due`.
-pub(super) fn due(ctx: &Ctx, args: &DueArgs) -> Result<Exit, Failure> {
-    if args.run && !site::acts() {
+/// Shows the drills that are due, or runs the first of them.
+pub(super) fn due(ctx: &Ctx, place: &Place, run: bool) -> Result<Exit, Failure> {
+    if run && !site::acts() {
         eprintln!("this node does not act for its site; the node that acts runs the drills");
         return Ok(Exit::Ok);
     }
-    let kept = kept(args.place.kept.clone());
+    let kept = kept(place.kept.clone());
     // Before it is known what is due: another one may be about to run it.
-    let _alone = if args.run { Some(alone(&kept)?) } else { None };
-    let all = scan(args.place.dir.as_deref())?;
+    let _alone = if run { Some(alone(&kept)?) } else { None };
+    let all = scan(place.dir.as_deref())?;
     let refused: Vec<&Failure> = all.iter().filter_map(|e| e.drill.as_ref().err()).collect();
     for failure in &refused {
         failure.tell();
     }
     let sound = if refused.is_empty() { Exit::Ok } else { Exit::Unwell(codes::CONFIG) };
     let planned = planned(all, &kept);
-    if !args.run {
+    if !run {
         show::due(ctx, &planned)?;
         return Ok(sound);
     }

@@ -73,7 +73,7 @@ fn two_nodes_on_two_links_become_ours() {
     let expected = r#"node = "n1"
 folder = "/var/lib/tierce/site"
 control = "/run/tierce/site.sock"
-keys = ["/etc/tierce/site.key"]
+keys = ["/var/lib/tierce/site.key"]
 token-ms = 5000
 two-node = true
 wait-for-all = true
@@ -237,4 +237,9 @@ fn any_text_is_a_file_or_an_error() {
             let _ = make(&text, &args(Some("n1")));
         }
     });
+}
+
+/// The findings, with the node's settings as the text.
+fn make(text: &str, args: &CorosyncArgs) -> Result<Made, Failure> {
+    super::make(text, args).map(|(made, _)| made)
 }

@@ -1,46 +1,27 @@
-//! `tierce membership`: who is in a site's ring, who is not and why,
-//! and by which ways nodes hear each other.
+//! `tierce nodes`: which nodes are in the ring, why others are not, and which links work.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::Path;
 
-use clap::Args;
-use tierce_site::control::{ControlError, USUAL_SOCKET, membership};
+use tierce_site::control::membership;
 use tierce_site::view::{MembershipView, NodeView, PathView};
 
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::plain;
-use crate::local::has_own_nodes;
+use crate::node::failed;
 use crate::table::{Cell, Paint, Table};
 
-/// Which node is asked.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct MembershipArgs {
-    /// Control socket of the site's node.
-    #[arg(long, value_name = "PATH", env = "TIERCE_SITE_SOCKET", default_value = USUAL_SOCKET)]
-    node_socket: PathBuf,
-}
-
-/// Shows it. A ring without quorum is an answer, and no success.
-pub(crate) fn run(ctx: &Ctx, args: &MembershipArgs) -> Result<Exit, Failure> {
-    has_own_nodes(&args.node_socket, "corosync-quorumtool")?;
-    let view = membership(&args.node_socket).map_err(|e| failed(&e))?;
+/// Shows the ring. Without quorum, the exit code is not 0.
+pub(super) fn run(ctx: &Ctx, socket: &Path) -> Result<Exit, Failure> {
+    let view = membership(socket).map_err(|e| failed(&e))?;
     if ctx.out.is_json() {
         ctx.out.json(&view)?;
     } else {
         ctx.out.text(&shown(&view, ctx.out.colour()))?;
     }
     Ok(if view.quorate { Exit::Ok } else { Exit::Unwell(codes::NO_QUORUM) })
-}
-
-fn failed(e: &ControlError) -> Failure {
-    let code = match e {
-        ControlError::Nobody { .. } => codes::NOT_CONNECTED,
-        ControlError::Refused(_) => codes::ERROR,
-    };
-    Failure::sentence(code, &e.to_string(), "journalctl -u tierce-site")
 }
 
 fn shown(view: &MembershipView, colour: bool) -> String {

@@ -1,6 +1,7 @@
-//! Demo and lab, which are a program of their own: `tierce-lab`, beside this one.
+//! The other programs of Tierce, which are installed beside this one.
 //!
-//! It carries the daemons and the test rig. A production machine can do without it.
+//! `tierce` carries no daemon and no test rig. `tierce demo`, `tierce lab` and the hidden words
+//! `agent`, `arbitrator` and `guard` start the program of that name.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -15,20 +16,20 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::codes;
 use crate::failure::Failure;
 
-const NAME: &str = "tierce-lab";
+pub(crate) const LAB: &str = "tierce-lab";
 
-/// `tierce-lab` takes the place of this process, with the same words. Returns only when it cannot.
-pub(crate) fn instead(args: &[OsString]) -> Failure {
-    let words = args.get(1..).unwrap_or_default();
-    match path() {
-        Ok(path) => failed(&Command::new(path).args(words).exec()),
+/// Replaces this process with a program. Returns only if that fails.
+pub(crate) fn exec(name: &str, words: &[OsString]) -> Failure {
+    match path(name) {
+        Ok(path) => failed(name, &Command::new(path).args(words).exec()),
         Err(failure) => failure,
     }
 }
 
-/// Has it do what a drill has planned; its exit code.
-pub(crate) fn run(program: &Program) -> Result<u8, Failure> {
-    let mut command = tokio::process::Command::new(path()?);
+/// Runs a drill in `tierce-lab`, and returns its exit code.
+pub(crate) fn drill(program: &Program) -> Result<u8, Failure> {
+    let failed = |e: &dyn std::fmt::Display| failed(LAB, e);
+    let mut command = tokio::process::Command::new(path(LAB)?);
     command.arg("drill").arg(serde_json::to_string(program).map_err(|e| failed(&e))?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|e| failed(&e))?.block_on(async {
@@ -54,27 +55,28 @@ pub(crate) fn run(program: &Program) -> Result<u8, Failure> {
     })
 }
 
-fn path() -> Result<PathBuf, Failure> {
-    let own = std::env::current_exe().map_err(|e| failed(&e))?;
-    let path = own.with_file_name(NAME);
+/// Where a program is.
+pub(crate) fn path(name: &str) -> Result<PathBuf, Failure> {
+    let own = std::env::current_exe().map_err(|e| failed(name, &e))?;
+    let path = own.with_file_name(name);
     if path.is_file() {
         return Ok(path);
     }
     Err(Failure::new(
         codes::UNAVAILABLE,
-        format!("{} is missing: it runs demos and labs", path.display()),
+        format!("{} is missing", path.display()),
         "nothing was run",
         format!("ls -l {}", path.display()),
-        "install it (cargo build --release -p tierce-lab), or use a machine that has it",
+        format!("install it (cargo build --release --bin {name}), or use a machine that has it"),
     ))
 }
 
-fn failed(e: &dyn std::fmt::Display) -> Failure {
+pub(crate) fn failed(name: &str, e: &dyn std::fmt::Display) -> Failure {
     Failure::new(
         codes::ERROR,
-        format!("{NAME} cannot be run: {e}"),
+        format!("{name} cannot be run: {e}"),
         "nothing was run",
-        format!("command -v {NAME}"),
+        format!("command -v {name}"),
         "install it again",
     )
 }

@@ -1,0 +1,342 @@
+//! `tierce cluster add`: a service or fence devices, without a line of XML.
+//!
+//! The new configuration goes the way of `tierce cluster push`, with all its checks.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use tierce_agent::config::Config;
+use tierce_cib::views::ties::TICKET;
+use tierce_cib::xml::{Document, Element, NodeId};
+use tierce_console::args::pair;
+
+use super::push::{self, Mode};
+use crate::Ctx;
+use crate::codes::{self, Exit};
+use crate::failure::Failure;
+use crate::local::usual_config;
+use crate::node;
+
+const EXAMPLES: &str = "\
+Examples:
+  tierce cluster add service web systemd:nginx --address 192.0.2.10/24
+  tierce cluster add fence fence_ipmilan username=admin password_script=/etc/tierce/bmc \\
+      n1:ip=10.9.0.1 n2:ip=10.9.0.2 n3:ip=10.9.0.3";
+
+/// What is added.
+#[derive(Clone, Debug, Args)]
+#[command(flatten_help = true, disable_help_subcommand = true, after_help = EXAMPLES)]
+pub(super) struct AddArgs {
+    #[command(subcommand)]
+    what: What,
+    /// Only check it and show what would change.
+    #[arg(long, global = true)]
+    dry_run: bool,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum What {
+    /// A resource that runs only while this site holds its ticket. Add it at each site.
+    Service(Service),
+    /// One fence device for each node that the parameters name.
+    Fence(Fence),
+}
+
+#[derive(Clone, Debug, Args)]
+struct Service {
+    /// Its id in the CIB.
+    name: String,
+    /// Its agent: systemd:UNIT, lsb:SCRIPT or ocf:PROVIDER:NAME.
+    agent: String,
+    /// Parameters of the agent.
+    #[arg(value_name = "NAME=VALUE", value_parser = pair)]
+    parameters: Vec<(String, String)>,
+    /// Its ticket [default: the only ticket in agent.toml].
+    #[arg(long)]
+    ticket: Option<String>,
+    /// Let it run at every site at once.
+    #[arg(long, conflicts_with = "ticket")]
+    no_ticket: bool,
+    /// An address that moves with it and starts before it.
+    #[arg(long, value_name = "IP/PREFIX", value_parser = address)]
+    address: Option<(IpAddr, u8)>,
+}
+
+#[derive(Clone, Debug, Args)]
+struct Fence {
+    /// The fence agent, such as fence_ipmilan.
+    agent: String,
+    /// Parameters of the agent. With NODE: before it, a parameter is for that node's device only.
+    #[arg(value_name = "[NODE:]NAME=VALUE", value_parser = pair, required = true)]
+    parameters: Vec<(String, String)>,
+}
+
+fn address(text: &str) -> Result<(IpAddr, u8), &'static str> {
+    let read = || {
+        let (ip, prefix) = text.split_once('/')?;
+        let (ip, prefix): (IpAddr, u8) = (ip.parse().ok()?, prefix.parse().ok()?);
+        (1..=if ip.is_ipv4() { 32 } else { 128 }).contains(&prefix).then_some((ip, prefix))
+    };
+    read().ok_or("write an address with its prefix length, such as 192.0.2.10/24")
+}
+
+pub(super) fn run(ctx: &Ctx, socket: &Path, args: &AddArgs) -> Result<Exit, Failure> {
+    let old = node::cib(socket)?;
+    let mut new = old.clone();
+    let said = match &args.what {
+        What::Service(service) => {
+            let ticket = match (&service.ticket, service.no_ticket) {
+                (_, true) => None,
+                (named, false) => Some(ticket(named.as_deref())?),
+            };
+            service.add_to(&mut new, ticket.as_deref())?;
+            let name = &service.name;
+            let when = ticket.map_or("here".to_owned(), |t| format!("while this site holds {t}"));
+            match tierce_cib::fencing::missing(&new) {
+                Some(_) => {
+                    format!("{name} is added; it cannot start before: tierce cluster add fence")
+                }
+                None => format!("{name} is added and runs {when}; add it at each site"),
+            }
+        }
+        What::Fence(fence) => {
+            let devices = fence.devices()?;
+            devices.keys().try_for_each(|name| node::cib_with(socket, name).map(drop))?;
+            fence.add_to(&mut new, &devices)?;
+            let nodes = devices.into_keys().collect::<Vec<_>>().join(", ");
+            format!("there are fence devices for {nodes}; test them: tierce nodes fence --test")
+        }
+    };
+    let mode = Mode { dry_run: args.dry_run, force: false };
+    push::offer(ctx, socket, &old, &new, mode, None, &said)
+}
+
+/// The ticket that is meant. A ticket that the agent's file lacks would never be granted.
+pub(super) fn ticket(named: Option<&str>) -> Result<String, Failure> {
+    let config = Config::load(&usual_config()).ok();
+    let all: Vec<&str> = config.iter().flat_map(|c| &c.tickets).map(|t| t.name.as_str()).collect();
+    match (named, &all[..]) {
+        (Some(named), _) if config.is_none() || all.contains(&named) => Ok(named.to_owned()),
+        (None, [only]) => Ok((*only).to_owned()),
+        (Some(named), _) => Err(Failure::new(
+            codes::NO_SUCH,
+            format!("there is no ticket {named}"),
+            "nothing was changed",
+            "tierce tickets",
+            "name a [[ticket]] of agent.toml",
+        )),
+        (None, _) => Err(usage(
+            "a service needs a ticket, or it runs at every site at once",
+            &format!("add --ticket with one of [{}], or --no-ticket", all.join(", ")),
+        )),
+    }
+}
+
+fn usage(what: &str, next: &str) -> Failure {
+    Failure::new(codes::USAGE, what, "nothing was changed", "tierce cluster add --help", next)
+}
+
+impl Service {
+    fn add_to(&self, doc: &mut Document, ticket: Option<&str>) -> Result<(), Failure> {
+        let agent = match self.agent.split(':').collect::<Vec<_>>()[..] {
+            ["ocf", provider, kind] => {
+                vec![("class", "ocf"), ("provider", provider), ("type", kind)]
+            }
+            [class @ ("lsb" | "systemd" | "service"), kind] => {
+                vec![("class", class), ("type", kind)]
+            }
+            _ => {
+                let next = "write systemd:UNIT, lsb:SCRIPT or ocf:PROVIDER:NAME";
+                return Err(usage(&format!("{} is no resource agent", self.agent), next));
+            }
+        };
+        unused(doc, &self.name)?;
+        let (mut parent, mut top) = (section(doc, "resources"), self.name.clone());
+        if let Some((ip, prefix)) = self.address {
+            top += "-group";
+            parent = element(doc, parent, "group", &top, &[]);
+            let agent = [("class", "ocf"), ("provider", "heartbeat"), ("type", "IPaddr2")];
+            let (ip, prefix) = (ip.to_string(), prefix.to_string());
+            let parameters = [("ip", ip.as_str()), ("cidr_netmask", prefix.as_str())];
+            primitive(doc, parent, &format!("{}-address", self.name), &agent, parameters, "10s");
+        }
+        let parameters = self.parameters.iter().map(|(name, value)| (&**name, &**value));
+        let own = primitive(doc, parent, &self.name, &agent, parameters, "10s");
+        if let Some(ticket) = ticket {
+            let constraints = section(doc, "constraints");
+            let tie = [("rsc", top.as_str()), ("ticket", ticket), ("loss-policy", "stop")];
+            element(doc, constraints, "rsc_ticket", &format!("{top}-needs-{ticket}"), &tie);
+        } else {
+            let holder = if self.address.is_some() { parent } else { own };
+            pairs(doc, holder, "meta_attributes", &top, [(TICKET, "none")]);
+        }
+        Ok(())
+    }
+}
+
+/// The parameters of each node's device.
+type Devices<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
+
+impl Fence {
+    fn devices(&self) -> Result<Devices<'_>, Failure> {
+        let (mut common, mut devices) = (BTreeMap::new(), Devices::new());
+        for (key, value) in &self.parameters {
+            let (set, name) = match key.rsplit_once(':') {
+                Some((node, name)) => (devices.entry(node).or_default(), name),
+                None => (&mut common, key.as_str()),
+            };
+            if name.starts_with("pcmk_host") {
+                let next = "leave it out; for other layouts use tierce cluster push";
+                return Err(usage(&format!("{name} is set by this command"), next));
+            }
+            if set.insert(name, value.as_str()).is_some() {
+                return Err(usage(&format!("{key} appears twice"), "name it once"));
+            }
+        }
+        let next = "give each node its own address or plug, such as n1:ip=10.9.0.1 n2:ip=10.9.0.2";
+        if devices.is_empty() {
+            return Err(usage("no parameter names a node", next));
+        }
+        let mut seen = BTreeMap::new();
+        for (node, own) in &mut devices {
+            *own = common.clone().into_iter().chain(std::mem::take(own)).collect();
+            if let Some(other) = seen.insert(own.clone(), *node) {
+                let what =
+                    format!("the devices of {other} and {node} would switch the same machine");
+                return Err(usage(&what, next));
+            }
+        }
+        Ok(devices)
+    }
+
+    fn add_to(&self, doc: &mut Document, devices: &Devices<'_>) -> Result<(), Failure> {
+        for (node, parameters) in devices {
+            let id = format!("fence-{node}");
+            unused(doc, &id)?;
+            let parameters = parameters.clone().into_iter().chain([("pcmk_host_list", *node)]);
+            let agent = [("class", "stonith"), ("type", self.agent.as_str())];
+            let resources = section(doc, "resources");
+            primitive(doc, resources, &id, &agent, parameters, "60s");
+        }
+        Ok(())
+    }
+}
+
+fn unused(doc: &Document, id: &str) -> Result<(), Failure> {
+    let configuration = doc.root().child("configuration");
+    if configuration.into_iter().flat_map(Element::descendants).all(|e| e.id() != Some(id)) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        codes::NOT_NOW,
+        format!("the CIB has {id} already"),
+        "nothing was changed",
+        "tierce cib show --resources",
+        "to change it: tierce cib show > cib.xml, edit the file, then tierce cluster push cib.xml",
+    ))
+}
+
+fn section(doc: &mut Document, name: &str) -> NodeId {
+    ["configuration", name].into_iter().fold(doc.root().node_id(), |parent, name| {
+        let found = doc.element(parent).child(name).map(Element::node_id);
+        found.unwrap_or_else(|| doc.create(parent, name))
+    })
+}
+
+fn element(
+    doc: &mut Document,
+    parent: NodeId,
+    kind: &str,
+    id: &str,
+    more: &[(&str, &str)],
+) -> NodeId {
+    let made = doc.create(parent, kind);
+    for (name, value) in [("id", id)].iter().chain(more) {
+        doc.set(made, name, value);
+    }
+    made
+}
+
+fn pairs<'a>(
+    doc: &mut Document,
+    parent: NodeId,
+    kind: &str,
+    owner: &str,
+    all: impl IntoIterator<Item = (&'a str, &'a str)>,
+) {
+    let (id, mut set) = (format!("{owner}-{kind}"), None);
+    for (name, value) in all {
+        let set = *set.get_or_insert_with(|| element(doc, parent, kind, &id, &[]));
+        element(doc, set, "nvpair", &format!("{id}-{name}"), &[("name", name), ("value", value)]);
+    }
+}
+
+fn primitive<'a>(
+    doc: &mut Document,
+    parent: NodeId,
+    id: &str,
+    agent: &[(&str, &str)],
+    parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+    monitor_every: &str,
+) -> NodeId {
+    let made = element(doc, parent, "primitive", id, agent);
+    pairs(doc, made, "instance_attributes", id, parameters);
+    let operations = doc.create(made, "operations");
+    let monitor = [("name", "monitor"), ("interval", monitor_every), ("timeout", "20s")];
+    element(doc, operations, "op", &format!("{id}-monitor"), &monitor);
+    made
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use tierce_cib::verify::verify;
+    use tierce_cib::views::ties::untied;
+
+    use super::*;
+
+    const EMPTY: &str = r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="0"
+        num_updates="0"><configuration><crm_config/><nodes/><resources/><constraints/>
+        </configuration><status/></cib>"#;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: AddArgs,
+    }
+
+    fn added(line: &str, ticket: Option<&str>) -> Result<Document, Failure> {
+        let mut doc = Document::parse(EMPTY).unwrap();
+        match Line::parse_from(line.split(' ')).args.what {
+            What::Service(service) => service.add_to(&mut doc, ticket)?,
+            What::Fence(fence) => fence.add_to(&mut doc, &fence.devices()?)?,
+        }
+        assert_eq!(verify(&doc).unwrap().refused().count(), 0, "{}", doc.write());
+        Ok(doc)
+    }
+
+    #[test]
+    fn the_address_of_a_service_is_under_its_ticket_too() {
+        for ticket in [Some("web"), None] {
+            for line in ["add service w lsb:x --address 192.0.2.1/24", "add service w ocf:a:b c=d"]
+            {
+                let doc = added(line, ticket).unwrap();
+                assert!(untied(&doc).is_empty(), "{}", doc.write());
+                assert_eq!(doc.write().contains("rsc_ticket"), ticket.is_some());
+            }
+        }
+        assert!(added("add service w nginx", None).is_err());
+    }
+
+    #[test]
+    fn no_two_nodes_get_the_same_power_switch() {
+        let text = added("add fence fence_apc ip=a n1:plug=1 n2:plug=2", None).unwrap().write();
+        assert_eq!((text.matches("\"a\"").count(), text.matches("<primitive").count()), (2, 2));
+        for parameters in ["ip=a", "n1:ip=a n2:ip=a", "ip=a n1:ip=a n1:x=1 n2:x=1", "n1:a=1 n1:a=2"]
+        {
+            assert!(added(&format!("add fence fence_apc {parameters}"), None).is_err());
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The changes of a resource that wait for their result: restart and move.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use tierce_scheduler::{Explanation, schedule};
+use tierce_site::commands::{Edit, edit};
+
+use crate::codes;
+use crate::failure::Failure;
+use crate::format::plain;
+use crate::node::{self, refused, tool};
+
+/// Pacemaker's name for the state that an operator wants a resource in.
+pub(super) const ROLE: &str = "target-role";
+/// Pause between two looks at a resource.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// Moves a resource, and returns the command that ends its preference for the node.
+pub(super) fn relocate(socket: &Path, id: &str, to: &str, wait: u32) -> Result<String, Failure> {
+    edit(socket, Edit::Prefer(id, Some(to))).map_err(|why| refused(&why))?;
+    let there = |part: &Explanation| {
+        part.active_on.iter().any(|node| node == to) && part.role != "Unpromoted"
+    };
+    let undo = format!("tierce cluster move {id} --clear");
+    if reaches(socket, id, wait, |parts| parts.iter().any(there))? {
+        return Ok(undo);
+    }
+    Err(unfinished(id, &format!("does not run on {to}"), "it moves as soon as it can", &undo))
+}
+
+fn crm_resource(socket: &Path, id: &str, words: &[&str]) -> Result<String, Failure> {
+    tool(socket, "crm_resource", &[&["-r", id], words].concat())
+}
+
+pub(super) fn restart(socket: &Path, id: &str, wait: u32) -> Result<(), Failure> {
+    let before = running(socket, id)?;
+    let role = crm_resource(socket, id, &["--meta", "-g", ROLE]).ok();
+    eprintln!("{0} stops; if you interrupt this, type: tierce cluster start {0}", plain(id));
+    crm_resource(socket, id, &["--meta", "-p", ROLE, "-v", "Stopped"])?;
+    let stopped = reaches(socket, id, wait, |parts| active(parts) == 0);
+    match role {
+        Some(role) => crm_resource(socket, id, &["--meta", "-p", ROLE, "-v", role.trim()])?,
+        None => crm_resource(socket, id, &["--meta", "-d", ROLE])?,
+    };
+    let what = if !stopped? {
+        "has not stopped"
+    } else if !reaches(socket, id, wait, |parts| active(parts) >= before)? {
+        "has not started again"
+    } else {
+        return Ok(());
+    };
+    Err(unfinished(
+        id,
+        what,
+        "it is enabled, as before",
+        "remove the cause, then tierce cluster cleanup",
+    ))
+}
+
+fn unfinished(id: &str, what: &str, effect: &str, next: &str) -> Failure {
+    Failure::new(
+        codes::ERROR,
+        plain(&format!("{id} {what}")),
+        effect,
+        "tierce cluster status",
+        plain(next),
+    )
+}
+
+fn active(parts: &[Explanation]) -> usize {
+    parts.iter().filter(|part| !part.active_on.is_empty()).count()
+}
+
+/// How many parts of a resource run; an error if none does.
+pub(super) fn running(socket: &Path, id: &str) -> Result<usize, Failure> {
+    match active(&look(socket, id)?.0) {
+        0 => Err(refused(&format!("no resource {id} runs at this site"))),
+        parts => Ok(parts),
+    }
+}
+
+/// Waits until the cluster has nothing left to do for a resource, and says whether it is as wanted.
+fn reaches(
+    socket: &Path,
+    id: &str,
+    seconds: u32,
+    wanted: impl Fn(&[Explanation]) -> bool,
+) -> Result<bool, Failure> {
+    let until = Instant::now() + Duration::from_secs(seconds.into());
+    loop {
+        let (parts, busy) = look(socket, id)?;
+        if !busy || Instant::now() >= until {
+            return Ok(!busy && wanted(&parts));
+        }
+        std::thread::sleep(LOOK);
+    }
+}
+
+/// The parts of a resource, and whether an operation of theirs is planned or under way.
+fn look(socket: &Path, id: &str) -> Result<(Vec<Explanation>, bool), Failure> {
+    let mut doc = node::cib(socket)?;
+    let pending = doc.root().descendants().filter(|op| op.attr("op-status") == Some("-1"));
+    let mut busy: Vec<String> =
+        pending.filter_map(|op| Some(op.parent()?.id()?.to_owned())).collect();
+    let plan =
+        schedule(&mut doc, crate::simulate::clock()?).map_err(|e| refused(&e.to_string()))?;
+    busy.extend(plan.jobs().into_iter().filter_map(|job| job.resource));
+    let parts = plan.parts(id);
+    let busy = parts
+        .iter()
+        .any(|part| busy.iter().any(|rsc| rsc.split(':').next() == part.split(':').next()));
+    Ok((parts.iter().filter_map(|part| plan.explain(part)).collect(), busy))
+}

@@ -1,0 +1,165 @@
+//! `tierce nodes`: the machines of this site. Without a command it shows the ring.
+
+mod fencing;
+mod membership;
+
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use tierce_cib::xml::Document;
+use tierce_site::commands::{Edit, edit};
+use tierce_site::concerns;
+use tierce_site::control::{Question, ask};
+
+use crate::Ctx;
+use crate::approve;
+use crate::codes::{self, Exit};
+use crate::failure::Failure;
+use crate::format::plain;
+use crate::node::{self, done, failed, refused, tool};
+
+/// What is done with nodes.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct NodesArgs {
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum Command {
+    /// Moves all resources off a node, until it is online again.
+    Standby {
+        /// Its name.
+        node: String,
+    },
+    /// Lets a node run resources again.
+    Online {
+        /// Its name.
+        node: String,
+    },
+    /// Switches a node off and on with its fence device. Also tests the devices.
+    Fence(fencing::FenceArgs),
+    /// Tells the site that a node is off. It switches nothing: look at the machine first.
+    ConfirmOff {
+        /// Its name.
+        node: String,
+        /// How you know. The history keeps it with your name.
+        #[arg(long, value_name = "TEXT")]
+        note: String,
+        /// Who says so.
+        #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true)]
+        by: Option<String>,
+        /// Even if a fence device says that the machine has power.
+        #[arg(long)]
+        although_on: bool,
+    },
+    /// Removes a node from the CIB, with its constraints and its own fence devices.
+    Remove {
+        /// Its name.
+        node: String,
+    },
+}
+
+/// The command that does the same where Pacemaker runs the nodes.
+fn of_pacemaker(command: Option<&Command>) -> String {
+    match command {
+        None => "corosync-quorumtool".to_owned(),
+        Some(Command::Standby { node }) => format!("crm_standby --node {node} --update on"),
+        Some(Command::Online { node }) => format!("crm_standby --node {node} --delete"),
+        Some(Command::Fence(args)) => args.of_pacemaker(),
+        Some(Command::ConfirmOff { node, .. }) => format!("stonith_admin --confirm {node}"),
+        Some(Command::Remove { node }) => format!("pcs cluster node remove {node}"),
+    }
+}
+
+/// Does what was asked.
+pub(crate) fn run(ctx: &Ctx, args: &NodesArgs) -> Result<Exit, Failure> {
+    let socket = &node::own(ctx, &of_pacemaker(args.command.as_ref()))?;
+    let Some(command) = &args.command else { return membership::run(ctx, socket) };
+    match command {
+        Command::Standby { node } => {
+            let (question, result) = standby(&node::cib_with(socket, node)?, node);
+            approve::ordinary(ctx, &plain(&question))?;
+            tool(
+                socket,
+                "crm_attribute",
+                &["--node", node, "--name", "standby", "--update", "on"],
+            )?;
+            done(ctx, &result)
+        }
+        Command::Online { node } => {
+            node::cib_with(socket, node)?;
+            tool(socket, "crm_attribute", &["--node", node, "--name", "standby", "--delete"])?;
+            done(ctx, &format!("{node} may have resources again"))
+        }
+        Command::Fence(args) => fencing::run(ctx, socket, args),
+        Command::ConfirmOff { node, note, by, although_on } => {
+            node::cib_with(socket, node)?;
+            let what = format!(
+                "{} will count as off, and its resources start elsewhere. If it still runs, they \
+                 run twice",
+                plain(node)
+            );
+            approve::grave(ctx, &what, node)?;
+            let by = by.clone().unwrap_or_else(tierce_console::evidence::report::operator);
+            let said = Question::Down {
+                node: node.clone(),
+                by,
+                note: note.clone(),
+                although_on: *although_on,
+            };
+            ask(socket, &said).map_err(|e| failed(&e))?;
+            done(ctx, &format!("{node} counts as off"))
+        }
+        Command::Remove { node } => remove(ctx, socket, node),
+    }
+}
+
+fn remove(ctx: &Ctx, socket: &Path, node: &str) -> Result<Exit, Failure> {
+    let ring = tierce_site::control::membership(socket).map_err(|e| failed(&e))?;
+    if ring.nodes.iter().any(|listed| listed.name == node) {
+        return Err(Failure::new(
+            codes::UNSAFE,
+            format!("{} is still among the nodes in agent.toml", plain(node)),
+            "nothing was changed",
+            "tierce nodes",
+            "stop tierce-agent on it; on each other node, delete it from agent.toml and type \
+             tierce config reload; then repeat this",
+        ));
+    }
+    let question = format!("Remove {node} with its constraints and fence devices?");
+    approve::ordinary(ctx, &plain(&question))?;
+    edit(socket, Edit::Remove(node)).map_err(|why| refused(&why))?;
+    done(ctx, &format!("the CIB has no node {node}; delete it from agent.toml at all sites"))
+}
+
+/// The question before a node goes on standby, and the message afterwards.
+fn standby(cib: &Document, node: &str) -> (String, String) {
+    if concerns::usable(cib) == [node] {
+        let stops = "no other node is online, so every service of this site stops";
+        return (
+            format!("Put {node} on standby? Then {stops}."),
+            format!("{stops}; to undo it: tierce nodes online {node}"),
+        );
+    }
+    (
+        format!("Move everything away from {node}?"),
+        format!("{node} gives its resources away; to watch it: tierce cluster"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn standby_of_the_last_node_says_that_the_service_stops() {
+        let cib = "<cib><configuration><nodes><node uname='n1'/><node uname='n2'/></nodes>
+            </configuration><status><node_state uname='n1' in_ccm='true' crmd='online'/></status>
+            </cib>";
+        let cib = Document::parse(cib.to_owned()).unwrap();
+        let (question, result) = standby(&cib, "n1");
+        assert!(question.contains("stops") && result.contains("nodes online n1"));
+        assert!(!standby(&cib, "n2").0.contains("stops"));
+    }
+}

@@ -1,0 +1,42 @@
+//! Starts a daemon through the machine's service manager.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::codes;
+use crate::failure::Failure;
+use crate::local::DEFAULT_CONFIG;
+
+/// Starts the agent, if the service reads this file. Returns whether it did.
+pub(super) fn start_agent(file: &Path) -> Result<bool, Failure> {
+    if file == Path::new(DEFAULT_CONFIG) {
+        return start("tierce-agent").map(|()| true);
+    }
+    eprintln!("start the agent yourself: tierce-agent run --config {}", file.display());
+    Ok(false)
+}
+
+pub(super) fn start(service: &str) -> Result<(), Failure> {
+    let (mut command, log);
+    if Path::new("/run/systemd/system").exists() {
+        (command, log) = (Command::new("systemctl"), format!("journalctl -u {service}"));
+        command.args(["start", service]);
+    } else {
+        command = Command::new(Path::new("/etc/init.d").join(service));
+        log = format!("tail /var/log/{service}.log");
+        command.arg("start");
+    }
+    eprintln!("starting {service}");
+    let why = match command.stdin(Stdio::null()).stdout(std::io::stderr()).status() {
+        Ok(status) if status.success() => return Ok(()),
+        Ok(status) => status.to_string(),
+        Err(e) => e.to_string(),
+    };
+    Err(Failure::new(
+        codes::ERROR,
+        format!("{service} did not start: {why}"),
+        "this machine has its file, keys and certificate; do not repeat the command",
+        log,
+        format!("remove the cause, then: service {service} start"),
+    ))
+}

@@ -1,7 +1,7 @@
 //! `crm_simulate` alone, without the rest of the product: for working on the scheduler.
 //! Local time is UTC.
 
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -29,20 +29,35 @@ fn main() -> ExitCode {
     }
 }
 
-fn work(request: &Request) -> Result<bool, String> {
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("{path}: {source}")]
+    File { path: String, source: io::Error },
+    #[error("the clock is out of range")]
+    Clock,
+    #[error(transparent)]
+    Scheduler(#[from] tierce_scheduler::Error),
+}
+
+fn in_file(path: &str) -> impl FnOnce(io::Error) -> Failure {
+    move |source| Failure::File { path: path.to_owned(), source }
+}
+
+/// Runs the simulation. Returns whether an action of the transition failed.
+fn work(request: &Request) -> Result<bool, Failure> {
     let input = request.input.as_deref().unwrap_or("-");
     let mut text = String::new();
     if input == "-" {
-        std::io::stdin().read_to_string(&mut text).map_err(|e| e.to_string())?;
+        io::stdin().read_to_string(&mut text).map_err(in_file(input))?;
     } else {
-        text = std::fs::read_to_string(input).map_err(|e| format!("{input}: {e}"))?;
+        text = std::fs::read_to_string(input).map_err(in_file(input))?;
     }
     let seconds =
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs().cast_signed());
-    let clock = Moment::from_epoch(seconds, 0).ok_or("the clock is out of range")?;
-    let outcome = simulate::run(text, request, clock).map_err(|e| e.to_string())?;
+    let clock = Moment::from_epoch(seconds, 0).ok_or(Failure::Clock)?;
+    let outcome = simulate::run(text, request, clock)?;
     let write = |path: &Option<String>, text: &str| match path {
-        Some(path) => std::fs::write(path, text).map_err(|e| format!("{path}: {e}")),
+        Some(path) => std::fs::write(path, text).map_err(in_file(path)),
         None => Ok(()),
     };
     write(&request.graph_file, &outcome.graph)?;
@@ -50,7 +65,7 @@ fn work(request: &Request) -> Result<bool, String> {
     write(&request.input_file, &outcome.input)?;
     write(&request.output_file, &outcome.output)?;
     if request.in_place {
-        std::fs::write(input, &outcome.output).map_err(|e| format!("{input}: {e}"))?;
+        std::fs::write(input, &outcome.output).map_err(in_file(input))?;
     }
     print!("{}", outcome.text);
     Ok(outcome.failed)

@@ -156,22 +156,23 @@ pub(crate) mod flag {
     pub(crate) const FIRST_NOT_MIGRATABLE: u32 = 1 << 19;
 }
 
-/// One end of an ordering that is not resolved yet.
+/// One end of an ordering that is not resolved yet. Constraints come before all actions, so they
+/// name a gate (`End<GateIx>`) where later stages name an action.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum End {
+pub(crate) enum End<A = ActIx> {
     /// This action.
-    Action(ActIx),
+    Action(A),
     /// The operations of a resource.
     Op(RscIx, Task, u64),
 }
 
 /// An ordering before actions are known.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Order {
+pub(crate) struct Order<A = ActIx> {
     /// What comes first.
-    pub first: End,
+    pub first: End<A>,
     /// What comes then.
-    pub then: End,
+    pub then: End<A>,
     /// How they hang together.
     pub flags: u32,
     /// The constraint that asks for it, if one does.

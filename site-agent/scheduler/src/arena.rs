@@ -41,6 +41,8 @@ key! {
     ColIx;
     /// An ordering constraint.
     OrdIx;
+    /// A gate of an ordering constraint.
+    GateIx;
 }
 
 /// A vector that only its own kind of index reads.
@@ -73,6 +75,31 @@ impl<K: Key, T> Arena<K, T> {
         (0..self.items.len()).map(K::new)
     }
 }
+
+impl<K, T> FromIterator<T> for Arena<K, T> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        Self { items: items.into_iter().collect(), key: PhantomData }
+    }
+}
+
+/// Lets `table[index]` stand for `table.field[index]`.
+macro_rules! index_by {
+    ($table:ty, $field:ident, $key:ty, $entry:ty) => {
+        impl std::ops::Index<$key> for $table {
+            type Output = $entry;
+            fn index(&self, key: $key) -> &$entry {
+                &self.$field[key]
+            }
+        }
+
+        impl std::ops::IndexMut<$key> for $table {
+            fn index_mut(&mut self, key: $key) -> &mut $entry {
+                &mut self.$field[key]
+            }
+        }
+    };
+}
+pub(crate) use index_by;
 
 impl<K: Key, T> Index<K> for Arena<K, T> {
     type Output = T;

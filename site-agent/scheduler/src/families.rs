@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use tierce_cib::xml::Element;
 
-use crate::options::Placement;
+use crate::options::Strategy;
 use crate::plan::Plan;
 
 /// The number of a family. `None` stands for a resource that may affect all others.
@@ -42,22 +42,25 @@ impl Families {
 impl Plan<'_> {
     /// The families of the configuration.
     pub fn families(&self) -> Families {
-        let c = &self.cluster;
+        let c = &self.transition;
         let mut all = Families { resources: self.number_families(), ..Families::default() };
-        for r in c.rscs.keys().map(|rsc| &c.rscs[rsc]) {
+        for rsc in c.rscs.keys() {
+            let r = &c.rscs[rsc];
             let family = all.family(&r.id);
             if let Some(node) = r.remote_node {
                 all.connections.insert(c.nodes[node].name.to_string(), family);
             }
-            if let (Some(family), Some(at)) = (family, r.tickets.first()) {
-                all.tickets.entry(family).or_insert_with(|| c.ticket_uses[*at].ticket.to_owned());
+            if let (Some(family), Some(at)) = (family, c.constraints[rsc].tickets.first()) {
+                all.tickets
+                    .entry(family)
+                    .or_insert_with(|| c.constraints.ticket_uses[*at].ticket.to_owned());
             }
         }
         all
     }
 
     fn number_families(&self) -> BTreeMap<String, usize> {
-        let c = &self.cluster;
+        let c = &self.transition;
         let configuration = c.doc.root().child("configuration");
         let within = |name| {
             configuration.and_then(|c| c.child(name)).into_iter().flat_map(Element::descendants)
@@ -101,7 +104,7 @@ impl Plan<'_> {
                 join(&mut [r.base, c.rscs[container].base].into_iter());
             }
         }
-        if c.options.placement != Placement::Default {
+        if c.options.placement != Strategy::Default {
             join(&mut resources().filter(|r| !r.utilization.is_empty()).map(|r| r.base));
         }
         let family = |(name, tops): (&str, Vec<usize>)| {

@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 use tierce_cib::values::INFINITY;
 
 use crate::action::{Action, Task};
+use crate::actions::Transition;
 use crate::arena::{ActIx, Key as _, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::history::{Change, Ended, Record};
-use crate::model::{NodeKind, Role};
+use crate::model::NodeKind;
 use crate::plan::Plan;
 
 /// One action of the graph.
@@ -131,7 +131,7 @@ impl Plan<'_> {
     /// All actions, each after those that it waits for.
     pub fn jobs(&self) -> Vec<Job> {
         let order = self.order();
-        let mut place = vec![usize::MAX; self.cluster.actions.len()];
+        let mut place = vec![usize::MAX; self.transition.actions.len()];
         for (i, synapse) in order.iter().enumerate() {
             place[self.graph.synapses[*synapse].action.position()] = i;
         }
@@ -139,18 +139,18 @@ impl Plan<'_> {
             let synapse = &self.graph.synapses[*synapse];
             let after = synapse.inputs.iter().map(|a| place[a.position()]);
             let after = after.filter(|at| *at != usize::MAX).collect();
-            self.cluster.job(synapse.action, after)
+            self.transition.job(synapse.action, after)
         };
         order.iter().map(job).collect()
     }
 
     /// An option of the cluster as it is set, such as `batch-limit`.
     pub fn option(&self, name: &str) -> Option<&str> {
-        self.cluster.options.raw.get(name)
+        self.transition.options.raw.get(name)
     }
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     fn job(&self, ix: ActIx, after: Vec<usize>) -> Job {
         let a = &self.actions[ix];
         Job {
@@ -205,26 +205,9 @@ impl Cluster<'_> {
                 reload: a.task == Task::Reload,
                 timeout: self.options_of(a).map_or(20_000, |o| o.timeout),
                 failure: self.counts(a),
-                tickets: self.tickets_for(a.rsc, a.task),
+                tickets: self.constraints.tickets_for(self, a.rsc, a.task),
             })),
         }
-    }
-
-    pub(crate) fn tickets_for(&self, rsc: Option<RscIx>, task: Task) -> Vec<String> {
-        let mut tickets = Vec::new();
-        let mut at =
-            rsc.filter(|_| matches!(task, Task::Start | Task::Promote | Task::MigrateFrom));
-        while let Some(rsc) = at {
-            for position in &self.rscs[rsc].tickets {
-                let used = &self.ticket_uses[*position];
-                let counts = used.role != Some(Role::Promoted) || task == Task::Promote;
-                if counts && !tickets.iter().any(|known| known == used.ticket) {
-                    tickets.push(used.ticket.to_owned());
-                }
-            }
-            at = self.rscs[rsc].parent;
-        }
-        tickets
     }
 
     /// The name by which a resource goes in the history of a node.
@@ -277,7 +260,7 @@ impl Cluster<'_> {
             target_rc: 0,
             ended: None,
             extra: Vec::new(),
-            digest: Some(crate::actions::params::digest(&params)),
+            digest: Some(crate::params::digest(&params)),
             now: self.now.epoch(),
         }
     }

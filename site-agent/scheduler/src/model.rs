@@ -1,8 +1,7 @@
-//! What the cluster is: nodes, resources and constraints, with everything named by index.
+//! Nodes, resources and constraints as plain data. They refer to each other by index.
 //!
-//! The unpack stage fills these types from the document; the later stages read them and write only
-//! the fields that are theirs (`assigned`, `next_role`, the scores). Strings are borrowed from the
-//! document wherever they stand there; only names of clone instances are made.
+//! Only `unpack` writes a `Node` or a `Resource`. What later stages decide about them is in the
+//! tables of those stages. Strings are borrowed from the document, except the names of instances.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -10,8 +9,9 @@ use std::collections::HashMap;
 use tierce_cib::nvset::Pairs;
 use tierce_cib::xml::Element;
 
-use crate::arena::{ColIx, LocIx, NodeIx, RscIx};
+use crate::arena::{NodeIx, RscIx};
 pub(crate) use crate::row::{Choice, Discover, Place, Promotion, Row};
+use crate::status::NodeStatus;
 
 /// What a resource is or will be on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -116,18 +116,12 @@ pub(crate) struct Node<'a> {
     pub name: Cow<'a, str>,
     /// What kind.
     pub kind: NodeKind,
-    /// Is it a member that can run things now.
-    pub online: bool,
-    /// Its state is not known, so it must be fenced.
-    pub unclean: bool,
     /// The membership has it.
     pub member: bool,
     /// No state was ever seen.
     pub unseen: bool,
     /// It is joining.
     pub pending: bool,
-    /// It asked for a shutdown.
-    pub shutdown: bool,
     /// It is known to be expected up.
     pub expected_up: bool,
     /// Nothing may run there.
@@ -142,8 +136,6 @@ pub(crate) struct Node<'a> {
     pub health: Health,
     /// Whether probes may run there.
     pub discovery: bool,
-    /// A remote node: its connection must be fenced to be used again.
-    pub remote_reset: bool,
     /// It is inside a replica of a bundle: only what belongs there may run there.
     pub bundled: bool,
     /// It stands among the nodes of the configuration.
@@ -156,16 +148,12 @@ pub(crate) struct Node<'a> {
     pub connection: Option<RscIx>,
     /// Attributes: transient over permanent.
     pub attributes: HashMap<&'a str, Cow<'a, str>>,
-    /// Free capacity by name.
+    /// Total capacity by name.
     pub utilization: HashMap<&'a str, i64>,
     /// Resources that are active here.
     pub running: Vec<RscIx>,
-    /// How many resources were assigned here in this pass.
-    pub assigned: u32,
     /// Priority of the resources that are active here.
     pub priority: i32,
-    /// Why it must be fenced, first reason.
-    pub fence_reason: Option<String>,
     /// The fencing waits `priority-fencing-delay`.
     pub fence_priority_delay: bool,
     /// Fail counts found in the attributes.
@@ -192,13 +180,13 @@ pub(crate) enum Unusable {
 }
 
 impl Node<'_> {
-    /// Why it can take nothing, if it can not.
-    pub(crate) fn unusable(&self) -> Option<Unusable> {
-        Some(if self.unclean {
+    /// Why it cannot take any resource. `None` if it can.
+    pub(crate) fn unusable(&self, status: &NodeStatus) -> Option<Unusable> {
+        Some(if status.unclean {
             Unusable::Unclean
-        } else if !self.online {
+        } else if !status.online {
             Unusable::Offline
-        } else if self.shutdown {
+        } else if status.shutdown {
             Unusable::ShuttingDown
         } else if self.standby && self.pending {
             Unusable::Pending
@@ -319,18 +307,8 @@ pub(crate) struct Resource<'a> {
     /// Configured operations.
     pub ops: Vec<OpConfig<'a>>,
 
-    /// Whether the cluster starts and stops it.
-    pub managed: bool,
-    /// It is in the history, no longer in the configuration.
-    pub removed: bool,
-    /// There is nothing to fence with, so it is not managed.
-    pub held: bool,
-    /// A failure or a rule forbids to touch it.
-    pub blocked: bool,
     /// Its node or itself is in maintenance.
     pub maintenance: bool,
-    /// A failure asks for recovery.
-    pub failed: bool,
     /// A demotion is all that recovery takes.
     pub demote_only: bool,
     /// A failure is ignored.
@@ -341,18 +319,12 @@ pub(crate) struct Resource<'a> {
     pub start_pending: bool,
     /// Name of the operation in flight, for the display.
     pub pending: Option<&'static str>,
-    /// Something changed so that it must be reloaded.
-    pub reload: bool,
-    /// Its definition changed so that it must be restarted.
-    pub restart: Option<&'static str>,
-    /// Where it is to be reloaded.
-    pub reload_on: Option<NodeIx>,
+    /// It is a container, and a failure inside requires a restart.
+    pub failed_inside: bool,
     /// It must stop where it should not be, only.
     pub stop_unexpected: bool,
     /// It detects whether a reset is needed.
     pub critical: bool,
-    /// It may migrate live.
-    pub allow_migrate: bool,
     /// Instances are distinct.
     pub unique: bool,
     /// Instances are told of each other's changes.
@@ -398,29 +370,23 @@ pub(crate) struct Resource<'a> {
     pub fillers: Vec<RscIx>,
     /// It is the connection of a remote or guest node.
     pub remote_node: Option<NodeIx>,
-    /// Probes are made only where a rule says so.
-    pub exclusive_discover: bool,
     /// A bundle: its replicas.
     pub replicas: Vec<Replica>,
     /// A bundle: the clone of what runs inside.
     pub inner: Option<RscIx>,
-    /// Shutdown lock: node and since when.
-    pub lock: Option<(NodeIx, i64)>,
+    /// The shutdown lock that the history records: the node, and seconds since 1970.
+    pub recorded_lock: Option<(NodeIx, i64)>,
 
     /// What it is now.
     pub role: Role,
-    /// What it will be.
-    pub next_role: Role,
+    /// The role that `target-role` and past failures ask for; `Unknown` leaves it to placement.
+    pub requested_role: Role,
     /// The role that `target-role` limits it to; `Unknown` if it does not.
     pub target_role: Role,
-    /// Why `next_role` is what it is.
-    pub next_role_reason: Option<&'static str>,
     /// Where it is active.
     pub running_on: Vec<NodeIx>,
     /// Where its state is known.
     pub known_on: Vec<NodeIx>,
-    /// A migration that is under way.
-    pub partial: Option<Partial>,
     /// Sources of migrations that left something behind.
     pub dangling: Vec<NodeIx>,
     /// History entries by node that matter later.
@@ -428,35 +394,6 @@ pub(crate) struct Resource<'a> {
 
     /// The name by which it goes in the history, where that is not its own.
     pub history_name: Option<&'a str>,
-    /// What it thinks of each node.
-    pub allowed: Row,
-    /// Why it was assigned as it was.
-    pub choice: Option<Choice>,
-    /// An instance of a promotable clone: whether it is promoted, or why not.
-    pub promotion: Option<Promotion>,
-    /// Not assigned yet in this pass.
-    pub provisional: bool,
-    /// Assignment is under way.
-    pub assigning: bool,
-    /// A chain of colocations is being followed through it.
-    pub merging: bool,
-    /// Where it was assigned.
-    pub assigned: Option<NodeIx>,
-    /// A collective: where its members were assigned.
-    pub assigned_all: Vec<NodeIx>,
-    /// Promotion: what instances are sorted by.
-    pub sort_weight: i32,
-    /// Whether anything was found that stops a live migration.
-    pub migrating: bool,
-
-    /// Location constraints on it.
-    pub locations: Vec<LocIx>,
-    /// Colocations in which it is the dependent.
-    pub this_with: Vec<ColIx>,
-    /// Colocations in which it is the primary.
-    pub with_this: Vec<ColIx>,
-    /// Its tickets, by position.
-    pub tickets: Vec<usize>,
 }
 
 /// One replica of a bundle.
@@ -498,6 +435,19 @@ pub(crate) struct Location<'a> {
     pub nodes: Vec<(NodeIx, i32)>,
     /// Whether probes are made there.
     pub discover: Discover,
+}
+
+impl<'a> Location<'a> {
+    /// Scores that follow from the status. `why` is a key of `reasons::status_words`.
+    pub(crate) fn of_status(why: &'a str, nodes: Vec<(NodeIx, i32)>) -> Self {
+        Self {
+            id: why.into(),
+            origin: Origin::Status,
+            role: None,
+            nodes,
+            discover: Discover::Always,
+        }
+    }
 }
 
 /// A colocation constraint.

@@ -20,7 +20,7 @@ pub(crate) enum NoQuorum {
 
 /// How capacity counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Placement {
+pub(crate) enum Strategy {
     /// Not at all.
     Default,
     /// As a limit.
@@ -71,7 +71,7 @@ pub(crate) struct Options<'a> {
     /// `shutdown-lock-limit`, seconds; 0 is without end.
     pub shutdown_lock_limit: i64,
     /// `placement-strategy`.
-    pub placement: Placement,
+    pub placement: Strategy,
     /// `node-pending-timeout`, milliseconds.
     pub node_pending_timeout: u64,
     /// `remove-after-stop`.
@@ -117,10 +117,10 @@ impl<'a> Options<'a> {
             shutdown_lock: flag(&["shutdown-lock"], false),
             shutdown_lock_limit: (span(&["shutdown-lock-limit"], 0) / 1000).cast_signed(),
             placement: match get(&["placement-strategy"]) {
-                Some("utilization") => Placement::Utilization,
-                Some("minimal") => Placement::Minimal,
-                Some("balanced") => Placement::Balanced,
-                _ => Placement::Default,
+                Some("utilization") => Strategy::Utilization,
+                Some("minimal") => Strategy::Minimal,
+                Some("balanced") => Strategy::Balanced,
+                _ => Strategy::Default,
             },
             node_pending_timeout: span(&["node-pending-timeout"], 0),
             remove_after_stop: flag(&["remove-after-stop"], false),

@@ -4,15 +4,17 @@ use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 
 use crate::Error;
-use crate::cluster::Cluster;
+use crate::actions::Transition;
+use crate::assign;
+use crate::constraints;
 use crate::graph::Graph;
 use crate::implied;
 use crate::raise;
-use crate::unpack;
+use crate::unpack::{self, Cluster};
 
 /// What is to be done, with everything that led to it.
 pub struct Plan<'a> {
-    pub(crate) cluster: Cluster<'a>,
+    pub(crate) transition: Transition<'a>,
     pub(crate) graph: Graph,
 }
 
@@ -29,32 +31,15 @@ pub(crate) fn make_ready(doc: &mut Document) -> Result<(), Error> {
     implied::write_out(doc)
 }
 
-/// All that comes after the document has been read.
-pub(crate) fn decide(mut cluster: Cluster<'_>) -> Result<Plan<'_>, Error> {
-    cluster.apply_health();
-    cluster.unpack_constraints();
-    cluster.hold_without_fencing();
-    cluster.colocate_group_members();
-    cluster.apply_locks();
-    cluster.apply_node_criteria();
-    cluster.relate_containers();
-    cluster.check_changes();
-    cluster.forget_removed();
-    cluster.assign_all();
-    cluster.leave_to_stops();
-    cluster.create_probes();
-    let top = cluster.top.clone();
-    for rsc in top {
-        cluster.create_actions(rsc);
-    }
-    cluster.create_reloads();
-    cluster.order_internally();
-    cluster.order_connections();
-    cluster.create_node_actions();
-    cluster.apply_orders()?;
-    cluster.create_notifications();
-    let graph = cluster.make_graph();
-    let plan = Plan { cluster, graph };
+/// Runs every stage after unpacking. Only `feedback` can write through a `&mut Sealed`.
+pub(crate) fn decide(cluster: Cluster<'_>) -> Result<Plan<'_>, Error> {
+    let (facts, mut status) = cluster.finish();
+    let constraints = constraints::evaluate(&facts, &mut status);
+    let mut begun = Transition::begin(facts, constraints, status);
+    let placement = assign::place(&begun.facts, &mut begun.constraints, &mut begun.status);
+    let transition = begun.complete(placement)?;
+    let graph = transition.make_graph();
+    let plan = Plan { transition, graph };
     plan.refuse_loops()?;
     Ok(plan)
 }
@@ -62,22 +47,22 @@ pub(crate) fn decide(mut cluster: Cluster<'_>) -> Result<Plan<'_>, Error> {
 impl Plan<'_> {
     /// The graph as the controller reads it.
     pub fn graph_xml(&self) -> String {
-        self.cluster.graph_xml(&self.graph)
+        self.transition.graph_xml(&self.graph)
     }
 
     /// The graph as `dot` reads it; with `all`, what is optional as well.
     pub fn graph_dot(&self, all: bool) -> String {
-        self.cluster.graph_dot(all)
+        self.transition.graph_dot(all)
     }
 
     /// The graph drawn as SVG.
     pub fn graph_svg(&self) -> String {
-        self.cluster.graph_svg()
+        self.transition.graph_svg()
     }
 
     /// Scores by resource and node.
     pub fn scores(&self) -> String {
-        self.cluster.scores()
+        self.transition.scores()
     }
 
     /// How many actions there are in the graph.

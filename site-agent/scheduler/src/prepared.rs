@@ -16,10 +16,10 @@ use tierce_cib::xml::Document;
 
 use crate::Error;
 use crate::action::Task;
-use crate::cluster::Cluster;
+use crate::constraints;
 use crate::model::Ticket;
 use crate::plan::{Plan, decide, make_ready};
-use crate::unpack;
+use crate::unpack::{self, Cluster};
 
 /// The tickets that a resource needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,12 +50,13 @@ impl<'a> Prepared<'a> {
     }
 
     /// What each configured resource needs, by the names that its operations can have.
-    pub fn needs(mut self) -> BTreeMap<String, Needs> {
-        self.cluster.unpack_constraints();
-        let (c, mut all) = (&self.cluster, BTreeMap::new());
-        for (position, rsc) in (0..).zip(c.rscs.keys()).filter(|(_, r)| !c.rscs[*r].removed) {
+    pub fn needs(self) -> BTreeMap<String, Needs> {
+        let (c, mut status) = self.cluster.finish();
+        let constraints = constraints::evaluate(&c, &mut status);
+        let mut all = BTreeMap::new();
+        for (position, rsc) in (0..).zip(c.rscs.keys()).filter(|(_, r)| !status[*r].removed) {
             let [start, promote] =
-                [Task::Start, Task::Promote].map(|t| c.tickets_for(Some(rsc), t));
+                [Task::Start, Task::Promote].map(|t| constraints.tickets_for(&c, Some(rsc), t));
             let needs = Needs { start, promote, position };
             if c.anonymous(rsc) {
                 all.insert(c.rscs[rsc].base.to_owned(), needs.clone());

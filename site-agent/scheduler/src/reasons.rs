@@ -11,8 +11,8 @@ use std::fmt;
 use tierce_cib::values::add_scores;
 
 use crate::action::{Bond, NOWHERE, Task};
+use crate::actions::Transition;
 use crate::arena::{ActIx, LocIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Origin, Place, Promotion, Unusable};
 use crate::plan::Plan;
 use crate::row::{Cause, Choice, Criterion, Own, Verdict};
@@ -260,21 +260,21 @@ impl Plan<'_> {
     /// Why a resource is where it is. `None` if there is no such resource. Of a clone, group or
     /// bundle the parts tell: see [`Plan::parts`].
     pub fn explain(&self, resource: &str) -> Option<Explanation> {
-        let c = &self.cluster;
+        let c = &self.transition;
         let rsc = c.rsc_by_id.get(resource).copied()?;
         let r = &c.rscs[rsc];
         let name = |n: &NodeIx| c.nodes[*n].name.to_string();
-        let verdict = match r.choice.as_ref().map(|choice| choice.verdict) {
-            Some(Verdict::Unmanaged) if r.held => HELD,
+        let verdict = match c.placement[rsc].choice.as_ref().map(|choice| choice.verdict) {
+            Some(Verdict::Unmanaged) if c.status[rsc].held => HELD,
             verdict => verdict.map_or(NOT_CHOSEN, sentence),
         };
-        let assigned = r.assigned.filter(|_| r.next_role.active());
+        let assigned = c.placement[rsc].assigned.filter(|_| c.placement[rsc].next_role.active());
         Some(Explanation {
             resource: r.id.clone(),
             active_on: c.running_nodes(rsc).iter().map(name).collect(),
-            role: c.role_of(rsc, true).word(),
-            failed: r.failed,
-            next_role: c.role_of(rsc, false).word(),
+            role: c.role_of(rsc).word(),
+            failed: c.status[rsc].failed,
+            next_role: c.view().next_role_of(rsc).word(),
             assigned: assigned.as_ref().map(name),
             verdict,
             promotion: c.promotion_of(rsc),
@@ -289,7 +289,7 @@ impl Plan<'_> {
     /// The resources that a name stands for: itself if it is a primitive, else what is in it; of
     /// what is in a clone each instance.
     pub fn parts(&self, resource: &str) -> Vec<String> {
-        let c = &self.cluster;
+        let c = &self.transition;
         let mut found = Vec::new();
         if let Some(rsc) = c.rsc_by_id.get(resource) {
             c.primitives(*rsc, &mut found);
@@ -302,7 +302,7 @@ impl Plan<'_> {
 
     /// All resources: primitives, groups, clones, instances.
     pub fn resources(&self) -> impl Iterator<Item = &str> {
-        self.cluster.rscs.keys().map(|r| self.cluster.rscs[r].id.as_str())
+        self.transition.rscs.keys().map(|r| self.transition.rscs[r].id.as_str())
     }
 }
 
@@ -375,9 +375,9 @@ fn status_words(id: &str) -> &'static str {
     }
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     fn node_reason(&self, rsc: RscIx, node: NodeIx, assigned: Option<NodeIx>) -> NodeReason {
-        let r = &self.rscs[rsc];
+        let r = &self.placement[rsc];
         let place = r.allowed[node.0 as usize];
         let parts = r.allowed.parts.iter().filter(|p| p.node == node);
         NodeReason {
@@ -401,7 +401,7 @@ impl Cluster<'_> {
         if assigned == Some(node) {
             return Fate::Chosen;
         }
-        if let Some(why) = self.nodes[node].unusable() {
+        if let Some(why) = self.nodes[node].unusable(&self.status[node]) {
             return Fate::Unusable(unusable_for(why));
         }
         if !place.listed {
@@ -417,7 +417,7 @@ impl Cluster<'_> {
     /// Whether an instance (or what is in it) is promoted, and with what score.
     fn promotion_of(&self, rsc: RscIx) -> Option<(i32, &'static str)> {
         std::iter::successors(Some(rsc), |at| self.rscs[*at].parent).find_map(|at| {
-            let r = &self.rscs[at];
+            let r = &self.placement[at];
             r.promotion.map(|why| (r.sort_weight, promoted_for(why)))
         })
     }
@@ -426,12 +426,12 @@ impl Cluster<'_> {
         match cause {
             Cause::Location(ix) => self.why_location(ix),
             Cause::With(ix) => {
-                let col = &self.colocations[ix];
+                let col = &self.constraints.colocations[ix];
                 let resource = self.rscs[col.primary].id.clone();
                 Why::With { id: col.id.to_string(), resource }
             }
             Cause::Wanted(ix) => {
-                let col = &self.colocations[ix];
+                let col = &self.constraints.colocations[ix];
                 let resource = self.rscs[col.dependent].id.clone();
                 Why::Wanted { id: col.id.to_string(), resource }
             }
@@ -440,12 +440,12 @@ impl Cluster<'_> {
     }
 
     fn why_location(&self, ix: LocIx) -> Why {
-        let location = &self.locations[ix];
+        let location = &self.constraints.locations[ix];
         match location.origin {
             Origin::Constraint => Why::Location { id: location.id.to_string() },
             Origin::Status => Why::Status(status_words(&location.id)),
             Origin::Ticket(position) => {
-                let used = &self.ticket_uses[position];
+                let used = &self.constraints.ticket_uses[position];
                 let (id, ticket) = (used.id.to_owned(), used.ticket.to_owned());
                 let standby = self.tickets.get(used.ticket).is_some_and(|t| t.granted);
                 Why::Ticket { id, ticket, standby }
@@ -471,8 +471,9 @@ impl Cluster<'_> {
     pub(crate) fn lacks_ticket(&self, rsc: RscIx) -> Option<Why> {
         let mut around = std::iter::successors(Some(rsc), |r| self.rscs[*r].parent);
         around.find_map(|r| {
-            let of_ticket = |ix: &&LocIx| matches!(self.locations[**ix].origin, Origin::Ticket(_));
-            self.rscs[r].locations.iter().find(of_ticket).map(|ix| self.why_location(*ix))
+            let of_ticket =
+                |ix: &&LocIx| matches!(self.constraints.locations[**ix].origin, Origin::Ticket(_));
+            self.constraints[r].locations.iter().find(of_ticket).map(|ix| self.why_location(*ix))
         })
     }
 
@@ -488,8 +489,8 @@ impl Cluster<'_> {
             why: ticket.map(|t| t.to_string()).or_else(|| a.reason.clone()),
             by: a.because.map(|b| self.actions[b.by].key.to_string()),
             constraint: a.because.and_then(|b| b.constraint).map(|bond| match bond {
-                Bond::Order(ix) => self.order_xml[ix].id().unwrap_or("").to_owned(),
-                Bond::Colocation(ix) => self.colocations[ix].id.to_string(),
+                Bond::Order(ix) => self.constraints.order_xml[ix].id().unwrap_or("").to_owned(),
+                Bond::Colocation(ix) => self.constraints.colocations[ix].id.to_string(),
             }),
         }
     }

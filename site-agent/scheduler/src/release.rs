@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::action::Task;
+use crate::actions::Transition;
 use crate::arena::{ActIx, Key as _, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::jobs::Operation;
 use crate::model::Role;
 use crate::plan::Plan;
@@ -48,12 +48,12 @@ pub struct End {
 impl Plan<'_> {
     /// What a ticket's loss comes to by this plan.
     pub fn release(&self, ticket: &str) -> Release {
-        let c = &self.cluster;
+        let c = &self.transition;
         let mut ends = Vec::new();
         let mut release = Release::default();
         for rsc in c.rscs.keys() {
-            for position in &c.rscs[rsc].tickets {
-                let used = &c.ticket_uses[*position];
+            for position in &c.constraints[rsc].tickets {
+                let used = &c.constraints.ticket_uses[*position];
                 if used.ticket == ticket {
                     let promoted = used.role == Some(Role::Promoted);
                     self.end_all(rsc, promoted, &mut ends, &mut release.remains);
@@ -80,13 +80,14 @@ impl Plan<'_> {
     /// whoever has no time to wait for it. What the cluster leaves alone (maintenance, a failed
     /// stop) is among it, and what is not active there.
     pub fn ends(&self, ticket: &str, node: &str) -> Vec<End> {
-        let c = &self.cluster;
+        let c = &self.transition;
         let Some(here) = c.nodes.keys().find(|n| c.nodes[*n].name == node) else {
             return Vec::new();
         };
         let mut ends: Vec<End> = Vec::new();
         for rsc in c.rscs.keys().rev() {
-            for used in c.rscs[rsc].tickets.iter().map(|at| &c.ticket_uses[*at]) {
+            for used in c.constraints[rsc].tickets.iter().map(|at| &c.constraints.ticket_uses[*at])
+            {
                 let promoted = used.role == Some(Role::Promoted);
                 let mut parts = Vec::new();
                 if used.ticket == ticket {
@@ -121,7 +122,7 @@ impl Plan<'_> {
         ends: &mut Vec<ActIx>,
         remains: &mut Vec<Remains>,
     ) {
-        let c = &self.cluster;
+        let c = &self.transition;
         let mut parts = Vec::new();
         c.primitives(rsc, &mut parts);
         for part in parts {
@@ -135,7 +136,7 @@ impl Plan<'_> {
                     Err(why) => remains.push(Remains {
                         resource: r.id.clone(),
                         node: c.nodes[*node].name.to_string(),
-                        why,
+                        why: why.to_string(),
                     }),
                 }
             }
@@ -143,10 +144,28 @@ impl Plan<'_> {
     }
 }
 
-impl Cluster<'_> {
+/// Why no action of the graph ends a resource or its promotion.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoEnd<'t> {
+    #[error("its stop failed, and it is blocked")]
+    StopFailed,
+    #[error("it is in maintenance")]
+    Maintenance,
+    #[error("it is blocked, or frozen by its loss-policy")]
+    Blocked,
+    #[error("it is not managed")]
+    Unmanaged,
+    /// The action is required and cannot run. This is its reason, if it has one.
+    #[error("it can not be stopped: {}", .0.unwrap_or("its node can not be reached"))]
+    Unrunnable(Option<&'t str>),
+    #[error("it is not to be stopped")]
+    NotWanted,
+}
+
+impl Transition<'_> {
     /// The action of the graph that ends a resource (or its promotion) on a node;
     /// else why there is none.
-    pub(crate) fn end(&self, rsc: RscIx, node: NodeIx, promoted: bool) -> Result<ActIx, String> {
+    pub(crate) fn end(&self, rsc: RscIx, node: NodeIx, promoted: bool) -> Result<ActIx, NoEnd<'_>> {
         let task = if promoted { Task::Demote } else { Task::Stop };
         let action = self.find_action(rsc, task, Some(node));
         if let Some(ix) = action.filter(|ix| self.in_graph(*ix)) {
@@ -159,19 +178,18 @@ impl Cluster<'_> {
         }
         let r = &self.rscs[rsc];
         let wanted = action.filter(|ix| !self.actions[*ix].optional);
-        Err(if r.stop_failed && r.blocked {
-            "its stop failed, and it is blocked".to_owned()
+        Err(if r.stop_failed && self.status[rsc].blocked {
+            NoEnd::StopFailed
         } else if r.maintenance || self.nodes[node].maintenance {
-            "it is in maintenance".to_owned()
-        } else if r.blocked {
-            "it is blocked, or frozen by its loss-policy".to_owned()
-        } else if !r.managed {
-            "it is not managed".to_owned()
+            NoEnd::Maintenance
+        } else if self.status[rsc].blocked {
+            NoEnd::Blocked
+        } else if !self.status[rsc].managed {
+            NoEnd::Unmanaged
         } else if let Some(ix) = wanted {
-            let why = self.actions[ix].reason.as_deref().unwrap_or("its node can not be reached");
-            format!("it can not be stopped: {why}")
+            NoEnd::Unrunnable(self.actions[ix].reason.as_deref())
         } else {
-            "it is not to be stopped".to_owned()
+            NoEnd::NotWanted
         })
     }
 }

@@ -32,7 +32,7 @@ impl Plan<'_> {
     /// All steps. Each stands after those that it waits for.
     pub fn steps(&self) -> Vec<Step> {
         let order = self.order();
-        let mut number = vec![0; self.cluster.actions.len()];
+        let mut number = vec![0; self.transition.actions.len()];
         for (i, synapse) in order.iter().enumerate() {
             number[self.graph.synapses[*synapse].action.position()] = i + 1;
         }
@@ -48,11 +48,12 @@ impl Plan<'_> {
 
     /// What should be done and can not.
     pub fn blocked(&self) -> Vec<ActionReason> {
-        let c = &self.cluster;
+        let c = &self.transition;
         let mut found = Vec::new();
         for ix in c.actions.keys() {
             let a = &c.actions[ix];
-            let managed = a.rsc.is_none_or(|r| c.rscs[r].managed || !c.rscs[r].children.is_empty());
+            let managed =
+                a.rsc.is_none_or(|r| c.status[r].managed || !c.rscs[r].children.is_empty());
             if !a.optional && !a.pseudo && managed && !c.in_graph(ix) {
                 found.extend(c.action_reason(ix));
             }
@@ -67,13 +68,13 @@ impl Plan<'_> {
 
     /// When to plan again at the latest, seconds since 1970.
     pub fn look_again(&self) -> Option<i64> {
-        self.cluster.next_change.get()
+        self.transition.next_change.get()
     }
 
     /// Positions of synapses so that each comes after those that it waits for.
     pub(crate) fn order(&self) -> Vec<usize> {
         let synapses = &self.graph.synapses;
-        let mut place = vec![usize::MAX; self.cluster.actions.len()];
+        let mut place = vec![usize::MAX; self.transition.actions.len()];
         for (i, s) in synapses.iter().enumerate() {
             place[s.action.position()] = i;
         }
@@ -101,7 +102,7 @@ impl Plan<'_> {
     }
 
     fn step(&self, number: usize, ix: ActIx, after: Vec<usize>) -> Step {
-        let c = &self.cluster;
+        let c = &self.transition;
         let a = &c.actions[ix];
         let node = a.node.map(|n| c.nodes[n].name.to_string());
         let resource = a.rsc.map(|r| c.rscs[r].id.clone());
@@ -112,7 +113,7 @@ impl Plan<'_> {
     }
 }
 
-impl crate::cluster::Cluster<'_> {
+impl crate::actions::Transition<'_> {
     /// An action in words.
     pub(crate) fn in_words(&self, ix: ActIx) -> String {
         let a = &self.actions[ix];
@@ -138,7 +139,7 @@ impl crate::cluster::Cluster<'_> {
                 format!("take {name} over{on} from {}", meta("migrate_source").unwrap_or("?"))
             }
             Task::Stop if a.migration && a.migratable => {
-                let there = a.rsc.and_then(|r| self.rscs[r].assigned);
+                let there = a.rsc.and_then(|r| self.placement[r].assigned);
                 format!(
                     "stop {name}{on} (moved live: it runs on {} by then)",
                     self.node_name(there)

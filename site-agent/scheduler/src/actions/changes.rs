@@ -6,11 +6,11 @@
 
 use tierce_cib::xml::Element;
 
-use super::params::{Params, digest};
 use crate::action::{End, Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Kind, Role};
+use crate::params::{Params, digest};
 use crate::unpack::entry::{Entry, current};
 use crate::unpack::history::OUTDATED;
 
@@ -30,16 +30,16 @@ fn only_secrets_differ(entry: &Entry<'_>, params: &Params) -> bool {
     digest(&open) == was
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> Transition<'a> {
     /// Compares histories with the configuration. Recurring operations that run are made known as
     /// optional actions.
     pub(crate) fn check_changes(&mut self) {
-        for op in std::mem::take(&mut self.stale_recurring) {
+        for op in self.stale_recurring.clone() {
             if op.task == "monitor" {
                 self.op(op.rsc, Task::Monitor, op.interval, Some(op.node), true);
             }
         }
-        for (rsc, node, interval, _) in std::mem::take(&mut self.expired_recurring) {
+        for (rsc, node, interval, _) in self.expired_recurring.clone() {
             for a in self.find_actions(rsc, Task::Monitor, interval) {
                 if self.actions[a].node == Some(node) {
                     self.actions[a].reschedule = true;
@@ -52,15 +52,17 @@ impl<'a> Cluster<'a> {
             }
             // What can run nothing is not looked at.
             for (node, xml) in self.rscs[rsc].history.clone() {
-                if self.nodes[node].maintenance || self.usable(node) {
+                if self.nodes[node].maintenance || self.status.usable(self, node) {
                     self.check_history(rsc, node, xml);
                 }
             }
         }
-        for (rsc, node, reason) in std::mem::take(&mut self.clear_failures) {
+        for (rsc, node, reason) in self.clear_failures.clone() {
             // What is to be fenced, or is away, begins anew by itself.
             let n = &self.nodes[node];
-            if n.online && !n.unclean || reason != OUTDATED && (n.online || n.is_remote()) {
+            if self.status[node].online && !self.status[node].unclean
+                || reason != OUTDATED && (self.status[node].online || n.is_remote())
+            {
                 self.clear_failures_on(rsc, node, reason);
             }
         }
@@ -68,10 +70,10 @@ impl<'a> Cluster<'a> {
 
     fn check_history(&mut self, rsc: RscIx, node: NodeIx, xml: Element<'a>) {
         let r = &self.rscs[rsc];
-        if r.removed {
+        if self.status[rsc].removed {
             // A name with a number means that instance, whichever the history was given to.
             let named = xml.id().and_then(|id| self.rsc_by_id.get(id).copied());
-            if let Some(named) = named.filter(|n| *n != rsc && !self.rscs[*n].removed)
+            if let Some(named) = named.filter(|n| *n != rsc && !self.status[*n].removed)
                 && self.agent_changed(named, xml)
             {
                 self.forget_resource(named, node, false);
@@ -93,11 +95,12 @@ impl<'a> Cluster<'a> {
             return;
         }
         let resting = self.nodes[node].maintenance;
-        if !resting && !self.nodes[node].online && !self.fencing() {
+        if !resting && !self.status[node].online && !self.fencing() {
             return;
         }
         let r = &self.rscs[rsc];
-        let unwatched = resting || r.maintenance || !r.managed && self.options.maintenance;
+        let unwatched =
+            resting || r.maintenance || !self.status[rsc].managed && self.options.maintenance;
         let mut entries: Vec<Entry<'a>> =
             xml.children_named("lrm_rsc_op").filter_map(Entry::read).collect();
         entries.sort_by(Entry::order);
@@ -151,7 +154,10 @@ impl<'a> Cluster<'a> {
             let group = r.parent.filter(|g| self.rscs[*g].kind == Kind::Group);
             let cloned = group.is_some_and(|g| self.rscs[g].parent.is_some());
             let told = self.options.stop_all || r.target_role == Role::Stopped;
-            if r.managed && r.assigned.is_none() && !(cloned && told) {
+            if self.status[rsc].managed
+                && self.placement[rsc].assigned.is_none()
+                && !(cloned && told)
+            {
                 self.actions[cancel].optional = true;
             }
         }
@@ -210,7 +216,7 @@ impl<'a> Cluster<'a> {
         if self.fail_count(rsc, node, true) > 0 {
             self.clear_failures_on(rsc, node, "action definition changed");
         }
-        let managed = self.rscs[rsc].managed;
+        let managed = self.status[rsc].managed;
         if entry.interval > 0 {
             for a in self.find_actions(rsc, Task::Monitor, entry.interval) {
                 if self.actions[a].node == Some(node) {
@@ -226,12 +232,11 @@ impl<'a> Cluster<'a> {
             return;
         }
         if entry.status == -1 {
-            self.rscs[rsc].restart = Some("");
+            self.changes[rsc].restart = Some("");
             return;
         }
         self.unfence_again(rsc, None, "Device parameters changed");
         if reloadable && !self.rscs[rsc].fence_device {
-            self.rscs[rsc].reload = true;
             self.reload(rsc, node);
             return;
         }
@@ -239,20 +244,21 @@ impl<'a> Cluster<'a> {
     }
 
     fn op_required_start(&mut self, rsc: RscIx) {
-        self.rscs[rsc].restart = Some("resource definition change");
+        self.changes[rsc].restart = Some("resource definition change");
     }
 
     fn reload(&mut self, rsc: RscIx, node: NodeIx) {
-        self.rscs[rsc].reload_on = Some(node);
+        self.changes[rsc].reload_on = Some(node);
     }
 
     /// Reloads are made once all resources have their nodes.
     pub(crate) fn create_reloads(&mut self) {
         for rsc in self.rscs.keys() {
-            let Some(node) = self.rscs[rsc].reload_on else { continue };
-            let r = &self.rscs[rsc];
-            let elsewhere =
-                r.assigned != Some(node) || r.failed || r.restart.is_some() || !r.managed;
+            let Some(node) = self.changes[rsc].reload_on else { continue };
+            let elsewhere = self.placement[rsc].assigned != Some(node)
+                || self.status[rsc].failed
+                || self.changes[rsc].restart.is_some()
+                || !self.status[rsc].managed;
             if elsewhere
                 || self.find_actions(rsc, Task::Start, 0).iter().any(|a| !self.actions[*a].optional)
             {
@@ -277,10 +283,10 @@ impl<'a> Cluster<'a> {
         action.node = Some(node);
         action.reason = Some(reason.to_owned());
         action.meta.push(("op_no_wait".into(), "true".into()));
-        action.runnable = self.nodes[node].online || !self.nodes[node].is_remote();
+        action.runnable = self.status[node].online || !self.nodes[node].is_remote();
         let ix = self.actions.push(action);
         self.rsc_actions[rsc.0 as usize].push(ix);
-        if self.rscs[rsc].removed {
+        if self.status[rsc].removed {
             self.order(End::Action(ix), End::Op(rsc, Task::Stop, 0), flag::ORDERED);
         }
     }
@@ -289,21 +295,21 @@ impl<'a> Cluster<'a> {
     pub(crate) fn forget_removed(&mut self) {
         for rsc in self.rscs.keys() {
             let r = &self.rscs[rsc];
-            if !r.removed || r.kind != Kind::Primitive || r.instance.is_some() {
+            if !self.status[rsc].removed || r.kind != Kind::Primitive || r.instance.is_some() {
                 continue;
             }
             for node in self.nodes.keys() {
                 let counts = &self.nodes[node].fail_counts;
                 let failed = counts.iter().any(|f| f.resource == self.rscs[rsc].id && f.count != 0);
-                if failed && self.rscs[rsc].managed && self.nodes[node].online {
+                if failed && self.status[rsc].managed && self.status[node].online {
                     self.clear_failures_on(rsc, node, "it is orphaned");
                 }
             }
-            if !self.rscs[rsc].managed {
+            if !self.status[rsc].managed {
                 continue;
             }
             for (node, _) in self.rscs[rsc].history.clone() {
-                if self.nodes[node].maintenance || self.usable(node) {
+                if self.nodes[node].maintenance || self.status.usable(self, node) {
                     self.forget_resource(rsc, node, false);
                 }
             }

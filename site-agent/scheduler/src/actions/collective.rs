@@ -2,14 +2,14 @@
 //! and the order in between.
 
 use crate::action::{End, Task, flag};
+use crate::actions::Transition;
 use crate::arena::RscIx;
-use crate::cluster::Cluster;
 use crate::model::Kind;
 
 /// No instance of an ordered clone is ordered with more of those before it.
 const MANY: usize = 100;
 
-impl Cluster<'_> {
+impl Transition<'_> {
     pub(super) fn create_group_actions(&mut self, group: RscIx) {
         for child in self.rscs[group].children.clone() {
             self.create_actions(child);

@@ -1,35 +1,11 @@
 //! Fencing and shutdown of nodes, and what of a resource must wait for them.
 
 use crate::action::{Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Kind, NodeKind, Requires};
-use crate::options::NoQuorum;
 
-impl Cluster<'_> {
-    /// Whether a node may be fenced by this partition.
-    pub(crate) fn can_fence(&self, node: NodeIx) -> bool {
-        let n = &self.nodes[node];
-        if n.kind == NodeKind::Guest {
-            return n.connection.and_then(|c| self.rscs[c].container).is_none_or(|container| {
-                self.rscs[container]
-                    .running_on
-                    .iter()
-                    .all(|h| self.nodes[*h].online || self.can_fence(*h))
-            });
-        }
-        if !self.fencing() || !self.has_fencing {
-            return false;
-        }
-        if self.quorate || self.options.no_quorum == NoQuorum::Ignore {
-            return true;
-        }
-        if n.kind == NodeKind::Remote && self.options.fence_remote_without_quorum {
-            return true;
-        }
-        n.online
-    }
-
+impl Transition<'_> {
     /// Fences and shuts down what must be.
     pub(crate) fn create_node_actions(&mut self) {
         self.fence_actions = vec![None; self.nodes.len()];
@@ -41,12 +17,12 @@ impl Cluster<'_> {
         for node in self.nodes.keys() {
             let n = &self.nodes[node];
             if n.kind == NodeKind::Guest {
-                if n.remote_reset && managed && self.can_fence(node) {
+                if self.status[node].remote_reset && managed && self.status.can_fence(self, node) {
                     self.fence_guest(node);
                 }
                 continue;
             }
-            if n.unclean && managed && self.can_fence(node) {
+            if self.status[node].unclean && managed && self.status.can_fence(self, node) {
                 let fence = self.fence_action(node);
                 self.order_fence(fence, node);
                 if n_is_dc(self, node) {
@@ -60,7 +36,7 @@ impl Cluster<'_> {
                     previous = Some(fence);
                     fences.push(fence);
                 }
-            } else if n.online && n.shutdown && !n.is_remote() {
+            } else if self.status[node].online && self.status[node].shutdown && !n.is_remote() {
                 let down = self.shutdown_action(node);
                 if n_is_dc(self, node) {
                     dc_shutdown = Some(down);
@@ -95,7 +71,7 @@ impl Cluster<'_> {
     /// While nobody manages any resource no node is fenced for them: whoever maintains them may be
     /// at work there. A clone or group counts by itself, whatever its members are.
     fn anything_managed(&self) -> bool {
-        self.top.iter().any(|r| self.rscs[*r].managed)
+        self.placement.order.iter().any(|r| self.status[*r].managed)
     }
 
     fn fence_action(&mut self, node: NodeIx) -> ActIx {
@@ -108,7 +84,7 @@ impl Cluster<'_> {
         action.node = Some(node);
         action.meta.push(("stonith_action".into(), op.to_owned()));
         let reason =
-            self.nodes[node].fence_reason.clone().unwrap_or_else(|| "node is unclean".into());
+            self.status[node].fence_reason.clone().unwrap_or_else(|| "node is unclean".into());
         action.reason = Some(reason);
         if self.options.priority_fencing_delay > 0 && self.nodes[node].fence_priority_delay {
             let delay = self.priority_delay(node);
@@ -125,7 +101,7 @@ impl Cluster<'_> {
     fn priority_delay(&self, node: NodeIx) -> u64 {
         let members: Vec<NodeIx> =
             self.nodes.keys().filter(|n| self.nodes[*n].kind == NodeKind::Member).collect();
-        let online = members.iter().filter(|n| self.nodes[**n].online).count();
+        let online = members.iter().filter(|n| self.status[**n].online).count();
         if online * 2 > members.len() && members.len() > 2 || online * 2 < members.len() {
             return 0;
         }
@@ -159,7 +135,7 @@ impl Cluster<'_> {
         let ix = self.actions.push(action);
         self.fence_actions[node.0 as usize] = Some(ix);
         let host = container.and_then(|c| self.rscs[c].running_on.first().copied());
-        let host = host.filter(|h| self.nodes[*h].unclean && self.can_fence(*h));
+        let host = host.filter(|h| self.status[*h].unclean && self.status.can_fence(self, *h));
         if let Some(host) = host {
             // The end of the host is the end of the guest.
             let fence = self.fence_action(host);
@@ -187,7 +163,7 @@ impl Cluster<'_> {
             if r.maintenance || self.nodes[node].maintenance {
                 continue;
             }
-            if !r.managed && !r.blocked {
+            if !self.status[rsc].managed && !self.status[rsc].blocked {
                 // The shutdown does not wait for what nobody is going to stop.
                 continue;
             }
@@ -199,7 +175,7 @@ impl Cluster<'_> {
     fn order_fence(&mut self, fence: ActIx, target: NodeIx) {
         for rsc in self.rscs.keys() {
             let r = &self.rscs[rsc];
-            if r.kind != Kind::Primitive || !r.managed {
+            if r.kind != Kind::Primitive || !self.status[rsc].managed {
                 continue;
             }
             self.order_starts_after(rsc, fence, target);
@@ -220,7 +196,7 @@ impl Cluster<'_> {
                         .is_some_and(|c| self.rscs[c].container == Some(rsc));
                     let listed = !holds
                         && !self.nodes[target].bundled
-                        && self.rscs[rsc].allowed[target.0 as usize].listed;
+                        && self.placement[rsc].allowed[target.0 as usize].listed;
                     if task == Task::Start && listed && !self.known_enough(rsc, target) {
                         self.link(fence, ix, flag::ORDERED | flag::UNRUNNABLE_BLOCKS);
                     }
@@ -273,9 +249,9 @@ impl Cluster<'_> {
                 self.notify_of_fenced_stop(rsc, fence);
             }
         }
-        let failed = self.rscs[rsc].failed;
+        let failed = self.status[rsc].failed;
         for demote in on_target(self, Task::Demote) {
-            let n = &self.nodes[target];
+            let n = &self.status[target];
             if !n.online || n.unclean || failed {
                 let a = &mut self.actions[demote];
                 a.pseudo = true;
@@ -288,6 +264,6 @@ impl Cluster<'_> {
     }
 }
 
-fn n_is_dc(cluster: &Cluster<'_>, node: NodeIx) -> bool {
+fn n_is_dc(cluster: &Transition<'_>, node: NodeIx) -> bool {
     cluster.nodes[node].is_dc
 }

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use crate::action::{Action, Task};
+use crate::action::{Action, End, Order, Task};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
-use crate::model::{Kind, NodeKind, Requires};
+use crate::model::{NodeKind, Requires};
 use crate::options::NoQuorum;
 use crate::unpack::operation::OpOptions;
 
@@ -19,7 +19,7 @@ fn begins(task: Task) -> bool {
     matches!(task, Task::Start | Task::Promote | Task::MigrateTo)
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> Transition<'a> {
     /// An action with no flags against it.
     pub(crate) fn blank(key: impl Into<Cow<'a, str>>, task: Task) -> Action<'a> {
         Action {
@@ -146,32 +146,23 @@ impl<'a> Cluster<'a> {
             return;
         };
         let n = &self.nodes[node];
-        let on_controller =
-            matches!(action.task, Task::Delete | Task::ClearFailcount | Task::Cancel)
-                && n.kind == NodeKind::Member
-                && action.task == Task::ClearFailcount;
-        let guest_ok = n.kind == NodeKind::Guest && !n.remote_reset;
-        if !on_controller && !n.online && !guest_ok {
+        if !self.status.reachable(self, node) {
             action.runnable = false;
-            if action.task == Task::Stop
-                && self.rscs[rsc].managed
-                && !n.unclean
-                && self.rscs[rsc].kind == Kind::Primitive
-            {
-                self.doom(node, "stop is unrunnable");
+            if action.task == Task::Stop {
+                self.stop_by_fencing(rsc, node);
             }
             return;
         }
-        if !on_controller && n.pending {
+        if n.pending {
             action.runnable = false;
             return;
         }
-        if self.start_disabled() && self.rscs[rsc].managed && begins(action.task) {
+        if self.start_disabled() && self.status[rsc].managed && begins(action.task) {
             action.runnable = false;
             return;
         }
         if self.needs(rsc, action.task) == Requires::Nothing {
-            if self.nodes[node].kind == NodeKind::Guest && !self.can_fence(node) {
+            if self.nodes[node].kind == NodeKind::Guest && !self.status.can_fence(self, node) {
                 // Its host can neither be asked nor fenced.
                 action.runnable = false;
             }
@@ -191,8 +182,8 @@ impl<'a> Cluster<'a> {
                 let demote = self.options.no_quorum == NoQuorum::Demote;
                 // A new definition is carried out only as far as it stops what has the old one.
                 if r.running_on.is_empty()
-                    || r.restart.is_some()
-                    || (action.task != Task::Start && r.next_role > r.role)
+                    || self.changes[rsc].restart.is_some()
+                    || (action.task != Task::Start && self.placement[rsc].next_role > r.role)
                     || (demote && action.task == Task::Promote)
                 {
                     action.runnable = false;
@@ -236,5 +227,10 @@ impl<'a> Cluster<'a> {
         let edge = crate::action::Edge { other: first, flags, origin: self.origin };
         self.actions[then].before.push(edge);
         self.actions[first].after.push(then);
+    }
+
+    /// Adds an ordering.
+    pub(crate) fn order(&mut self, first: End, then: End, flags: u32) {
+        self.orders.push(Order { first, then, flags, origin: self.origin });
     }
 }

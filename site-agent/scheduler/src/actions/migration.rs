@@ -1,20 +1,20 @@
 //! Live migration: where a move can be done without a stop, the stop and start become its parts.
 
 use crate::action::{Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::Kind;
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Whether a resource may leave this node alive, for where it was assigned to.
     pub(super) fn may_migrate(&self, rsc: RscIx, current: NodeIx) -> bool {
         let r = &self.rscs[rsc];
-        r.allow_migrate
-            && r.managed
-            && !r.failed
+        self.status[rsc].allow_migrate
+            && self.status[rsc].managed
+            && !self.status[rsc].failed
             && !r.start_pending
-            && !self.nodes[current].unclean
-            && r.assigned.is_some_and(|next| !self.nodes[next].unclean)
+            && !self.status[current].unclean
+            && self.placement[rsc].assigned.is_some_and(|next| !self.status[next].unclean)
     }
 
     /// Whether a resource could migrate live from where it is.
@@ -24,18 +24,19 @@ impl Cluster<'_> {
         if !self.may_migrate(rsc, current) || !r.dangling.is_empty() {
             return false;
         }
-        if !r.next_role.active() || !r.role.active() || r.kind != Kind::Primitive {
+        if !self.placement[rsc].next_role.active() || !r.role.active() || r.kind != Kind::Primitive
+        {
             return false;
         }
-        let expected = if r.partial.is_some() { 2 } else { 1 };
-        r.running_on.len() == expected && self.nodes[current].online
+        let expected = if self.status[rsc].partial.is_some() { 2 } else { 1 };
+        r.running_on.len() == expected && self.status[current].online
     }
 
     /// Replaces a move by a migration if nothing forbids it. What forbids it may come out later, so
     /// the parts stay apart.
     pub(super) fn plan_migration(&mut self, rsc: RscIx, current: Option<NodeIx>) {
         let Some(source) = current else { return };
-        let Some(target) = self.rscs[rsc].assigned else { return };
+        let Some(target) = self.placement[rsc].assigned else { return };
         if source == target || !self.can_migrate(rsc, source) {
             return;
         }
@@ -43,7 +44,7 @@ impl Cluster<'_> {
         let start = self.find_action(rsc, Task::Start, Some(target));
         let (Some(stop), Some(start)) = (stop, start) else { return };
         if !self.actions[start].runnable
-            || !self.actions[stop].runnable && self.rscs[rsc].partial.is_none()
+            || !self.actions[stop].runnable && self.status[rsc].partial.is_none()
         {
             return;
         }
@@ -51,8 +52,7 @@ impl Cluster<'_> {
             self.actions[a].migratable = true;
             self.actions[a].migration = true;
         }
-        self.rscs[rsc].migrating = true;
-        let partial = self.rscs[rsc].partial;
+        let partial = self.status[rsc].partial;
         let from = self.op(rsc, Task::MigrateFrom, 0, Some(target), false);
         self.describe_migration(from, source, target);
         let to = if partial.is_some() {

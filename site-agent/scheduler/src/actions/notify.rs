@@ -9,8 +9,8 @@
 use tierce_cib::values::INFINITY;
 
 use crate::action::{Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Kind, Role};
 
 /// The pseudo actions around one operation.
@@ -30,7 +30,7 @@ pub(crate) struct Notices {
     pub post_done: ActIx,
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Makes the pseudo actions for all operations of a clone.
     pub(super) fn create_clone_notifications(&mut self, clone: RscIx) {
         if !self.rscs[clone].notify {
@@ -164,7 +164,7 @@ impl Cluster<'_> {
         }
         let stop = self.find_action(rsc, Task::Stop, None);
         for node in self.rscs[rsc].running_on.clone() {
-            let n = &self.nodes[node];
+            let n = &self.status[node];
             let ended =
                 stop.is_some_and(|s| self.actions[s].pseudo) && (n.unclean || n.remote_reset);
             if ended || self.host_lost(node) {
@@ -178,10 +178,10 @@ impl Cluster<'_> {
     }
 
     fn tell_up(&mut self, rsc: RscIx, notices: &Notices) {
-        if self.rscs[rsc].next_role <= Role::Stopped {
+        if self.placement[rsc].next_role <= Role::Stopped {
             return;
         }
-        let Some(node) = self.rscs[rsc].assigned.filter(|n| self.stays_up(*n)) else { return };
+        let Some(node) = self.placement[rsc].assigned.filter(|n| self.stays_up(*n)) else { return };
         let start = self.find_action(rsc, Task::Start, None);
         if notices.task != Task::Start || start.is_none_or(|s| self.actions[s].optional) {
             self.tell(rsc, node, notices.pre, notices.pre_done, notices);
@@ -203,13 +203,13 @@ impl Cluster<'_> {
     fn host_lost(&self, node: NodeIx) -> bool {
         let container = self.nodes[node].connection.and_then(|c| self.rscs[c].container);
         let hosts = container.map(|c| self.rscs[c].running_on.as_slice()).unwrap_or_default();
-        hosts.iter().any(|h| !self.nodes[*h].online)
+        hosts.iter().any(|h| !self.status[*h].online)
     }
 
     /// Whether a guest is not about to lose its container.
     fn stays_up(&self, node: NodeIx) -> bool {
         let container = self.nodes[node].connection.and_then(|c| self.rscs[c].container);
-        container.is_none_or(|c| self.rscs[c].assigned.is_some())
+        container.is_none_or(|c| self.placement[c].assigned.is_some())
     }
 
     /// One instance is told.
@@ -222,7 +222,7 @@ impl Cluster<'_> {
         notices: &Notices,
     ) {
         let (Some(head), Some(done)) = (head, done) else { return };
-        if !self.nodes[node].online || !self.actions[head].runnable {
+        if !self.status[node].online || !self.actions[head].runnable {
             return;
         }
         let kind = if Some(head) == notices.pre { "pre" } else { "post" };

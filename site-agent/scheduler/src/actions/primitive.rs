@@ -1,8 +1,8 @@
 //! Actions of one resource: down from what it is, and up to what it will be.
 
 use crate::action::{End, NOWHERE, Task, flag};
+use crate::actions::Transition;
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Kind, Requires, Role};
 
 /// One step between two roles.
@@ -41,7 +41,7 @@ impl Step {
     }
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Makes the actions of a resource and all that is in it.
     pub(crate) fn create_actions(&mut self, rsc: RscIx) {
         match self.rscs[rsc].kind {
@@ -53,16 +53,15 @@ impl Cluster<'_> {
     }
 
     fn create_primitive_actions(&mut self, rsc: RscIx) {
-        self.settle_next_role(rsc);
-        let next = self.rscs[rsc].assigned;
+        let next = self.placement[rsc].assigned;
         for node in self.rscs[rsc].dangling.clone() {
             let stop = self.op(rsc, Task::Stop, 0, Some(node), false);
             self.actions[stop].reason.get_or_insert_with(|| "dangling migration".into());
         }
         let running = self.rscs[rsc].running_on.clone();
-        let current = self.current_node(rsc);
+        let current = self.view().current_node(rsc);
         let (mut need_stop, mut need_promote) = (false, false);
-        let partial = self.rscs[rsc].partial;
+        let partial = self.status[rsc].partial;
         if let Some(p) = partial {
             let continues = self.may_migrate(rsc, p.source)
                 && next == Some(p.target)
@@ -70,21 +69,21 @@ impl Cluster<'_> {
                 && running.contains(&p.source)
                 && running.contains(&p.target);
             if !continues {
-                self.rscs[rsc].partial = None;
-                self.rscs[rsc].allow_migrate = false;
+                self.forbid_migration(rsc);
                 need_stop = true;
             }
         } else if self.counted_active(rsc) > 1 {
-            let r = &self.rscs[rsc];
+            let r = &self.status[rsc];
             if r.managed {
                 // Where it is expected it stays: `take_stop` passes over that node.
                 need_stop = true;
-                self.rscs[rsc].allow_migrate = false;
+                self.forbid_migration(rsc);
             }
         }
         let r = &self.rscs[rsc];
-        let stays = current.is_some() && current == next && r.next_role > Role::Stopped;
-        if r.start_pending && stays && r.managed {
+        let stays =
+            current.is_some() && current == next && self.placement[rsc].next_role > Role::Stopped;
+        if r.start_pending && stays && self.status[rsc].managed {
             // It is in flight: to ask for it again does no harm, and others may wait for it.
             let start = self.op(rsc, Task::Start, 0, current, true);
             self.actions[start].shown = true;
@@ -92,23 +91,27 @@ impl Cluster<'_> {
         let r = &self.rscs[rsc];
         if let (Some(c), Some(n)) = (current, next)
             && c != n
-            && r.next_role > Role::Stopped
+            && self.placement[rsc].next_role > Role::Stopped
         {
             need_stop = true;
-        } else if r.failed {
+        } else if self.status[rsc].failed {
             if r.stop_failed || self.demote_is_enough(rsc).is_none() {
                 need_stop = true;
             }
-            if r.next_role == Role::Promoted {
+            if self.placement[rsc].next_role == Role::Promoted {
                 need_promote = true;
             }
             if !need_stop && next.is_some() {
                 // It stays up, so what follows a start may go on.
                 self.op(rsc, Task::Start, 0, next, true);
             }
-        } else if r.blocked || (r.restart.is_some() && current.is_some() && r.managed) {
+        } else if self.status[rsc].blocked
+            || (self.changes[rsc].restart.is_some()
+                && current.is_some()
+                && self.status[rsc].managed)
+        {
             need_stop = true;
-            need_promote = r.next_role == Role::Promoted;
+            need_promote = self.placement[rsc].next_role == Role::Promoted;
         } else if r.role > Role::Started && current.is_some() && next.is_some() {
             let start = self.op(rsc, Task::Start, 0, next, true);
             if !self.actions[start].optional {
@@ -124,37 +127,7 @@ impl Cluster<'_> {
     /// A failed promoted monitor with `on-fail=demote` needs no stop.
     fn demote_is_enough(&self, rsc: RscIx) -> Option<()> {
         let r = &self.rscs[rsc];
-        (r.failed && r.role == Role::Promoted && r.demote_only).then_some(())
-    }
-
-    fn settle_next_role(&mut self, rsc: RscIx) {
-        let r = &mut self.rscs[rsc];
-        if r.next_role == Role::Unknown {
-            r.next_role = if r.assigned.is_some() { Role::Started } else { Role::Stopped };
-        }
-    }
-
-    /// The node that counts as the present one.
-    pub(crate) fn current_node(&self, rsc: RscIx) -> Option<NodeIx> {
-        let r = &self.rscs[rsc];
-        if let Some(p) = r.partial {
-            return Some(p.source);
-        }
-        if r.stop_unexpected
-            && r.running_on.len() > 1
-            && let Some(n) = r.assigned.filter(|n| r.running_on.contains(n))
-        {
-            return Some(n);
-        }
-        // Of several, one that can be reached comes first.
-        if r.running_on.len() > 1 && r.requires <= Requires::Quorum {
-            return r.running_on.iter().find(|n| self.sound(**n)).or(r.running_on.first()).copied();
-        }
-        r.running_on.first().copied()
-    }
-
-    fn sound(&self, node: NodeIx) -> bool {
-        self.nodes[node].online && !self.nodes[node].unclean
+        (self.status[rsc].failed && r.role == Role::Promoted && r.demote_only).then_some(())
     }
 
     /// On how many nodes it counts as active. What does not wait for fencing does not mind where a
@@ -164,7 +137,7 @@ impl Cluster<'_> {
         if r.requires > Requires::Quorum {
             return r.running_on.len();
         }
-        r.running_on.iter().filter(|n| self.sound(**n)).count()
+        r.running_on.iter().filter(|n| self.status.sound(**n)).count()
     }
 
     fn bring_down_and_up(
@@ -186,24 +159,23 @@ impl Cluster<'_> {
         }
         let target = here;
         // What ends below where it is now comes up no further than needed.
-        while role < self.rscs[rsc].next_role && role != target && !self.rscs[rsc].blocked {
+        while role < self.placement[rsc].next_role && role != target && !self.status[rsc].blocked {
             let Some(s) = step(role, target) else { break };
             role = s.arrives();
             // What nobody manages does not come up again, so nothing follows it.
-            let mut required = need_stop && self.rscs[rsc].managed;
+            let mut required = need_stop && self.status[rsc].managed;
             if s == Step::Promote && need_promote {
                 required = true;
             }
-            let next = self.rscs[rsc].assigned;
+            let next = self.placement[rsc].assigned;
             self.take(rsc, s, next, !required);
         }
-        self.rscs[rsc].migrating = false;
     }
 
     fn steps_to_next_role(&mut self, rsc: RscIx) {
         let mut role = self.rscs[rsc].role;
-        let target = self.rscs[rsc].next_role;
-        let next = self.rscs[rsc].assigned;
+        let target = self.placement[rsc].next_role;
+        let next = self.placement[rsc].assigned;
         for _ in 0..4 {
             let Some(s) = step(role, target) else { break };
             role = s.arrives();
@@ -237,8 +209,12 @@ impl Cluster<'_> {
 
     fn take_stop(&mut self, rsc: RscIx, optional: bool) {
         let r = &self.rscs[rsc];
-        let (partial, assigned, unexpected, managed) =
-            (r.partial, r.assigned, r.stop_unexpected, r.managed);
+        let (partial, assigned, unexpected, managed) = (
+            self.status[rsc].partial,
+            self.placement[rsc].assigned,
+            r.stop_unexpected,
+            self.status[rsc].managed,
+        );
         for node in r.running_on.clone() {
             if let Some(p) = partial
                 && p.target == node
@@ -278,7 +254,7 @@ impl Cluster<'_> {
 
     /// Clears the history of a resource from a node.
     pub(crate) fn forget_resource(&mut self, rsc: RscIx, node: NodeIx, optional: bool) {
-        if self.rscs[rsc].failed || self.nodes[node].unclean || !self.nodes[node].online {
+        if self.status[rsc].failed || self.status[node].unclean || !self.status[node].online {
             return;
         }
         let delete = self.op(rsc, Task::Delete, 0, Some(node), optional);
@@ -299,7 +275,7 @@ impl Cluster<'_> {
         self.order_with_container(rsc);
         let op = |task| End::Op(rsc, task, 0);
         let restart = flag::ORDERED | flag::FIRST_IMPLIES_THEN | flag::RESTART;
-        if !self.rscs[rsc].managed {
+        if !self.status[rsc].managed {
             return;
         }
         self.order(op(Task::Stop), op(Task::Start), restart);
@@ -318,12 +294,12 @@ impl Cluster<'_> {
 
     /// Where capacity counts, starts on a node wait for what leaves it.
     fn order_with_load(&mut self, rsc: RscIx) {
-        if self.options.placement == crate::options::Placement::Default
+        if self.options.placement == crate::options::Strategy::Default
             || self.rscs[rsc].utilization.is_empty()
         {
             return;
         }
-        let (running, next) = (self.rscs[rsc].running_on.clone(), self.rscs[rsc].assigned);
+        let (running, next) = (self.rscs[rsc].running_on.clone(), self.placement[rsc].assigned);
         for node in running {
             let name = format!("load_stopped_{}", self.nodes[node].name);
             let gate = self.pseudo_action(&name);

@@ -1,23 +1,23 @@
 //! Probes: finding out what runs where, before anything is started.
 
 use crate::action::{End, Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Discover, Kind, NodeKind, Role};
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Makes probes for what is not known.
     pub(crate) fn create_probes(&mut self) {
         if !self.options.startup_probes {
             return;
         }
-        let top = self.top.clone();
+        let top = self.placement.order.clone();
         for node in self.nodes.keys() {
-            if !self.nodes[node].online && self.unrecoverable(node) {
-                self.doom(node, "the connection is unrecoverable");
+            if !self.status[node].online && self.unrecoverable(node) {
+                self.mark_for_fencing(node, "the connection is unrecoverable");
             }
             let n = &self.nodes[node];
-            if !n.online || n.unclean || !n.discovery {
+            if !self.status[node].online || self.status[node].unclean || !n.discovery {
                 continue;
             }
             for rsc in &top {
@@ -44,10 +44,10 @@ impl Cluster<'_> {
 
     fn probe_clone(&mut self, clone: RscIx, node: NodeIx) -> bool {
         let r = &self.rscs[clone];
-        if r.exclusive_discover && r.allowed[node.0 as usize].discover != Discover::Exclusive {
-            for instance in r.children.clone() {
-                self.rscs[instance].allowed[node.0 as usize].listed = false;
-            }
+        if self.constraints[clone].exclusive_discover
+            && self.placement[clone].allowed[node.0 as usize].discover != Discover::Exclusive
+        {
+            self.unlist_instances(clone, node);
             return false;
         }
         let children = r.children.clone();
@@ -62,8 +62,8 @@ impl Cluster<'_> {
         // the first that is to stay.
         let here = children.iter().copied().find(|c| self.running_nodes(*c).contains(&node));
         let here = here.or_else(|| children.iter().copied().find(|c| self.partly_known(*c, node)));
-        let planned = children.iter().copied().find(|c| self.rscs[*c].assigned == Some(node));
-        let stays = || children.iter().copied().find(|c| !self.rscs[*c].removed);
+        let planned = children.iter().copied().find(|c| self.placement[*c].assigned == Some(node));
+        let stays = || children.iter().copied().find(|c| !self.status[*c].removed);
         let chosen = here.or(planned).or_else(stays);
         chosen.is_some_and(|c| self.probe(c, node))
     }
@@ -92,7 +92,7 @@ impl Cluster<'_> {
     fn may_probe(&self, rsc: RscIx, node: NodeIx) -> bool {
         let r = &self.rscs[rsc];
         let n = &self.nodes[node];
-        if r.removed {
+        if self.status[rsc].removed {
             return false;
         }
         if n.is_remote() && (r.fence_device || r.remote_node.is_some()) {
@@ -119,8 +119,9 @@ impl Cluster<'_> {
         if self.known_on_node(rsc, node) {
             return false;
         }
-        let discover = r.allowed[node.0 as usize].discover;
-        let exclusive = r.exclusive_discover || self.rscs[self.top_of(rsc)].exclusive_discover;
+        let discover = self.placement[rsc].allowed[node.0 as usize].discover;
+        let exclusive = self.constraints[rsc].exclusive_discover
+            || self.constraints[self.top_of(rsc)].exclusive_discover;
         if exclusive && discover != Discover::Exclusive {
             return false;
         }
@@ -131,9 +132,10 @@ impl Cluster<'_> {
     fn starts_blank(&self, guest: NodeIx) -> bool {
         let container = self.nodes[guest].connection.and_then(|c| self.rscs[c].container);
         container.is_none_or(|c| {
-            let c = &self.rscs[c];
-            let stays = c.assigned.is_some_and(|n| c.running_on.contains(&n));
-            c.role == Role::Stopped || c.next_role == Role::Stopped || c.failed || !stays
+            let (now, next) = (&self.rscs[c], &self.placement[c]);
+            let stays = next.assigned.is_some_and(|n| now.running_on.contains(&n));
+            let stopped = now.role == Role::Stopped || next.next_role == Role::Stopped;
+            stopped || self.status[c].failed || !stays
         })
     }
 

@@ -2,11 +2,11 @@
 //! changed.
 
 use crate::action::{End, Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{OpConfig, Role};
 
-impl<'a> Cluster<'a> {
+impl<'a> Transition<'a> {
     pub(super) fn create_recurring(&mut self, rsc: RscIx) {
         let ops: Vec<OpConfig<'a>> = self.rscs[rsc]
             .ops
@@ -27,9 +27,9 @@ impl<'a> Cluster<'a> {
             return;
         }
         let r = &self.rscs[rsc];
-        let blocked = r.blocked;
-        let maintained = r.maintenance || (!r.managed && self.options.maintenance);
-        let node = r.assigned;
+        let blocked = self.status[rsc].blocked;
+        let maintained = r.maintenance || (!self.status[rsc].managed && self.options.maintenance);
+        let node = self.placement[rsc].assigned;
         let in_maintenance = node.is_some_and(|n| self.nodes[n].maintenance);
         if blocked {
             return;
@@ -39,7 +39,10 @@ impl<'a> Cluster<'a> {
                 if !maintained && !in_maintenance {
                     self.recurring_stopped(rsc, op);
                 }
-            } else if !maintained && !in_maintenance && self.rscs[rsc].next_role != Role::Stopped {
+            } else if !maintained
+                && !in_maintenance
+                && self.placement[rsc].next_role != Role::Stopped
+            {
                 self.recurring_active(rsc, op);
             }
         }
@@ -57,7 +60,8 @@ impl<'a> Cluster<'a> {
 
     fn recurring_active(&mut self, rsc: RscIx, op: &OpConfig<'a>) {
         let r = &self.rscs[rsc];
-        let (node, next, role) = (r.assigned, r.next_role, r.role);
+        let (node, next, role) =
+            (self.placement[rsc].assigned, self.placement[rsc].next_role, r.role);
         let runs = node.is_some_and(|n| self.running_op(rsc, n, op));
         let fits = match op.role {
             None => next != Role::Promoted,
@@ -82,7 +86,7 @@ impl<'a> Cluster<'a> {
         let start = node.and_then(|n| self.find_action(rsc, Task::Start, Some(n)));
         let mon = self.op(rsc, Task::Monitor, op.interval, node, runs);
         if start.is_some_and(|s| !self.actions[s].runnable)
-            || node.is_none_or(|n| !self.nodes[n].online || self.nodes[n].unclean)
+            || node.is_none_or(|n| !self.status[n].online || self.status[n].unclean)
         {
             self.actions[mon].runnable = false;
         }
@@ -93,10 +97,10 @@ impl<'a> Cluster<'a> {
     }
 
     fn order_recurring(&mut self, rsc: RscIx, mon: ActIx) {
-        if !self.rscs[rsc].managed {
+        if !self.status[rsc].managed {
             return;
         }
-        let (next, role) = (self.rscs[rsc].next_role, self.rscs[rsc].role);
+        let (next, role) = (self.placement[rsc].next_role, self.rscs[rsc].role);
         let firm = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
         self.order(End::Op(rsc, Task::Start, 0), End::Action(mon), firm);
         self.order(End::Op(rsc, Task::Reload, 0), End::Action(mon), firm);
@@ -135,7 +139,7 @@ impl<'a> Cluster<'a> {
             let mut action = Self::blank(key, Task::Cancel);
             action.rsc = Some(rsc);
             action.node = Some(node);
-            action.runnable = self.nodes[node].online && !self.nodes[node].unclean;
+            action.runnable = self.status[node].online && !self.status[node].unclean;
             action.meta.push(("interval".into(), interval.to_string()));
             action.meta.push(("operation".into(), task.to_owned()));
             let ix = self.actions.push(action);
@@ -158,11 +162,12 @@ impl<'a> Cluster<'a> {
         if !unique {
             return;
         }
-        let next = self.rscs[rsc].assigned.filter(|_| self.rscs[rsc].next_role != Role::Stopped);
+        let next =
+            self.placement[rsc].assigned.filter(|_| self.placement[rsc].next_role != Role::Stopped);
         if let Some(node) = next
             && self.running_op(rsc, node, op)
         {
-            let then = self.rscs[rsc].next_role.active().then_some(Task::Start);
+            let then = self.placement[rsc].next_role.active().then_some(Task::Start);
             self.cancel(rsc, node, "monitor", op.interval, then);
         }
         for node in self.nodes.keys() {
@@ -171,7 +176,9 @@ impl<'a> Cluster<'a> {
             }
             let n = &self.nodes[node];
             let rests = n.maintenance && self.rscs[rsc].running_on.contains(&node);
-            if (!n.online || n.unclean || rests || n.pending) && !self.running_op(rsc, node, op) {
+            if (!self.status[node].online || self.status[node].unclean || rests || n.pending)
+                && !self.running_op(rsc, node, op)
+            {
                 continue;
             }
             let runs = self.running_op(rsc, node, op);
@@ -184,7 +191,7 @@ impl<'a> Cluster<'a> {
                 .into_iter()
                 .filter(|a| self.actions[*a].node == Some(node))
                 .collect();
-            let managed = self.rscs[rsc].managed;
+            let managed = self.status[rsc].managed;
             for probe in probes.into_iter().filter(|_| managed) {
                 self.order(
                     End::Action(probe),
@@ -196,12 +203,12 @@ impl<'a> Cluster<'a> {
                 if !self.actions[stop].runnable && self.actions[stop].node == Some(node) {
                     self.actions[mon].runnable = false;
                 }
-                if self.actions[stop].node == Some(node) && self.rscs[rsc].managed {
+                if self.actions[stop].node == Some(node) && self.status[rsc].managed {
                     let firm = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
                     self.order(End::Action(stop), End::Action(mon), firm);
                 }
             }
-            if !self.nodes[node].online || self.nodes[node].unclean {
+            if !self.status[node].online || self.status[node].unclean {
                 self.actions[mon].runnable = false;
             }
         }

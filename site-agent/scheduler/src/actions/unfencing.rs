@@ -8,13 +8,13 @@
 
 use std::fmt::Write as _;
 
-use super::params::{Params, digest};
 use crate::action::{End, Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Kind, Requires};
+use crate::params::{Params, digest};
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// The action that lets a node in. It is optional until something requires it.
     fn unfence_action(&mut self, node: NodeIx) -> ActIx {
         if let Some(ix) = self.unfence_actions.get(&node) {
@@ -43,7 +43,7 @@ impl Cluster<'_> {
         let (mut all, mut changed) = (String::new(), None);
         for rsc in self.rscs.keys() {
             let r = &self.rscs[rsc];
-            if !self.unfences(rsc) || r.removed {
+            if !self.unfences(rsc) || self.status[rsc].removed {
                 continue;
             }
             let now = digest(&self.digest_parameters(rsc, node, "monitor", 0));
@@ -127,7 +127,7 @@ impl Cluster<'_> {
             return;
         }
         for node in self.nodes.keys() {
-            if !self.rscs[rsc].allowed[node.0 as usize].listed {
+            if !self.placement[rsc].allowed[node.0 as usize].listed {
                 continue;
             }
             let unfence = self.unfence_action(node);
@@ -150,8 +150,8 @@ impl Cluster<'_> {
             return;
         }
         for at in self.nodes.keys() {
-            let n = &self.nodes[at];
-            let listed = self.rscs[device].allowed[at.0 as usize].listed;
+            let n = &self.status[at];
+            let listed = self.constraints[device].allowed[at.0 as usize].listed;
             let meant = node.map_or(listed, |only| only == at);
             if !meant || !n.online || n.unclean || n.shutdown {
                 continue;

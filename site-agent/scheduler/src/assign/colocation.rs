@@ -3,7 +3,7 @@
 use tierce_cib::values::{INFINITY, add_scores};
 
 use crate::arena::{ColIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::assign::Placer;
 use crate::model::{Colocation, Kind, Place, Role, Row};
 use crate::row::Cause;
 
@@ -30,7 +30,7 @@ pub(crate) enum Affects {
     Role,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> Placer<'_, 'a> {
     /// The value by which nodes are compared in a colocation;
     /// a guest by where its container runs, if asked.
     pub(crate) fn colocation_value(&self, node: NodeIx, col: &Colocation<'a>) -> Option<&str> {
@@ -43,14 +43,15 @@ impl<'a> Cluster<'a> {
 
     /// Inside of a bundle it is the host that counts.
     fn host_or(&self, node: NodeIx) -> NodeIx {
-        let host = self.replica_inside(node).and_then(|(_, r)| self.rscs[r.container].assigned);
+        let host =
+            self.replica_inside(node).and_then(|(_, r)| self.placement[r.container].assigned);
         host.unwrap_or(node)
     }
 
     /// Colocations in which a resource is the dependent, its own and those that it has from its
     /// collective.
     pub(crate) fn this_with(&self, rsc: RscIx) -> Vec<ColIx> {
-        let mut list = self.rscs[rsc].this_with.clone();
+        let mut list = self.constraints[rsc].this_with.clone();
         let mut at = rsc;
         while let Some(parent) = self.rscs[at].parent {
             match self.rscs[parent].kind {
@@ -59,21 +60,21 @@ impl<'a> Cluster<'a> {
                     // it leads all the same.
                     let first = self.rscs[parent].children.first().copied();
                     let cloned = self.rscs[parent].parent.is_some();
-                    let led = cloned || first.is_none_or(|f| self.rscs[f].managed);
+                    let led = cloned || first.is_none_or(|f| self.status[f].managed);
                     if first != Some(at) && led {
                         break;
                     }
-                    list.extend(&self.rscs[parent].this_with);
+                    list.extend(&self.constraints[parent].this_with);
                     // The first member decides for all: what any of them must be with binds it.
                     for other in self.rscs[parent].children.iter().filter(|m| **m != at) {
-                        list.extend(self.rscs[*other].this_with.iter().filter(|ix| {
-                            let c = &self.colocations[**ix];
+                        list.extend(self.constraints[*other].this_with.iter().filter(|ix| {
+                            let c = &self.constraints.colocations[**ix];
                             c.score >= INFINITY && self.rscs[c.primary].parent != Some(parent)
                         }));
                     }
                 }
                 Kind::Bundle if !self.speaks_for_bundle(parent, rsc) => break,
-                _ => list.extend(&self.rscs[parent].this_with),
+                _ => list.extend(&self.constraints[parent].this_with),
             }
             at = parent;
         }
@@ -83,7 +84,7 @@ impl<'a> Cluster<'a> {
 
     /// Colocations in which a resource is the primary.
     pub(crate) fn with_this(&self, rsc: RscIx) -> Vec<ColIx> {
-        let mut list = self.rscs[rsc].with_this.clone();
+        let mut list = self.constraints[rsc].with_this.clone();
         let mut at = rsc;
         while let Some(parent) = self.rscs[at].parent {
             match self.rscs[parent].kind {
@@ -91,10 +92,10 @@ impl<'a> Cluster<'a> {
                     if self.rscs[parent].children.last() != Some(&at) {
                         break;
                     }
-                    list.extend(&self.rscs[parent].with_this);
+                    list.extend(&self.constraints[parent].with_this);
                 }
                 Kind::Bundle if !self.speaks_for_bundle(parent, rsc) => break,
-                _ => list.extend(&self.rscs[parent].with_this),
+                _ => list.extend(&self.constraints[parent].with_this),
             }
             at = parent;
         }
@@ -110,12 +111,12 @@ impl<'a> Cluster<'a> {
             return true;
         }
         let inside = r.inner.is_some_and(|c| c == part || self.rscs[part].parent == Some(c));
-        inside && r.promotable && (Some(part) == r.inner || !self.rscs[part].provisional)
+        inside && r.promotable && (Some(part) == r.inner || !self.placement[part].provisional)
     }
 
     fn sort_colocations(&self, list: &mut [ColIx], primary: bool) {
         let other = |c: ColIx| {
-            let col = &self.colocations[c];
+            let col = &self.constraints.colocations[c];
             if primary { col.primary } else { col.dependent }
         };
         let kind_rank = |r: RscIx| match self.rscs[r].kind {
@@ -127,8 +128,9 @@ impl<'a> Cluster<'a> {
         list.sort_by(|a, b| {
             let (x, y) = (other(*a), other(*b));
             let (p, q) = (&self.rscs[x], &self.rscs[y]);
-            q.priority
-                .cmp(&p.priority)
+            self.placement[y]
+                .priority
+                .cmp(&self.placement[x].priority)
                 .then_with(|| kind_rank(x).cmp(&kind_rank(y)))
                 .then_with(|| q.promotable.cmp(&p.promotable))
                 .then_with(|| p.id.cmp(&q.id))
@@ -149,26 +151,26 @@ impl<'a> Cluster<'a> {
         col: &Colocation<'a>,
         preview: bool,
     ) -> Affects {
-        if !preview && self.rscs[primary].provisional {
+        if !preview && self.placement[primary].provisional {
             return Affects::Nothing;
         }
         let promotable_instance = self.is_promotable_instance(dependent);
         if col.dependent_role >= Some(Role::Unpromoted)
             && promotable_instance
-            && !self.rscs[dependent].provisional
+            && !self.placement[dependent].provisional
         {
             return Affects::Role;
         }
-        if !preview && !self.rscs[dependent].provisional {
+        if !preview && !self.placement[dependent].provisional {
             return Affects::Nothing;
         }
         if let Some(role) = col.dependent_role
-            && role != self.role_of(dependent, false)
+            && role != self.view().next_role_of(dependent)
         {
             return Affects::Nothing;
         }
         if let Some(role) = col.primary_role
-            && role != self.role_of(primary, false)
+            && role != self.view().next_role_of(primary)
         {
             return Affects::Nothing;
         }
@@ -181,7 +183,8 @@ impl<'a> Cluster<'a> {
         match kind {
             Kind::Primitive => {}
             Kind::Group
-                if self.is_promotable_instance(dependent) && !self.rscs[dependent].provisional => {}
+                if self.is_promotable_instance(dependent)
+                    && !self.placement[dependent].provisional => {}
             Kind::Group => {
                 // Members follow the first, so it alone is told.
                 if let Some(first) = self.rscs[dependent].children.first().copied() {
@@ -196,15 +199,15 @@ impl<'a> Cluster<'a> {
             Kind::Group => self.apply_with_group(dependent, primary, ix),
             Kind::Clone | Kind::Bundle => self.apply_with_clone(dependent, primary, ix),
         }
-        self.rscs[dependent].allowed.tell(Cause::With(ix));
+        self.placement[dependent].allowed.tell(Cause::With(ix));
     }
 
     fn apply_with_group(&mut self, dependent: RscIx, group: RscIx, ix: ColIx) {
-        if self.rscs[group].provisional {
+        if self.placement[group].provisional {
             return;
         }
         let children = &self.rscs[group].children;
-        let member = if self.colocations[ix].score >= INFINITY {
+        let member = if self.constraints.colocations[ix].score >= INFINITY {
             // All of it must be up: the last member that is configured tells.
             children.last().copied()
         } else {
@@ -216,7 +219,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn apply_to_primitive(&mut self, dependent: RscIx, primary: RscIx, ix: ColIx) {
-        let col = self.colocations[ix].clone();
+        let col = self.constraints.colocations[ix].clone();
         match self.affects(dependent, primary, &col, false) {
             Affects::Location => self.shift_scores(dependent, primary, &col),
             Affects::Role => self.shift_priority(dependent, primary, &col),
@@ -225,12 +228,12 @@ impl<'a> Cluster<'a> {
     }
 
     fn shift_scores(&mut self, dependent: RscIx, primary: RscIx, col: &Colocation<'a>) {
-        let place = self.rscs[primary].assigned;
+        let place = self.placement[primary].assigned;
         if place.is_none() && col.score < 0 {
             return;
         }
         let value = place.and_then(|n| self.colocation_value(n, col)).map(str::to_owned);
-        let mut row = self.rscs[dependent].allowed.clone();
+        let mut row = self.placement[dependent].allowed.clone();
         for node in self.nodes.keys() {
             let at = &mut row[node.0 as usize];
             if !at.listed {
@@ -246,18 +249,20 @@ impl<'a> Cluster<'a> {
                 at.score = add_scores(at.score, -col.score);
             }
         }
-        if col.score <= -INFINITY || col.score >= INFINITY || self.any_available(&row) {
-            self.rscs[dependent].allowed = row;
+        if col.score <= -INFINITY || col.score >= INFINITY || self.view().any_available(&row) {
+            self.placement[dependent].allowed = row;
         }
     }
 
     /// A colocation with a promoted role changes how much an instance wants to be promoted.
     fn shift_priority(&mut self, dependent: RscIx, primary: RscIx, col: &Colocation<'a>) {
-        let (Some(dependent_node), true) = (self.rscs[dependent].assigned, true) else { return };
+        let (Some(dependent_node), true) = (self.placement[dependent].assigned, true) else {
+            return;
+        };
         let mut score = col.score;
-        let Some(primary_node) = self.rscs[primary].assigned else {
+        let Some(primary_node) = self.placement[primary].assigned else {
             if col.primary_role.is_some() || col.score > 0 {
-                let r = &mut self.rscs[dependent];
+                let r = &mut self.placement[dependent];
                 if col.score >= 0 {
                     r.priority = add_scores(r.priority, -col.score);
                 }
@@ -268,19 +273,19 @@ impl<'a> Cluster<'a> {
             self.colocation_value(primary_node, col) == self.colocation_value(dependent_node, col);
         if !same {
             if score >= INFINITY && col.dependent_role == Some(Role::Promoted) {
-                self.rscs[dependent].priority = -INFINITY;
+                self.placement[dependent].priority = -INFINITY;
             }
             return;
         }
         if let Some(role) = col.primary_role
-            && role != self.rscs[primary].next_role
+            && role != self.placement[primary].next_role
         {
             return;
         }
         if col.dependent_role == Some(Role::Unpromoted) {
             score = -score;
         }
-        let r = &mut self.rscs[dependent];
+        let r = &mut self.placement[dependent];
         r.priority = add_scores(r.priority, score);
     }
 
@@ -303,7 +308,7 @@ impl<'a> Cluster<'a> {
     /// Whether a dependent has one place only, and what it avoids may leave that place to it. A
     /// group has one place if the group says so, whatever is the matter with its members.
     fn needs_the_place(&self, col: &Colocation<'a>) -> bool {
-        let places = &self.rscs[col.dependent].allowed;
+        let places = &self.placement[col.dependent].allowed;
         let one = places.iter().filter(|place| place.listed && place.score >= 0).count() == 1;
         one && self.rscs[col.primary].stickiness < INFINITY
     }
@@ -317,7 +322,7 @@ impl<'a> Cluster<'a> {
         positive: bool,
     ) {
         let lone = self.needs_the_place(col);
-        let source = &self.rscs[source].allowed;
+        let source = &self.placement[source].allowed;
         for node in self.nodes.keys() {
             if !target[node.0 as usize].listed {
                 continue;
@@ -370,7 +375,7 @@ impl<'a> Cluster<'a> {
         factor: f64,
         select: Select,
     ) {
-        if self.rscs[source].merging {
+        if self.placement[source].merging {
             return;
         }
         match self.rscs[source].kind {
@@ -384,11 +389,11 @@ impl<'a> Cluster<'a> {
                 return;
             }
         }
-        self.rscs[source].merging = true;
+        self.placement[source].merging = true;
         let mut work = row.clone();
         let plain;
         let constraint = if let Some(ix) = col {
-            &self.colocations[ix]
+            &self.constraints.colocations[ix]
         } else {
             plain = Colocation {
                 id: "".into(),
@@ -406,15 +411,15 @@ impl<'a> Cluster<'a> {
         if !skip_plain {
             self.add_matching(source, &mut work, constraint, factor, select.positive);
         }
-        if select.active && !self.any_available(&work) {
-            self.rscs[source].merging = false;
+        if select.active && !self.view().any_available(&work) {
+            self.placement[source].merging = false;
             return;
         }
-        if self.any_available(&work) {
+        if self.view().any_available(&work) {
             let list =
                 if select.this_with { self.this_with(source) } else { self.with_this(source) };
             for ix in list {
-                let c = self.colocations[ix].clone();
+                let c = self.constraints.colocations[ix].clone();
                 let (other, next_factor) = if select.this_with {
                     (c.primary, factor * f64::from(c.score) / f64::from(INFINITY))
                 } else {
@@ -444,7 +449,7 @@ impl<'a> Cluster<'a> {
             }
         }
         *row = work;
-        self.rscs[source].merging = false;
+        self.placement[source].merging = false;
     }
 
     /// Whether the wishes of a dependent count for its primary. One without influence never makes a
@@ -453,7 +458,7 @@ impl<'a> Cluster<'a> {
         // To connect from elsewhere costs nothing; to move a container that is well costs the
         // service.
         let primary = &self.rscs[col.primary];
-        let well = !primary.failed && primary.running_on.len() == 1;
+        let well = !self.status[col.primary].failed && primary.running_on.len() == 1;
         if well && self.replica_of(col.dependent).is_some_and(|r| r.remote == Some(col.dependent)) {
             return false;
         }
@@ -476,12 +481,12 @@ impl<'a> Cluster<'a> {
         else {
             return;
         };
-        self.rscs[group].merging = true;
+        self.placement[group].merging = true;
         if select.this_with {
             self.add_wishes(last, target, row, col, factor, select);
         } else {
             self.add_wishes(first, target, row, col, factor, select);
         }
-        self.rscs[group].merging = false;
+        self.placement[group].merging = false;
     }
 }

@@ -1,9 +1,9 @@
 //! Assigning a group: its members in order.
 
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::assign::Placer;
 
-impl Cluster<'_> {
+impl Placer<'_, '_> {
     pub(super) fn assign_group(
         &mut self,
         group: RscIx,
@@ -11,17 +11,17 @@ impl Cluster<'_> {
         stop_if_fail: bool,
     ) -> Option<NodeIx> {
         if let Some(parent) = self.rscs[group].parent
-            && !self.rscs[parent].assigning
+            && !self.placement[parent].assigning
         {
             self.assign(parent, prefer, stop_if_fail);
         }
-        if !self.rscs[group].provisional {
-            return self.rscs[group].assigned;
+        if !self.placement[group].provisional {
+            return self.placement[group].assigned;
         }
-        if self.rscs[group].assigning {
+        if self.placement[group].assigning {
             return None;
         }
-        self.rscs[group].assigning = true;
+        self.placement[group].assigning = true;
         let members = self.rscs[group].children.clone();
         let mut first = None;
         for member in &members {
@@ -30,13 +30,13 @@ impl Cluster<'_> {
                 first = node;
             }
             if let Some(node) = node
-                && !self.rscs[group].assigned_all.contains(&node)
+                && !self.placement[group].assigned_all.contains(&node)
             {
-                self.rscs[group].assigned_all.push(node);
+                self.placement[group].assigned_all.push(node);
             }
         }
-        let next = members.first().map(|m| self.rscs[*m].next_role);
-        let r = &mut self.rscs[group];
+        let next = members.first().map(|m| self.placement[*m].next_role);
+        let r = &mut self.placement[group];
         r.next_role = next.unwrap_or(r.next_role);
         r.assigned = first;
         r.assigning = false;

@@ -8,19 +8,20 @@ use std::cmp::Ordering;
 use tierce_cib::values::INFINITY;
 
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::assign::Placer;
 use crate::model::{Kind, Role, Row};
 use crate::row::Own;
 
-impl Cluster<'_> {
+impl Placer<'_, '_> {
     /// Assigns up to `max` instances, at most `per_node` on each node.
     pub(crate) fn assign_instances(&mut self, clone: RscIx, max: u32, per_node: u32) {
         self.let_surplus_go(clone);
-        for place in &mut self.rscs[clone].allowed {
+        for place in &mut self.placement[clone].allowed {
             place.count = 0;
         }
-        let row = self.rscs[clone].allowed.clone();
-        let available = self.nodes.keys().filter(|n| self.available(&row, *n)).count() as u32;
+        let row = self.placement[clone].allowed.clone();
+        let available =
+            self.nodes.keys().filter(|n| self.view().available(&row, *n)).count() as u32;
         let optimal = (max / available.max(1)).max(1);
         let order = self.sorted_instances(clone);
         let mut assigned = 0;
@@ -35,10 +36,10 @@ impl Cluster<'_> {
             }
         }
         for instance in order {
-            if !self.rscs[instance].provisional {
+            if !self.placement[instance].provisional {
                 continue;
             }
-            if assigned >= max || self.rscs[instance].removed {
+            if assigned >= max || self.status[instance].removed {
                 self.close_all(instance);
                 self.assign(instance, None, true);
                 continue;
@@ -58,8 +59,11 @@ impl Cluster<'_> {
 
     /// The node on which an instance stays, if it may.
     fn keeps(&self, clone: RscIx, instance: RscIx, optimal: u32) -> Option<NodeIx> {
-        let r = &self.rscs[instance];
-        if !r.provisional || r.removed || r.blocked || r.failed {
+        if !self.placement[instance].provisional
+            || self.status[instance].removed
+            || self.status[instance].blocked
+            || self.status[instance].failed
+        {
             return None;
         }
         let nodes = self.running_nodes(instance);
@@ -68,7 +72,7 @@ impl Cluster<'_> {
         if !self.usable(node) {
             return None;
         }
-        let place = self.rscs[clone].allowed[node.0 as usize];
+        let place = self.placement[clone].allowed[node.0 as usize];
         if !place.listed || place.score < 0 || place.count >= optimal {
             return None;
         }
@@ -86,7 +90,7 @@ impl Cluster<'_> {
         left: u32,
     ) -> bool {
         let saved = self.save_rows(instance);
-        let counts = self.rscs[clone].allowed.clone();
+        let counts = self.placement[clone].allowed.clone();
         let mut kept = false;
         for _ in 0..left {
             self.ban_full(clone, instance, per_node);
@@ -95,14 +99,14 @@ impl Cluster<'_> {
                 kept = true;
                 break;
             }
-            self.unassign(instance);
+            self.placement.unassign(self.facts, instance);
             self.restore_rows(&saved);
             let Some(better) = chosen else { break };
-            self.rscs[clone].allowed[better.0 as usize].count += 1;
+            self.placement[clone].allowed[better.0 as usize].count += 1;
         }
-        self.rscs[clone].allowed = counts;
+        self.placement[clone].allowed = counts;
         if !kept {
-            self.unassign(instance);
+            self.placement.unassign(self.facts, instance);
             self.restore_rows(&saved);
             return false;
         }
@@ -111,15 +115,15 @@ impl Cluster<'_> {
     }
 
     fn note_instance(&mut self, clone: RscIx, node: NodeIx) {
-        self.rscs[clone].allowed[node.0 as usize].count += 1;
-        if !self.rscs[clone].assigned_all.contains(&node) {
-            self.rscs[clone].assigned_all.push(node);
+        self.placement[clone].allowed[node.0 as usize].count += 1;
+        if !self.placement[clone].assigned_all.contains(&node) {
+            self.placement[clone].assigned_all.push(node);
         }
     }
 
     /// Assigns one instance to the best node. Whether it got one.
     fn assign_instance(&mut self, clone: RscIx, instance: RscIx, per_node: u32) -> bool {
-        if !self.rscs[instance].provisional || self.rscs[instance].assigning {
+        if !self.placement[instance].provisional || self.placement[instance].assigning {
             return false;
         }
         self.ban_full(clone, instance, per_node);
@@ -129,7 +133,7 @@ impl Cluster<'_> {
     }
 
     fn save_rows(&self, rsc: RscIx) -> Vec<(RscIx, Row)> {
-        let mut rows = vec![(rsc, self.rscs[rsc].allowed.clone())];
+        let mut rows = vec![(rsc, self.placement[rsc].allowed.clone())];
         for child in &self.rscs[rsc].children {
             rows.extend(self.save_rows(*child));
         }
@@ -138,7 +142,7 @@ impl Cluster<'_> {
 
     fn restore_rows(&mut self, rows: &[(RscIx, Row)]) {
         for (rsc, row) in rows {
-            self.rscs[*rsc].allowed.clone_from(row);
+            self.placement[*rsc].allowed.clone_from(row);
         }
     }
 
@@ -146,7 +150,7 @@ impl Cluster<'_> {
     /// or that the clone may not use.
     fn ban_full(&mut self, clone: RscIx, instance: RscIx, per_node: u32) {
         for node in self.nodes.keys() {
-            let place = self.rscs[clone].allowed[node.0 as usize];
+            let place = self.placement[clone].allowed[node.0 as usize];
             if !place.listed || place.score < 0 || place.count >= per_node {
                 self.ban_tree(instance, node);
             }
@@ -154,7 +158,7 @@ impl Cluster<'_> {
     }
 
     fn ban_tree(&mut self, rsc: RscIx, node: NodeIx) {
-        let row = &mut self.rscs[rsc].allowed;
+        let row = &mut self.placement[rsc].allowed;
         row[node.0 as usize].score = -INFINITY;
         row.tell(Own::Full);
         for child in self.rscs[rsc].children.clone() {
@@ -169,7 +173,7 @@ impl Cluster<'_> {
         let row =
             |i: RscIx| &rows.iter().find(|(r, _)| *r == i).expect("each instance has a row").1;
         // What is one too many goes, wherever it runs.
-        let surplus = |i: RscIx| self.rscs[i].removed;
+        let surplus = |i: RscIx| self.status[i].removed;
         list.sort_by(|a, b| {
             let order = surplus(*a).cmp(&surplus(*b));
             order.then_with(|| self.compare_instances(clone, *a, *b, row(*a), row(*b)))
@@ -180,7 +184,7 @@ impl Cluster<'_> {
     /// What an instance and its dependents think of the nodes, for comparing instances.
     fn row_with_wishes(&mut self, instance: RscIx) -> Row {
         let first = self.rscs[instance].children.first().copied().unwrap_or(instance);
-        self.rscs[first].allowed.clone()
+        self.placement[first].allowed.clone()
     }
 
     fn compare_instances(
@@ -209,12 +213,12 @@ impl Cluster<'_> {
         };
         let order = strays(node_a, row_a)
             .cmp(&strays(node_b, row_b))
-            .then_with(|| self.rscs[b].priority.cmp(&self.rscs[a].priority))
+            .then_with(|| self.placement[b].priority.cmp(&self.placement[a].priority))
             .then_with(|| node_b.is_some().cmp(&node_a.is_some()));
         if order != Ordering::Equal {
             return order;
         }
-        let listed = |n: NodeIx| self.rscs[clone].allowed[n.0 as usize].listed;
+        let listed = |n: NodeIx| self.placement[clone].allowed[n.0 as usize].listed;
         let score = |n: NodeIx, row: &Row| row[n.0 as usize].score;
         let failed = |r: RscIx| self.instance_failed(r);
         let (Some(x), Some(y)) = (node_a, node_b) else {
@@ -223,7 +227,7 @@ impl Cluster<'_> {
         let usable = self.usable(y).cmp(&self.usable(x));
         // A node on standby stays, and comes before one that leaves or is away.
         let away = |node: NodeIx| {
-            let node = &self.nodes[node];
+            let node = &self.status[node];
             node.unclean || !node.online || node.shutdown
         };
         usable
@@ -239,14 +243,14 @@ impl Cluster<'_> {
         if x == y {
             return Ordering::Equal;
         }
-        let row = &self.rscs[clone].allowed;
+        let row = &self.placement[clone].allowed;
         row[y.0 as usize].score.cmp(&row[x.0 as usize].score)
     }
 
     fn instance_failed(&self, rsc: RscIx) -> bool {
         let r = &self.rscs[rsc];
         if r.kind == Kind::Primitive {
-            return r.failed && r.role != Role::Unknown;
+            return self.status[rsc].failed && r.role != Role::Unknown;
         }
         r.children.iter().any(|c| self.instance_failed(*c))
     }
@@ -264,5 +268,26 @@ impl Cluster<'_> {
 
     fn by_number(&self, a: RscIx, b: RscIx) -> Ordering {
         self.rscs[a].instance.cmp(&self.rscs[b].instance)
+    }
+
+    /// More instances run than the clone may have, and nobody moves them: those that come last are
+    /// too many, whichever has the number that is too high. For want of something to fence with
+    /// they may stop, for that takes nothing away.
+    fn let_surplus_go(&mut self, clone: RscIx) {
+        let mut surplus = self.rscs[clone].children.clone();
+        let stays = |i: &RscIx| self.parts(*i).iter().all(|part| !self.status[*part].managed);
+        surplus
+            .retain(|i| self.status[*i].removed && !self.running_nodes(*i).is_empty() && stays(i));
+        if surplus.is_empty() {
+            return;
+        }
+        for instance in &surplus {
+            self.mark_surplus(*instance, false);
+        }
+        let mut order = self.sorted_instances(clone);
+        order.retain(|i| !self.running_nodes(*i).is_empty());
+        for instance in order.into_iter().rev().take(surplus.len()) {
+            self.mark_surplus(instance, true);
+        }
     }
 }

@@ -1,101 +1,94 @@
-//! Assignment: which resource goes to which node.
+//! The third stage: it decides the `Placement`.
 //!
 //! The outermost resources are taken by priority. A resource first asks those that it must be with
 //! to be assigned, takes over what they and those that want to be with it think of the nodes, and
 //! takes the best node that is left.
 
-pub(crate) mod choose;
-pub(crate) mod clone;
-pub(crate) mod colocation;
-pub(crate) mod group;
-pub(crate) mod instances;
-pub(crate) mod locks;
-pub(crate) mod primitive;
-pub(crate) mod promotable;
-pub(crate) mod utilization;
+mod choose;
+mod clone;
+mod colocation;
+mod group;
+mod instances;
+mod primitive;
+mod promotable;
+mod utilization;
 
-use tierce_cib::values::INFINITY;
+use std::ops::Deref;
 
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
-use crate::model::{Discover, Kind, Role};
-use crate::options::Placement;
-use crate::row::Own;
+use crate::constraints::Constraints;
+use crate::facts::Facts;
+use crate::feedback::Sealed;
+use crate::model::{Kind, Role};
+use crate::options::Strategy;
+use crate::placement::{Placement, PlacementView};
+use crate::status::Status;
 
-impl Cluster<'_> {
-    /// Gives each resource its own wishes: to stay, and not to be where it failed.
-    pub(crate) fn apply_node_criteria(&mut self) {
-        self.apply_locations();
+/// Chooses a node and a next role for every resource.
+pub(crate) fn place<'a>(
+    facts: &Facts<'a>,
+    constraints: &mut Sealed<Constraints<'a>>,
+    status: &mut Sealed<Status>,
+) -> Sealed<Placement<'a>> {
+    let mut placement = Placement::unassigned(facts);
+    for rsc in facts.rscs.keys() {
+        placement[rsc].allowed = constraints[rsc].allowed.clone();
+    }
+    let mut stage = Placer { facts, constraints, status, placement };
+    stage.assign_all();
+    stage.settle_next_roles();
+    Sealed::new(stage.placement)
+}
+
+/// This stage at work. Only this type can write the placement.
+pub(crate) struct Placer<'s, 'a> {
+    pub facts: &'s Facts<'a>,
+    pub constraints: &'s mut Sealed<Constraints<'a>>,
+    pub status: &'s mut Sealed<Status>,
+    pub placement: Placement<'a>,
+}
+
+impl<'a> Deref for Placer<'_, 'a> {
+    type Target = Facts<'a>;
+
+    fn deref(&self) -> &Facts<'a> {
+        self.facts
+    }
+}
+
+impl<'a> Placer<'_, 'a> {
+    fn view(&self) -> PlacementView<'_, 'a> {
+        PlacementView { facts: self.facts, status: self.status, placement: &self.placement }
+    }
+
+    fn usable(&self, node: NodeIx) -> bool {
+        self.status.usable(self.facts, node)
+    }
+
+    /// Gives a next role to each primitive that has none yet.
+    fn settle_next_roles(&mut self) {
         for rsc in self.rscs.keys() {
-            if self.rscs[rsc].kind != Kind::Primitive {
-                continue;
+            let r = &mut self.placement[rsc];
+            if r.next_role == Role::Unknown && self.facts.rscs[rsc].kind == Kind::Primitive {
+                r.next_role = if r.assigned.is_some() { Role::Started } else { Role::Stopped };
             }
-            self.apply_exclusive_discovery(rsc);
-            self.apply_stickiness(rsc);
-            self.apply_thresholds(rsc);
-        }
-    }
-
-    /// Where some nodes are chosen exclusively, all others are out.
-    fn apply_exclusive_discovery(&mut self, rsc: RscIx) {
-        if !self.rscs[rsc].exclusive_discover && !self.rscs[self.top_of(rsc)].exclusive_discover {
-            return;
-        }
-        for place in &mut self.rscs[rsc].allowed {
-            if place.discover != Discover::Exclusive {
-                place.score = -INFINITY;
-            }
-        }
-        self.rscs[rsc].allowed.tell(Own::Discovery);
-    }
-
-    fn apply_stickiness(&mut self, rsc: RscIx) {
-        let r = &self.rscs[rsc];
-        if !r.managed || r.stickiness < 1 || r.running_on.len() != 1 {
-            return;
-        }
-        let node = r.running_on[0];
-        let place = &mut self.rscs[rsc].allowed[node.0 as usize];
-        if place.listed || self.options.symmetric {
-            place.listed = true;
-            let stickiness = self.rscs[rsc].stickiness;
-            self.rscs[rsc].allowed.add(node, stickiness, Own::Stickiness);
-        }
-    }
-
-    fn apply_thresholds(&mut self, rsc: RscIx) {
-        for node in self.nodes.keys() {
-            let cleared = self.clear_failures.iter().any(|(r, n, _)| *r == rsc && *n == node);
-            if !cleared && let Some(banned) = self.threshold_reached(rsc, node) {
-                self.forbid(banned, node);
-            }
-        }
-    }
-
-    /// Takes a node away from a resource and all that is in it.
-    pub(crate) fn forbid(&mut self, rsc: RscIx, node: NodeIx) {
-        if self.rscs[rsc].allowed[node.0 as usize].listed {
-            self.rscs[rsc].allowed.add(node, -INFINITY, Own::Threshold);
-        }
-        for child in self.rscs[rsc].children.clone() {
-            self.forbid(child, node);
         }
     }
 
     /// Assigns every resource.
-    pub(crate) fn assign_all(&mut self) {
-        if self.options.placement != Placement::Default {
+    fn assign_all(&mut self) {
+        if self.options.placement != Strategy::Default {
             self.sort_for_utilization();
         }
-        let top = self.top.clone();
+        let top = self.placement.order.clone();
         for rsc in top {
             if self.rscs[rsc].remote_node.is_some() {
                 // A connection that is on its way goes on.
-                let prefer = self.rscs[rsc].partial.map(|p| p.target);
+                let prefer = self.status[rsc].partial.map(|p| p.target);
                 self.assign(rsc, prefer, true);
             }
         }
-        let top = self.top.clone();
+        let top = self.placement.order.clone();
         for rsc in top {
             self.assign(rsc, None, true);
         }
@@ -118,27 +111,6 @@ impl Cluster<'_> {
             Kind::Bundle => {
                 self.assign_bundle(rsc);
                 None
-            }
-        }
-    }
-
-    /// Takes an assignment back.
-    pub(crate) fn unassign(&mut self, rsc: RscIx) {
-        for child in self.rscs[rsc].children.clone() {
-            self.unassign(child);
-        }
-        let old = self.rscs[rsc].assigned.take();
-        self.rscs[rsc].provisional = true;
-        self.rscs[rsc].assigned_all.clear();
-        if let Some(node) = old {
-            if self.rscs[rsc].kind == Kind::Primitive {
-                self.nodes[node].assigned = self.nodes[node].assigned.saturating_sub(1);
-                self.release_utilization(rsc, node);
-            }
-            let r = &mut self.rscs[rsc];
-            if r.next_role_reason == Some("assigned") || r.next_role == Role::Stopped {
-                r.next_role = r.target_role;
-                r.next_role_reason = None;
             }
         }
     }

@@ -6,28 +6,28 @@
 use tierce_cib::values::{self, INFINITY, add_scores};
 
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::assign::Placer;
 use crate::model::{Colocation, Kind, Resource, Role, Row};
 use crate::options::NoQuorum;
 use crate::row::{Own, Promotion};
 
-impl<'a> Cluster<'a> {
+impl<'a> Placer<'_, 'a> {
     /// Adds promotion scores to what instances think of nodes, so that instances go where they
     /// could be promoted.
     pub(super) fn add_promotion_scores(&mut self, clone: RscIx) {
         for instance in self.rscs[clone].children.clone() {
             for node in self.nodes.keys() {
-                let place = self.rscs[instance].allowed[node.0 as usize];
+                let place = self.placement[instance].allowed[node.0 as usize];
                 if !place.listed || place.score < 0 {
                     continue;
                 }
                 if let Some(score) = self.promotion_score(instance, node).filter(|s| *s > 0) {
-                    self.rscs[instance].allowed.add(node, score, Own::Promotion);
+                    self.placement[instance].allowed.add(node, score, Own::Promotion);
                     if let Some(first) = self.rscs[instance].children.first().copied() {
-                        self.rscs[first].allowed.add(node, score, Own::Promotion);
+                        self.placement[first].allowed.add(node, score, Own::Promotion);
                     }
                     // The instance that is best to promote gets its node first.
-                    let r = &mut self.rscs[instance];
+                    let r = &mut self.placement[instance];
                     r.priority = r.priority.max(score);
                 }
             }
@@ -71,10 +71,7 @@ impl<'a> Cluster<'a> {
             self.rscs[instance].meta.get("container-attribute-target").is_some_and(|w| w == "host");
         let container = self.replica_of(instance).filter(|_| on_host).map(|r| r.container);
         container
-            .and_then(|c| {
-                let c = &self.rscs[c];
-                c.assigned.or(c.running_on.first().copied())
-            })
+            .and_then(|c| self.placement[c].assigned.or(self.rscs[c].running_on.first().copied()))
             .unwrap_or(node)
     }
 
@@ -101,21 +98,6 @@ impl<'a> Cluster<'a> {
         !n.bundled || n.connection.is_none_or(|c| self.rscs[c].role == Role::Started)
     }
 
-    /// The same resource in all instances.
-    pub(crate) fn sibling_primitives(&self, clone: RscIx, rsc: RscIx) -> Vec<RscIx> {
-        let base = self.rscs[rsc].base;
-        self.rscs[clone]
-            .children
-            .iter()
-            .filter_map(|i| {
-                if self.rscs[*i].base == base {
-                    return Some(*i);
-                }
-                self.rscs[*i].children.iter().copied().find(|m| self.rscs[*m].base == base)
-            })
-            .collect()
-    }
-
     /// Decides the next role of each instance.
     pub(super) fn choose_promoted(&mut self, clone: RscIx) {
         for instance in self.rscs[clone].children.clone() {
@@ -126,7 +108,7 @@ impl<'a> Cluster<'a> {
         if !self.quorate && self.options.no_quorum == NoQuorum::Demote {
             max = 0;
         }
-        for place in &mut self.rscs[clone].allowed {
+        for place in &mut self.placement[clone].allowed {
             place.count = 0;
         }
         let mut promoted = 0;
@@ -136,7 +118,7 @@ impl<'a> Cluster<'a> {
             } else {
                 Err(if max == 0 { Promotion::NoneAllowed } else { Promotion::Enough })
             };
-            self.rscs[instance].promotion = Some(node.err().unwrap_or(Promotion::Chosen));
+            self.placement[instance].promotion = Some(node.err().unwrap_or(Promotion::Chosen));
             let role = if node.is_ok() { Role::Promoted } else { Role::Unpromoted };
             let held = self.held_promoted(instance);
             self.set_role(instance, role);
@@ -145,19 +127,17 @@ impl<'a> Cluster<'a> {
             }
             let stays = self.running_nodes(instance).first().copied().filter(|_| held);
             if let Some(node) = node.ok().or(stays) {
-                self.rscs[clone].allowed[node.0 as usize].count += 1;
+                self.placement[clone].allowed[node.0 as usize].count += 1;
             }
         }
     }
 
     /// Whether an instance is promoted, and nobody may demote all of it.
     fn held_promoted(&self, instance: RscIx) -> bool {
-        let mut parts = Vec::new();
-        self.primitives(instance, &mut parts);
-        parts
-            .iter()
-            .map(|part| &self.rscs[*part])
-            .any(|part| part.role == Role::Promoted && !part.managed && !part.running_on.is_empty())
+        self.parts(instance).into_iter().any(|part| {
+            let r = &self.rscs[part];
+            r.role == Role::Promoted && !self.status[part].managed && !r.running_on.is_empty()
+        })
     }
 
     fn set_role(&mut self, instance: RscIx, role: Role) {
@@ -165,18 +145,18 @@ impl<'a> Cluster<'a> {
             self.set_role(child, role);
         }
         let r = &self.rscs[instance];
-        let role = if r.assigned.is_none() { Role::Stopped } else { role };
-        if role == Role::Promoted || r.next_role != Role::Stopped {
-            let unmanaged = r.kind == Kind::Primitive && !r.managed;
+        let role = if self.placement[instance].assigned.is_none() { Role::Stopped } else { role };
+        if role == Role::Promoted || self.placement[instance].next_role != Role::Stopped {
+            let unmanaged = r.kind == Kind::Primitive && !self.status[instance].managed;
             if !unmanaged {
-                self.rscs[instance].next_role = role;
+                self.placement[instance].next_role = role;
             }
         }
     }
 
     /// The priority with which an instance is promoted.
     fn rate(&mut self, clone: RscIx, instance: RscIx) {
-        let node = self.rscs[instance].assigned;
+        let node = self.placement[instance].assigned;
         let mut score = -1;
         if let Some(node) = node {
             score = self.promotion_score(instance, node).unwrap_or(-1);
@@ -186,31 +166,31 @@ impl<'a> Cluster<'a> {
                 score = -1;
             }
         }
-        self.rscs[instance].priority = score;
-        let promoted_target = self.role_of(instance, false);
+        self.placement[instance].priority = score;
+        let promoted_target = self.view().next_role_of(instance);
         match promoted_target {
             Role::Stopped => {
-                self.rscs[instance].sort_weight = -INFINITY;
+                self.placement[instance].sort_weight = -INFINITY;
             }
             Role::Unpromoted => {
                 // `target-role=Unpromoted`: never.
-                self.rscs[instance].priority = -INFINITY;
+                self.placement[instance].priority = -INFINITY;
             }
             _ => {}
         }
         if let Some(node) = node {
             let shift = self.promoted_location(clone, instance, node);
-            let r = &mut self.rscs[instance];
+            let r = &mut self.placement[instance];
             r.priority = add_scores(r.priority, shift);
         }
         for ix in self.this_with(instance) {
-            let col = self.colocations[ix].clone();
+            let col = self.constraints.colocations[ix].clone();
             if col.dependent_role.is_some() {
                 self.assign(col.primary, None, true);
                 self.apply_colocation(instance, col.primary, ix);
             }
         }
-        self.rscs[instance].sort_weight = self.rscs[instance].priority;
+        self.placement[instance].sort_weight = self.placement[instance].priority;
     }
 
     /// Scores of location constraints for the promoted role.
@@ -218,8 +198,8 @@ impl<'a> Cluster<'a> {
         let mut sum = 0;
         let bundle = self.rscs[clone].parent;
         for rsc in [bundle, Some(clone), Some(instance)].into_iter().flatten() {
-            for ix in &self.rscs[rsc].locations {
-                let location = &self.locations[*ix];
+            for ix in &self.constraints[rsc].locations {
+                let location = &self.constraints.locations[*ix];
                 if location.role == Some(Role::Promoted) {
                     for (n, score) in &location.nodes {
                         if *n == node {
@@ -233,10 +213,10 @@ impl<'a> Cluster<'a> {
     }
 
     fn sorted_for_promotion(&mut self, clone: RscIx) -> Vec<RscIx> {
-        let mut row: Row = self.rscs[clone].allowed.clone();
+        let mut row: Row = self.placement[clone].allowed.clone();
         for instance in self.rscs[clone].children.clone() {
-            if let Some(node) = self.rscs[instance].assigned {
-                let weight = self.rscs[instance].sort_weight;
+            if let Some(node) = self.placement[instance].assigned {
+                let weight = self.placement[instance].sort_weight;
                 if weight >= 0 {
                     let at = &mut row[node.0 as usize];
                     at.score = add_scores(at.score, weight);
@@ -245,9 +225,9 @@ impl<'a> Cluster<'a> {
         }
         self.hear_promoted_dependents(clone, &mut row);
         for instance in self.rscs[clone].children.clone() {
-            if let Some(node) = self.rscs[instance].assigned {
-                let stopped = self.role_of(instance, false) == Role::Stopped;
-                let own = self.rscs[instance].sort_weight;
+            if let Some(node) = self.placement[instance].assigned {
+                let stopped = self.view().next_role_of(instance) == Role::Stopped;
+                let own = self.placement[instance].sort_weight;
                 let weight = if self.held_promoted(instance) {
                     INFINITY
                 } else if stopped {
@@ -257,9 +237,9 @@ impl<'a> Cluster<'a> {
                 } else {
                     row[node.0 as usize].score
                 };
-                self.rscs[instance].sort_weight = weight;
+                self.placement[instance].sort_weight = weight;
             } else {
-                self.rscs[instance].sort_weight = -INFINITY;
+                self.placement[instance].sort_weight = -INFINITY;
             }
         }
         let mut list = self.rscs[clone].children.clone();
@@ -267,10 +247,8 @@ impl<'a> Cluster<'a> {
         order.retain(|i| list.contains(i));
         list = order;
         list.sort_by(|a, b| {
-            let (x, y) = (&self.rscs[*a], &self.rscs[*b]);
-            y.sort_weight
-                .cmp(&x.sort_weight)
-                .then_with(|| self.role_of(*b, true).cmp(&self.role_of(*a, true)))
+            let (x, y) = (&self.placement[*a], &self.placement[*b]);
+            y.sort_weight.cmp(&x.sort_weight).then_with(|| self.role_of(*b).cmp(&self.role_of(*a)))
         });
         // What stays promoted whatever is decided comes first: it takes a place from the others.
         list.sort_by_key(|instance| !self.held_promoted(*instance));
@@ -280,7 +258,7 @@ impl<'a> Cluster<'a> {
     /// Those that want to be with the promoted instance say where.
     fn hear_promoted_dependents(&mut self, clone: RscIx, row: &mut Row) {
         for ix in self.with_this(clone) {
-            let col = self.colocations[ix].clone();
+            let col = self.constraints.colocations[ix].clone();
             if col.primary_role != Some(Role::Promoted) || !self.has_influence(&col) {
                 continue;
             }
@@ -294,31 +272,31 @@ impl<'a> Cluster<'a> {
     /// The node on which an instance may be promoted.
     fn may_promote(&self, clone: RscIx, instance: RscIx) -> Result<NodeIx, Promotion> {
         let r = &self.rscs[instance];
-        let node = r.assigned.ok_or(Promotion::NoNode)?;
+        let node = self.placement[instance].assigned.ok_or(Promotion::NoNode)?;
         if r.kind == Kind::Group {
-            let blocked = r.children.iter().any(|c| self.rscs[*c].assigned.is_none());
+            let blocked = r.children.iter().any(|c| self.placement[*c].assigned.is_none());
             if blocked {
                 return Err(Promotion::NoNode);
             }
         }
         let mut parts = Vec::new();
         self.primitives(instance, &mut parts);
-        let managed = parts.iter().all(|p| self.rscs[*p].managed);
+        let managed = parts.iter().all(|p| self.status[*p].managed);
         if !managed {
-            let promoted = self.role_of(instance, true) == Role::Promoted;
+            let promoted = self.role_of(instance) == Role::Promoted;
             return if promoted { Ok(node) } else { Err(Promotion::Unmanaged) };
         }
-        if r.priority < 0 {
+        if self.placement[instance].priority < 0 {
             return Err(Promotion::Score);
         }
         if self.ticket_denies(instance) {
             return Err(Promotion::Ticket);
         }
         let container = self.nodes[node].connection.and_then(|c| self.rscs[c].container);
-        if !self.usable(node) || container.is_some_and(|c| self.rscs[c].assigned.is_none()) {
+        if !self.usable(node) || container.is_some_and(|c| self.placement[c].assigned.is_none()) {
             return Err(Promotion::Node);
         }
-        let place = self.rscs[clone].allowed[node.0 as usize];
+        let place = self.placement[clone].allowed[node.0 as usize];
         if place.count >= self.rscs[clone].promoted_node_max {
             return Err(Promotion::Full);
         }
@@ -333,65 +311,66 @@ impl<'a> Cluster<'a> {
         clone: RscIx,
         ix: crate::arena::ColIx,
     ) {
-        if self.rscs[clone].provisional {
+        if self.placement[clone].provisional {
             return;
         }
-        let col = self.colocations[ix].clone();
+        let col = self.constraints.colocations[ix].clone();
         if self.rscs[clone].promotable
             && col.primary_role.is_some()
             && self.rscs[dependent].parent.is_some_and(|p| self.rscs[p].promotable)
             && col.dependent_role == Some(Role::Promoted)
-            && !self.rscs[dependent].provisional
+            && !self.placement[dependent].provisional
         {
             self.promoted_with_promoted(dependent, clone, &col);
             return;
         }
-        if self.goes_along(dependent, clone, col.score) && self.rscs[dependent].provisional {
+        if self.goes_along(dependent, clone, col.score) && self.placement[dependent].provisional {
             let instances: Vec<(RscIx, NodeIx)> = self
                 .instances(clone)
                 .into_iter()
-                .filter_map(|i| self.rscs[i].assigned.map(|n| (i, n)))
+                .filter_map(|i| self.placement[i].assigned.map(|n| (i, n)))
                 .filter(|(i, _)| self.role_fits(*i, col.primary_role))
                 .collect();
             // It goes along with one of them: that on the node which is best as things stand.
-            let row = &self.rscs[dependent].allowed;
+            let row = &self.placement[dependent].allowed;
             let along = self
+                .view()
                 .sorted_nodes(row, None)
                 .into_iter()
                 .find_map(|node| instances.iter().find(|(_, at)| *at == node))
                 // A group is where its last member is: nowhere, if one before it cannot start.
                 .and_then(|(i, at)| match self.rscs[*i].children.last() {
-                    Some(last) => self.rscs[*last].assigned,
+                    Some(last) => self.placement[*last].assigned,
                     None => Some(*at),
                 });
             for node in self.nodes.keys().filter(|node| Some(*node) != along) {
-                let place = &mut self.rscs[dependent].allowed[node.0 as usize];
+                let place = &mut self.placement[dependent].allowed[node.0 as usize];
                 if place.listed {
                     place.score = -INFINITY;
                 }
             }
             return;
         }
-        if !self.rscs[dependent].provisional {
+        if !self.placement[dependent].provisional {
             self.promoted_with_instances(dependent, clone, &col);
             return;
         }
         if let Some(role) = col.dependent_role
-            && role != self.role_of(dependent, false)
+            && role != self.view().next_role_of(dependent)
         {
             return;
         }
         let mut instances = self.instances(clone);
         instances
             .retain(|i| self.role_fits(*i, col.primary_role) && !self.out_of_reach(*i, col.score));
-        let mut hosts: Vec<_> = instances.into_iter().map(|i| self.rscs[i].assigned).collect();
+        let mut hosts: Vec<_> = instances.into_iter().map(|i| self.placement[i].assigned).collect();
         if col.score >= INFINITY {
             let hosts: Vec<NodeIx> = hosts.into_iter().flatten().collect();
             self.only_with(dependent, &hosts, &col);
         } else {
             // One after the other, as they got their places:
             // what would leave no place at all is not counted.
-            let order = &self.rscs[clone].assigned_all;
+            let order = &self.placement[clone].assigned_all;
             let turn = |host: &NodeIx| order.iter().position(|n| n == host);
             hosts.sort_by_key(|host| host.as_ref().and_then(turn).unwrap_or(order.len()));
             for host in hosts {
@@ -416,7 +395,7 @@ impl<'a> Cluster<'a> {
     fn out_of_reach(&self, rsc: RscIx, score: i32) -> bool {
         let r = &self.rscs[rsc];
         let inside = score >= INFINITY && r.children.iter().any(|c| self.out_of_reach(*c, score));
-        score > 0 && (r.blocked && r.failed || inside)
+        score > 0 && (self.status[rsc].blocked && self.status[rsc].failed || inside)
     }
 
     /// A mandatory colocation leaves the places of the instances and no others.
@@ -425,7 +404,7 @@ impl<'a> Cluster<'a> {
             hosts.iter().map(|n| self.colocation_value(*n, col).map(str::to_owned)).collect();
         for node in self.nodes.keys() {
             let with = values.contains(&self.colocation_value(node, col).map(str::to_owned));
-            let at = &mut self.rscs[dependent].allowed[node.0 as usize];
+            let at = &mut self.placement[dependent].allowed[node.0 as usize];
             if at.listed && !with {
                 at.score = -INFINITY;
             }
@@ -434,7 +413,7 @@ impl<'a> Cluster<'a> {
 
     /// An instance that has no place is missed everywhere.
     fn with_one_instance(&mut self, dependent: RscIx, host: Option<NodeIx>, col: &Colocation<'a>) {
-        let mut row = self.rscs[dependent].allowed.clone();
+        let mut row = self.placement[dependent].allowed.clone();
         for node in self.nodes.keys() {
             let score = match host {
                 None => (-col.score).min(0),
@@ -448,49 +427,70 @@ impl<'a> Cluster<'a> {
                 at.score = add_scores(at.score, score);
             }
         }
-        if col.score <= -INFINITY || self.any_available(&row) {
-            self.rscs[dependent].allowed = row;
+        if col.score <= -INFINITY || self.view().any_available(&row) {
+            self.placement[dependent].allowed = row;
         }
     }
 
     fn role_fits(&self, instance: RscIx, role: Option<Role>) -> bool {
         // A container has the role of what is inside.
         let inside = self.replica_of(instance).and_then(|r| r.child);
-        role.is_none_or(|r| self.role_of(inside.unwrap_or(instance), false) == r)
+        role.is_none_or(|r| self.view().next_role_of(inside.unwrap_or(instance)) == r)
     }
 
     /// What is placed already and wants to be promoted where a clone is gains by each instance that
     /// is there.
     fn promoted_with_instances(&mut self, dependent: RscIx, clone: RscIx, col: &Colocation<'a>) {
-        let Some(node) = self.rscs[dependent].assigned else { return };
+        let Some(node) = self.placement[dependent].assigned else { return };
         let firm = col.score >= INFINITY && !self.goes_along(dependent, clone, col.score);
         if col.dependent_role != Some(Role::Promoted) || firm {
             return;
         }
         for instance in self.instances(clone) {
-            let there = self.rscs[instance]
+            let there = self.placement[instance]
                 .assigned
                 .is_some_and(|n| self.colocation_value(n, col) == self.colocation_value(node, col));
             if there && self.role_fits(instance, col.primary_role) {
-                let r = &mut self.rscs[dependent];
+                let r = &mut self.placement[dependent];
                 r.priority = add_scores(r.priority, col.score);
             }
         }
     }
 
     fn promoted_with_promoted(&mut self, dependent: RscIx, clone: RscIx, col: &Colocation<'a>) {
-        let Some(node) = self.rscs[dependent].assigned else { return };
+        let Some(node) = self.placement[dependent].assigned else { return };
         let with = self.instances(clone).iter().any(|i| {
             self.role_fits(*i, col.primary_role)
-                && self.rscs[*i].assigned.is_some_and(|n| {
+                && self.placement[*i].assigned.is_some_and(|n| {
                     self.colocation_value(n, col) == self.colocation_value(node, col)
                 })
         });
-        let r = &mut self.rscs[dependent];
+        let r = &mut self.placement[dependent];
         if with {
             r.priority = add_scores(r.priority, col.score);
         } else if col.score >= INFINITY {
             r.priority = -INFINITY;
+        }
+    }
+
+    /// Whether a resource needs a ticket that is missing or aside.
+    fn ticket_denies(&self, mut rsc: RscIx) -> bool {
+        loop {
+            let denied = self.constraints[rsc].tickets.iter().any(|t| {
+                let state = self
+                    .tickets
+                    .get(self.constraints.ticket_uses[*t].ticket)
+                    .cloned()
+                    .unwrap_or_default();
+                !state.granted || state.standby
+            });
+            if denied {
+                return true;
+            }
+            match self.rscs[rsc].parent {
+                Some(parent) => rsc = parent,
+                None => return false,
+            }
         }
     }
 }

@@ -6,48 +6,29 @@ use std::collections::HashMap;
 use tierce_cib::values::INFINITY;
 
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::assign::Placer;
 use crate::model::{Kind, Place, Row};
-use crate::options::Placement;
+use crate::options::Strategy;
 use crate::row::Own;
 
 /// How much a resource is wanted first: priority, score where it is, scores everywhere.
 type Wanted = (Reverse<i32>, Reverse<i32>, Vec<Reverse<i32>>);
 
-impl<'a> Cluster<'a> {
-    /// Which node has more free: the one with more kinds in which it has more comes first.
-    pub(super) fn compare_capacity(&self, a: NodeIx, b: NodeIx) -> Ordering {
-        let (x, y) = (&self.nodes[a].utilization, &self.nodes[b].utilization);
-        let mut result = 0_i32;
-        for (name, have) in x {
-            match have.cmp(&y.get(name).copied().unwrap_or(0)) {
-                Ordering::Greater => result -= 1,
-                Ordering::Less => result += 1,
-                Ordering::Equal => {}
-            }
-        }
-        for (name, have) in y {
-            if !x.contains_key(name) && *have > 0 {
-                result += 1;
-            }
-        }
-        result.cmp(&0)
-    }
-
+impl<'a> Placer<'_, 'a> {
     /// Takes away the nodes that have too little free for a resource and what must be with it.
     /// Where no node has room for all of them, those with room for the resource alone are left, and
     /// the one that has the most free is to be preferred among equals: it takes as many of the
     /// others as can be.
     pub(super) fn ban_insufficient(&mut self, rsc: RscIx, row: &mut [Place]) -> Option<NodeIx> {
-        if self.options.placement == Placement::Default {
+        if self.options.placement == Strategy::Default {
             return None;
         }
         let needs = self.needs_together(rsc);
         let mut roomiest: Option<NodeIx> = None;
         let mut fits_all = false;
-        for node in self.nodes.keys().filter(|n| self.available(row, *n)) {
+        for node in self.nodes.keys().filter(|n| self.view().available(row, *n)) {
             fits_all |= self.has_room(node, &needs);
-            if roomiest.is_none_or(|r| self.compare_capacity(node, r) == Ordering::Less) {
+            if roomiest.is_none_or(|r| self.view().compare_capacity(node, r) == Ordering::Less) {
                 roomiest = Some(node);
             }
         }
@@ -56,17 +37,17 @@ impl<'a> Cluster<'a> {
             if row[node.0 as usize].listed && !self.has_room(node, &wanted) {
                 row[node.0 as usize].score = -INFINITY;
                 if !fits_all || self.usable(node) {
-                    self.rscs[rsc].allowed[node.0 as usize].score = -INFINITY;
-                    self.rscs[rsc].allowed.tell(Own::Capacity);
+                    self.placement[rsc].allowed[node.0 as usize].score = -INFINITY;
+                    self.placement[rsc].allowed.tell(Own::Capacity);
                 }
             }
         }
-        roomiest.filter(|n| !fits_all && self.available(row, *n))
+        roomiest.filter(|n| !fits_all && self.view().available(row, *n))
     }
 
     /// What a node does not count it does not have.
     fn has_room(&self, node: NodeIx, needs: &HashMap<&'a str, i64>) -> bool {
-        let free = |name: &str| self.nodes[node].utilization.get(name).copied().unwrap_or(0);
+        let free = |name: &str| self.placement[node].free.get(name).copied().unwrap_or(0);
         needs.iter().all(|(name, need)| *need <= 0 || free(name) >= *need)
     }
 
@@ -79,7 +60,7 @@ impl<'a> Cluster<'a> {
             let primaries = self.this_with(at).into_iter().map(|ix| (ix, true));
             let dependents = self.with_this(at).into_iter().map(|ix| (ix, false));
             for (ix, dependent) in primaries.chain(dependents) {
-                let c = &self.colocations[ix];
+                let c = &self.constraints.colocations[ix];
                 let other = if dependent { c.primary } else { c.dependent };
                 if c.score >= INFINITY && !seen.contains(&other) {
                     self.need_along(other, &mut sum, &mut open, &mut seen);
@@ -105,7 +86,7 @@ impl<'a> Cluster<'a> {
         if !clone {
             self.primitives(rsc, &mut parts);
         } else if let Some(first) =
-            self.instances(rsc).first().filter(|c| self.rscs[**c].provisional)
+            self.instances(rsc).first().filter(|c| self.placement[**c].provisional)
         {
             self.primitives(*first, &mut parts);
         }
@@ -113,7 +94,7 @@ impl<'a> Cluster<'a> {
             if part != rsc && seen.contains(&part) {
                 continue;
             }
-            if self.rscs[part].provisional {
+            if self.placement[part].provisional {
                 for (name, need) in &self.rscs[part].utilization {
                     *sum.entry(*name).or_insert(0) += need;
                 }
@@ -125,33 +106,13 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    pub(super) fn take_utilization(&mut self, rsc: RscIx, node: NodeIx) {
-        self.shift_utilization(rsc, node, -1);
-    }
-
-    pub(super) fn release_utilization(&mut self, rsc: RscIx, node: NodeIx) {
-        self.shift_utilization(rsc, node, 1);
-    }
-
-    fn shift_utilization(&mut self, rsc: RscIx, node: NodeIx, sign: i64) {
-        if self.rscs[rsc].utilization.is_empty() {
-            return;
-        }
-        let needs = self.rscs[rsc].utilization.clone();
-        for (name, need) in needs {
-            if let Some(free) = self.nodes[node].utilization.get_mut(name) {
-                *free += sign * need;
-            }
-        }
-    }
-
     /// With capacity in play, resources are taken by priority and then by how much they want to be
     /// where they are.
     pub(super) fn sort_for_utilization(&mut self) {
         let mut keyed: Vec<(Wanted, RscIx)> = Vec::new();
         let mut nodes: Vec<NodeIx> = self.nodes.keys().collect();
         nodes.sort_by(|a, b| self.compare_unscored(*a, *b));
-        for rsc in self.top.clone() {
+        for rsc in self.placement.order.clone() {
             let row = self.wishes_of(rsc);
             let at = |n: NodeIx| {
                 let place = row[n.0 as usize];
@@ -160,17 +121,17 @@ impl<'a> Cluster<'a> {
             let current = self.running_nodes(rsc);
             let here = current.first().map_or(-INFINITY, |n| at(*n));
             let everywhere = nodes.iter().map(|n| Reverse(at(*n))).collect();
-            keyed.push(((Reverse(self.rscs[rsc].priority), Reverse(here), everywhere), rsc));
+            keyed.push(((Reverse(self.placement[rsc].priority), Reverse(here), everywhere), rsc));
         }
         keyed.sort_by(|a, b| a.0.cmp(&b.0));
-        self.top = keyed.into_iter().map(|k| k.1).collect();
+        self.placement.order = keyed.into_iter().map(|k| k.1).collect();
     }
 
     /// The order of nodes for nothing in particular.
     fn compare_unscored(&self, a: NodeIx, b: NodeIx) -> Ordering {
         let usable = self.usable(b).cmp(&self.usable(a));
         let capacity = || match self.options.placement {
-            Placement::Balanced => self.compare_capacity(a, b),
+            Strategy::Balanced => self.view().compare_capacity(a, b),
             _ => Ordering::Equal,
         };
         usable.then_with(capacity).then_with(|| self.nodes[a].name.cmp(&self.nodes[b].name))
@@ -182,7 +143,7 @@ impl<'a> Cluster<'a> {
         let r = &self.rscs[rsc];
         let last = r.children.last().copied().filter(|_| r.kind == Kind::Group);
         let speaks = last.unwrap_or(rsc);
-        let mut row = self.rscs[speaks].allowed.clone();
+        let mut row = self.placement[speaks].allowed.clone();
         let select = super::colocation::Select { this_with: true, ..Default::default() };
         self.add_wishes(speaks, speaks, &mut row, None, 1.0, select);
         row

@@ -1,11 +1,11 @@
 //! Actions of a bundle: probes of its parts, pseudo actions around them, and the order in between.
 
 use crate::action::{End, Task, flag};
+use crate::actions::Transition;
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::Replica;
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Probes the parts of a bundle on a node.
     pub(crate) fn probe_bundle(&mut self, bundle: RscIx, node: NodeIx) -> bool {
         let mut any = false;
@@ -20,7 +20,7 @@ impl Cluster<'_> {
             }
             if self.probe(replica.container, node) {
                 any = true;
-                let comes_up = self.rscs[replica.container].assigned.is_some();
+                let comes_up = self.placement[replica.container].assigned.is_some();
                 if let (Some(probe), Some(clone)) = (
                     self.probe_on(replica.container, node),
                     self.rscs[bundle].inner.filter(|_| comes_up),

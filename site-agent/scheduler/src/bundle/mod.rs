@@ -7,13 +7,14 @@
 
 mod actions;
 mod assign;
+mod constraints;
 mod unpack;
 
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::facts::Facts;
 use crate::model::{Kind, Replica};
 
-impl Cluster<'_> {
+impl Facts<'_> {
     /// The bundle and replica that a node is inside of.
     pub(crate) fn replica_inside(&self, node: NodeIx) -> Option<(RscIx, Replica)> {
         if !self.nodes[node].bundled {
@@ -50,5 +51,29 @@ impl Cluster<'_> {
             Kind::Bundle => self.rscs[rsc].replicas.iter().map(|r| r.container).collect(),
             _ => self.rscs[rsc].children.clone(),
         }
+    }
+
+    /// How many replicas one node may have.
+    pub(crate) fn per_host(&self, bundle: RscIx) -> u32 {
+        self.rscs[bundle].inner.map_or_else(
+            || self.wished_per_host(bundle),
+            |clone| self.rscs[clone].clone_node_max.max(1),
+        )
+    }
+
+    /// How many replicas one node may have by the bundle's own words.
+    pub(crate) fn wished_per_host(&self, bundle: RscIx) -> u32 {
+        let engine = self.rscs[bundle].xml.children().find(|c| c.attr("image").is_some());
+        let word = engine.and_then(|e| e.attr("replicas-per-host"));
+        word.and_then(|w| w.parse().ok()).unwrap_or(1)
+    }
+
+    /// The node that a container is.
+    pub(crate) fn guest_of(&self, container: RscIx) -> Option<NodeIx> {
+        self.rscs[container]
+            .fillers
+            .iter()
+            .filter(|f| self.replica_of(**f).is_none())
+            .find_map(|f| self.rscs[*f].remote_node)
     }
 }

@@ -6,13 +6,9 @@ use tierce_cib::xml::Element;
 
 use crate::Error;
 use crate::arena::RscIx;
-use crate::cluster::Cluster;
 use crate::implied::{REPLICA, is_implied};
-use crate::model::{Discover, Kind, Replica};
-use crate::row::Own;
-
-/// How much an instance wants to be in its replica.
-const AT_HOME: i32 = 500;
+use crate::model::Replica;
+use crate::unpack::Cluster;
 
 impl<'a> Cluster<'a> {
     /// Makes the replicas and the clone.
@@ -61,32 +57,10 @@ impl<'a> Cluster<'a> {
 
     /// Ties each replica to the node inside of it.
     pub(crate) fn link_replicas(&mut self) {
-        let bundles: Vec<RscIx> =
-            self.rscs.keys().filter(|r| self.rscs[*r].kind == Kind::Bundle).collect();
-        for bundle in bundles {
-            let inner = self.rscs[bundle].inner;
-            if let Some(clone) = inner {
-                for place in &mut self.rscs[clone].allowed {
-                    place.listed = false;
-                }
-            }
+        for bundle in self.rscs.keys() {
             for n in 0..self.rscs[bundle].replicas.len() {
-                let replica = self.rscs[bundle].replicas[n];
-                let node = replica.remote.and_then(|r| self.rscs[r].remote_node);
-                self.rscs[bundle].replicas[n].node = node;
-                let (Some(node), Some(child), Some(clone)) = (node, replica.child, inner) else {
-                    continue;
-                };
-                for place in &mut self.rscs[child].allowed {
-                    place.listed = false;
-                }
-                for (rsc, score) in [(child, AT_HOME), (clone, 0)] {
-                    let place = &mut self.rscs[rsc].allowed[node.0 as usize];
-                    place.listed = true;
-                    place.score = score;
-                    place.discover = Discover::Exclusive;
-                    self.rscs[rsc].allowed.tell(Own::Inside);
-                }
+                let remote = self.rscs[bundle].replicas[n].remote;
+                self.rscs[bundle].replicas[n].node = remote.and_then(|r| self.rscs[r].remote_node);
             }
         }
     }

@@ -6,10 +6,10 @@ use tierce_cib::xml::Element;
 use super::constraint_id;
 use crate::action::{End, Task, flag};
 use crate::arena::RscIx;
-use crate::cluster::Cluster;
+use crate::constraints::Constrainer;
 use crate::model::{Colocation, Kind, Role};
 
-impl<'a> Cluster<'a> {
+impl<'a> Constrainer<'_, 'a> {
     pub(super) fn unpack_colocation(&mut self, xml: Element<'a>) {
         let influence = xml.attr("influence").and_then(values::boolean);
         let sets: Vec<Element<'a>> =
@@ -82,9 +82,7 @@ impl<'a> Cluster<'a> {
             self.order_apart((dependent, col.dependent_role), (primary, col.primary_role));
             self.order_apart((primary, col.primary_role), (dependent, col.dependent_role));
         }
-        let ix = self.colocations.push(col);
-        self.rscs[dependent].this_with.push(ix);
-        self.rscs[primary].with_this.push(ix);
+        self.constraints.add_colocation(col);
     }
 
     fn order_apart(&mut self, first: (RscIx, Option<Role>), then: (RscIx, Option<Role>)) {

@@ -9,15 +9,10 @@
 
 use crate::action::{End, Task, flag};
 use crate::arena::RscIx;
-use crate::cluster::Cluster;
+use crate::constraints::Constrainer;
 use crate::model::{Kind, Role};
 
-impl Cluster<'_> {
-    /// Whether nothing may begin, for want of anything to fence with.
-    pub(crate) fn start_disabled(&self) -> bool {
-        self.fencing() && !self.has_fencing
-    }
-
+impl Constrainer<'_, '_> {
     /// Holds all resources, but for those that a missing ticket asks to end.
     pub(crate) fn hold_without_fencing(&mut self) {
         if !self.start_disabled() {
@@ -25,12 +20,11 @@ impl Cluster<'_> {
         }
         let ending = self.ending_without_fencing();
         for rsc in self.rscs.keys() {
-            if self.rscs[rsc].kind != Kind::Primitive || !self.rscs[rsc].managed {
+            if self.rscs[rsc].kind != Kind::Primitive || !self.status[rsc].managed {
                 continue;
             }
             if !ending[rsc.0 as usize] {
-                self.rscs[rsc].managed = false;
-                self.rscs[rsc].held = true;
+                self.hold(rsc);
                 continue;
             }
             let here = self.rscs[rsc].running_on.clone();
@@ -40,42 +34,13 @@ impl Cluster<'_> {
         }
     }
 
-    /// More instances run than the clone may have, and nobody moves them: those that come last are
-    /// too many, whichever has the number that is too high. For want of something to fence with
-    /// they may stop, for that takes nothing away.
-    pub(crate) fn let_surplus_go(&mut self, clone: RscIx) {
-        let mut surplus = self.rscs[clone].children.clone();
-        let stays = |i: &RscIx| self.parts(*i).iter().all(|part| !self.rscs[*part].managed);
-        surplus.retain(|i| self.rscs[*i].removed && !self.running_nodes(*i).is_empty() && stays(i));
-        if surplus.is_empty() {
-            return;
-        }
-        for instance in &surplus {
-            self.mark_surplus(*instance, false);
-        }
-        let mut order = self.sorted_instances(clone);
-        order.retain(|i| !self.running_nodes(*i).is_empty());
-        for instance in order.into_iter().rev().take(surplus.len()) {
-            self.mark_surplus(instance, true);
-        }
-    }
-
-    fn mark_surplus(&mut self, rsc: RscIx, surplus: bool) {
-        let r = &mut self.rscs[rsc];
-        r.removed = surplus;
-        r.managed |= surplus && r.held;
-        for child in r.children.clone() {
-            self.mark_surplus(child, surplus);
-        }
-    }
-
     /// For each resource whether its ticket is gone, or it is in the way of one whose ticket is.
     fn ending_without_fencing(&self) -> Vec<bool> {
         let mut ending: Vec<bool> =
             self.rscs.keys().map(|rsc| self.runs_without_ticket(rsc)).collect();
         loop {
             let mut more = Vec::new();
-            for order in &self.orders {
+            for order in &self.constraints.orders {
                 let (End::Op(first, Task::Stop, _), End::Op(then, Task::Stop, _)) =
                     (order.first, order.then)
                 else {
@@ -103,12 +68,6 @@ impl Cluster<'_> {
         }
     }
 
-    fn parts(&self, rsc: RscIx) -> Vec<RscIx> {
-        let mut parts = Vec::new();
-        self.primitives(rsc, &mut parts);
-        parts
-    }
-
     /// Whether a primitive is active in a role that needs a ticket which is missing or aside.
     fn runs_without_ticket(&self, rsc: RscIx) -> bool {
         let r = &self.rscs[rsc];
@@ -116,13 +75,15 @@ impl Cluster<'_> {
             return false;
         }
         std::iter::successors(Some(rsc), |at| self.rscs[*at].parent).any(|at| {
-            self.rscs[at].tickets.iter().map(|position| &self.ticket_uses[*position]).any(
-                |needed| {
+            self.constraints[at]
+                .tickets
+                .iter()
+                .map(|position| &self.constraints.ticket_uses[*position])
+                .any(|needed| {
                     let usable =
                         self.tickets.get(needed.ticket).is_some_and(|t| t.granted && !t.standby);
                     !usable && (needed.role != Some(Role::Promoted) || r.role == Role::Promoted)
-                },
-            )
+                })
         })
     }
 }

@@ -6,11 +6,11 @@ use tierce_cib::xml::Element;
 
 use super::constraint_id;
 use crate::arena::{LocIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::constraints::Constrainer;
 use crate::model::{Discover, Kind, Location, Origin, Role};
 use crate::row::Cause;
 
-impl<'a> Cluster<'a> {
+impl<'a> Constrainer<'_, 'a> {
     pub(super) fn unpack_location(&mut self, xml: Element<'a>) {
         let role = xml.attr("role").and_then(Role::parse);
         if let Some(pattern) = xml.attr("rsc-pattern") {
@@ -83,7 +83,7 @@ impl<'a> Cluster<'a> {
     ) {
         if discover == Discover::Exclusive {
             // This also counts if the rule matches no node. The resource may then run nowhere.
-            self.rscs[rsc].exclusive_discover = true;
+            self.constraints[rsc].exclusive_discover = true;
         }
         if nodes.is_empty() {
             return;
@@ -91,8 +91,7 @@ impl<'a> Cluster<'a> {
         let role = role.filter(|r| *r != Role::Started && *r != Role::Unknown);
         let id = constraint_id(xml).into();
         let location = Location { id, origin: Origin::Constraint, role, nodes, discover };
-        let ix = self.locations.push(location);
-        self.rscs[rsc].locations.push(ix);
+        self.add_location(rsc, location);
     }
 
     /// Which nodes a rule chooses, with what score.
@@ -130,12 +129,13 @@ impl<'a> Cluster<'a> {
 
     /// Gives a resource, and what is in it, the scores of a location constraint.
     pub(crate) fn apply_location(&mut self, rsc: RscIx, ix: LocIx, reset: bool) {
-        let location = &self.locations[ix];
+        let location = &self.constraints.locations[ix];
+        let row = &mut self.constraints.rscs[rsc].allowed;
         let exclusive = location.discover == Discover::Exclusive;
         for (node, score) in &location.nodes {
             let score = if reset { 0 } else { *score };
-            self.rscs[rsc].allowed.add(*node, score, Cause::Location(ix));
-            let place = &mut self.rscs[rsc].allowed[node.0 as usize];
+            row.add(*node, score, Cause::Location(ix));
+            let place = &mut row[node.0 as usize];
             place.listed = true;
             if location.discover > place.discover {
                 place.discover = location.discover;
@@ -160,7 +160,7 @@ impl<'a> Cluster<'a> {
                     // To connect is possible from anywhere.
                     let connects = self.rscs[part].is_connection();
                     if exclusive && !connects {
-                        self.rscs[part].exclusive_discover = true;
+                        self.constraints[part].exclusive_discover = true;
                     }
                     self.apply_location(part, ix, reset || connects);
                 }
@@ -173,8 +173,8 @@ impl<'a> Cluster<'a> {
     /// those for a promoted role come later.
     pub(crate) fn apply_locations(&mut self) {
         for rsc in self.rscs.keys() {
-            for ix in self.rscs[rsc].locations.clone() {
-                let location = self.locations[ix].clone();
+            for ix in self.constraints[rsc].locations.clone() {
+                let location = self.constraints.locations[ix].clone();
                 if location.role == Some(Role::Promoted) {
                     self.apply_discovery(rsc, &location);
                 } else {
@@ -189,7 +189,7 @@ impl<'a> Cluster<'a> {
             return;
         }
         for (node, _) in &location.nodes {
-            self.rscs[rsc].allowed[node.0 as usize].discover = location.discover;
+            self.constraints[rsc].allowed[node.0 as usize].discover = location.discover;
         }
     }
 }

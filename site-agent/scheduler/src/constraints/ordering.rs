@@ -3,10 +3,10 @@
 use tierce_cib::values;
 use tierce_cib::xml::Element;
 
-use super::constraint_id;
+use super::{Gate, constraint_id};
 use crate::action::{End, Order, Task, flag};
-use crate::arena::RscIx;
-use crate::cluster::Cluster;
+use crate::arena::{GateIx, RscIx};
+use crate::constraints::Constrainer;
 use crate::model::Kind;
 
 /// How strict an ordering is.
@@ -52,7 +52,7 @@ pub(crate) fn strictness(xml: Element<'_>) -> Strictness {
     }
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> Constrainer<'_, 'a> {
     pub(super) fn unpack_order(&mut self, xml: Element<'a>) {
         let kind = strictness(xml);
         let symmetrical = match xml.attr("symmetrical").and_then(values::boolean) {
@@ -137,9 +137,7 @@ impl<'a> Cluster<'a> {
         forward: u32,
         minimum: u32,
     ) {
-        let gate = self.pseudo_action(&format!("clone-one-or-more:{id}"));
-        self.actions[gate].requires_any = true;
-        self.actions[gate].required_before = minimum;
+        let gate = self.gate(format!("clone-one-or-more:{id}"), minimum);
         for instance in self.rscs[first].children.clone() {
             self.order(
                 End::Op(instance, first_task, 0),
@@ -155,7 +153,18 @@ impl<'a> Cluster<'a> {
     }
 
     /// Adds an ordering.
-    pub(crate) fn order(&mut self, first: End, then: End, flags: u32) {
-        self.orders.push(Order { first, then, flags, origin: self.origin });
+    pub(super) fn order(&mut self, first: End<GateIx>, then: End<GateIx>, flags: u32) {
+        self.constraints.orders.push(Order { first, then, flags, origin: self.origin });
+    }
+
+    /// The gate of that name. It opens when `minimum` of the actions before it can run.
+    pub(super) fn gate(&mut self, name: String, minimum: u32) -> GateIx {
+        let gates = &mut self.constraints.gates;
+        let ix = *self
+            .gate_by_name
+            .entry(name)
+            .or_insert_with_key(|name| gates.push(Gate { name: name.clone(), minimum }));
+        gates[ix].minimum = minimum;
+        ix
     }
 }

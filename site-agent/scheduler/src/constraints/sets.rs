@@ -7,7 +7,7 @@ use super::constraint_id;
 use super::ordering::{Strictness, Symmetry, flags};
 use crate::action::{End, Task, flag};
 use crate::arena::RscIx;
-use crate::cluster::Cluster;
+use crate::constraints::Constrainer;
 
 /// A set as an ordering sees it.
 struct Set {
@@ -28,7 +28,7 @@ impl Set {
     }
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> Constrainer<'_, 'a> {
     pub(super) fn unpack_order_sets(
         &mut self,
         xml: Element<'a>,
@@ -107,10 +107,7 @@ impl<'a> Cluster<'a> {
                 }
             }
         } else {
-            let gate =
-                self.pseudo_action(&format!("one-or-more:{id}:{}", self.pseudo_actions.len()));
-            self.actions[gate].requires_any = true;
-            self.actions[gate].required_before = 1;
+            let gate = self.gate(format!("one-or-more:{id}:{}", self.constraints.gates.len()), 1);
             for member in &one.members {
                 self.order(
                     End::Op(*member, one.task, 0),

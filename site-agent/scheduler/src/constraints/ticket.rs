@@ -4,10 +4,10 @@ use tierce_cib::xml::Element;
 
 use super::constraint_id;
 use crate::arena::RscIx;
-use crate::cluster::Cluster;
+use crate::constraints::Constrainer;
 use crate::model::{Kind, LossPolicy, Role, TicketUse};
 
-impl<'a> Cluster<'a> {
+impl<'a> Constrainer<'_, 'a> {
     pub(super) fn unpack_ticket(&mut self, xml: Element<'a>) {
         let Some(ticket) = xml.attr("ticket") else { return };
         let policy = xml.attr("loss-policy");
@@ -49,9 +49,9 @@ impl<'a> Cluster<'a> {
             _ => LossPolicy::Stop,
         };
         let id = constraint_id(xml);
-        self.ticket_uses.push(TicketUse { id, ticket, role, policy });
-        let position = self.ticket_uses.len() - 1;
-        self.rscs[rsc].tickets.push(position);
+        self.constraints.ticket_uses.push(TicketUse { id, ticket, role, policy });
+        let position = self.constraints.ticket_uses.len() - 1;
+        self.constraints[rsc].tickets.push(position);
         let state = self.tickets.get(ticket).cloned().unwrap_or_default();
         if role == Some(Role::Promoted) || !state.granted || state.standby {
             self.deny_start(rsc, position, state.granted, state.standby);
@@ -66,7 +66,10 @@ impl<'a> Cluster<'a> {
             }
             return;
         }
-        let (role, policy) = (self.ticket_uses[position].role, self.ticket_uses[position].policy);
+        let (role, policy) = (
+            self.constraints.ticket_uses[position].role,
+            self.constraints.ticket_uses[position].policy,
+        );
         if !granted && self.rscs[rsc].running_on.is_empty() {
             // What does not run must not start. What is only limited in the promoted role may.
             if role == Some(Role::Promoted) && policy != LossPolicy::Stop {
@@ -91,7 +94,7 @@ impl<'a> Cluster<'a> {
                     }
                     self.ban_for_ticket(rsc, position, "__loss_of_ticket__");
                     for node in self.rscs[rsc].running_on.clone() {
-                        self.doom(node, "deadman ticket was lost");
+                        self.fence_for_lost_ticket(node);
                     }
                 }
                 LossPolicy::Freeze => {
@@ -100,8 +103,7 @@ impl<'a> Cluster<'a> {
                         return;
                     }
                     if !self.rscs[rsc].running_on.is_empty() {
-                        self.rscs[rsc].managed = false;
-                        self.rscs[rsc].blocked = true;
+                        self.freeze_without_ticket(rsc);
                     }
                 }
             }
@@ -109,24 +111,6 @@ impl<'a> Cluster<'a> {
         }
         if standby && (role != Some(Role::Promoted) || policy == LossPolicy::Stop) {
             self.ban_for_ticket(rsc, position, "__ticket_standby__");
-        }
-    }
-
-    /// Whether a resource needs a ticket that is missing or aside.
-    pub(crate) fn ticket_denies(&self, mut rsc: RscIx) -> bool {
-        loop {
-            let denied = self.rscs[rsc].tickets.iter().any(|t| {
-                let state =
-                    self.tickets.get(self.ticket_uses[*t].ticket).cloned().unwrap_or_default();
-                !state.granted || state.standby
-            });
-            if denied {
-                return true;
-            }
-            match self.rscs[rsc].parent {
-                Some(parent) => rsc = parent,
-                None => return false,
-            }
         }
     }
 }

@@ -18,7 +18,7 @@ impl Plan<'_> {
         if order.len() == self.graph.synapses.len() {
             return Ok(());
         }
-        let mut stuck = vec![false; self.cluster.actions.len()];
+        let mut stuck = vec![false; self.transition.actions.len()];
         for synapse in &self.graph.synapses {
             stuck[synapse.action.position()] = true;
         }
@@ -45,7 +45,7 @@ impl Plan<'_> {
     }
 
     fn loop_error(&self, around: &[ActIx]) -> Error {
-        let c = &self.cluster;
+        let c = &self.transition;
         let mut orders: Vec<OrdIx> = Vec::new();
         for (i, then) in around.iter().enumerate() {
             let first = around[(i + 1) % around.len()];
@@ -56,11 +56,13 @@ impl Plan<'_> {
         orders.dedup();
         let more = |n: usize| if n > NAMES { ", …" } else { "" };
         let steps: Vec<String> = around.iter().take(NAMES).map(|ix| c.in_words(*ix)).collect();
-        let line = |ix: OrdIx| c.order_xml[ix].line();
+        let line = |ix: OrdIx| c.constraints.order_xml[ix].line();
         let named: Vec<String> = orders
             .iter()
             .take(NAMES)
-            .map(|ix| format!("{} (line {})", c.order_xml[*ix].id().unwrap_or(""), line(*ix)))
+            .map(|ix| {
+                format!("{} (line {})", c.constraints.order_xml[*ix].id().unwrap_or(""), line(*ix))
+            })
             .collect();
         Error::Invalid {
             what: format!(

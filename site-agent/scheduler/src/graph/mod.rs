@@ -5,8 +5,8 @@ pub(crate) mod picture;
 pub(crate) mod xml;
 
 use crate::action::{Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, Key, NodeIx};
-use crate::cluster::Cluster;
 use crate::model::NodeKind;
 
 /// One action with what it waits for.
@@ -25,7 +25,7 @@ pub(crate) struct Graph {
     pub synapses: Vec<Synapse>,
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Whether an action belongs into the graph.
     pub(crate) fn in_graph(&self, ix: ActIx) -> bool {
         let a = &self.actions[ix];
@@ -35,7 +35,7 @@ impl Cluster<'_> {
         if let Some(rsc) = a.rsc {
             let r = &self.rscs[rsc];
             let watches = matches!(a.task, Task::Monitor | Task::Cancel);
-            if !r.managed && r.children.is_empty() && !watches {
+            if !self.status[rsc].managed && r.children.is_empty() && !watches {
                 return false;
             }
         }
@@ -44,10 +44,12 @@ impl Cluster<'_> {
         }
         let Some(node) = a.node else { return false };
         let n = &self.nodes[node];
-        if n.kind == NodeKind::Guest && !n.remote_reset || a.task == Task::ClearFailcount {
+        if n.kind == NodeKind::Guest && !self.status[node].remote_reset
+            || a.task == Task::ClearFailcount
+        {
             return true;
         }
-        n.online
+        self.status[node].online
     }
 
     /// Whether an edge counts in the graph.
@@ -69,7 +71,7 @@ impl Cluster<'_> {
         }
         if flags & flag::LOAD != 0 {
             let wanted = if t.task == Task::MigrateTo {
-                t.rsc.and_then(|r| self.rscs[r].assigned)
+                t.rsc.and_then(|r| self.placement[r].assigned)
             } else {
                 t.node
             };

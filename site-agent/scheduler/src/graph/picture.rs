@@ -9,8 +9,8 @@ use std::fmt::Write as _;
 use tierce_cib::xml::escaped;
 
 use crate::action::Task;
+use crate::actions::Transition;
 use crate::arena::ActIx;
-use crate::cluster::Cluster;
 
 /// How an action looks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ fn quoted(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"")
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// An action and its node, as the graph names them.
     fn graph_name(&self, ix: ActIx) -> String {
         let a = &self.actions[ix];
@@ -62,7 +62,7 @@ impl Cluster<'_> {
             return Some(Look::Happens);
         }
         let managed =
-            a.rsc.is_none_or(|r| self.rscs[r].managed || !self.rscs[r].children.is_empty());
+            a.rsc.is_none_or(|r| self.status[r].managed || !self.rscs[r].children.is_empty());
         if !a.optional && managed {
             return Some(Look::Blocked);
         }

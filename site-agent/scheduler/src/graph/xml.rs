@@ -6,11 +6,11 @@ use tierce_cib::xml::{escaped, is_name};
 
 use super::Graph;
 use crate::action::{Action, Task};
+use crate::actions::Transition;
 use crate::arena::{ActIx, Key};
-use crate::cluster::Cluster;
 use crate::model::{Kind, NodeKind};
 
-impl<'a> Cluster<'a> {
+impl<'a> Transition<'a> {
     /// The whole graph.
     pub(crate) fn graph_xml(&self, graph: &Graph) -> String {
         let mut out = String::new();
@@ -85,7 +85,7 @@ impl<'a> Cluster<'a> {
         if a.task == Task::ForgetHistory {
             out.push_str(" mode=\"cib\"");
         }
-        if let Some((home, since)) = a.rsc.and_then(|r| self.rscs[r].lock)
+        if let Some((home, since)) = a.rsc.and_then(|r| self.constraints[r].lock)
             && a.task == Task::Stop
             && a.node == Some(home)
         {
@@ -138,7 +138,7 @@ impl<'a> Cluster<'a> {
     fn router(&self, ix: ActIx) -> Option<crate::arena::NodeIx> {
         let connection = self.nodes[self.actions[ix].node?].connection?;
         let c = &self.rscs[connection];
-        c.assigned.or(c.running_on.first().copied())
+        self.placement[connection].assigned.or(c.running_on.first().copied())
     }
 
     fn write_primitive(&self, out: &mut String, a: &Action<'a>) {

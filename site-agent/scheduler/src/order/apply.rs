@@ -2,11 +2,11 @@
 
 use crate::Error;
 use crate::action::{End, Order, Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Kind, Role};
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Makes edges of all orderings and follows them.
     pub(crate) fn apply_orders(&mut self) -> Result<(), Error> {
         let orders = self.expand_for_migration();
@@ -90,7 +90,7 @@ impl Cluster<'_> {
         if !found.is_empty() {
             return found;
         }
-        let role = self.role_of(rsc, true);
+        let role = self.role_of(rsc);
         match task.beginning() {
             Task::Stop if role <= Role::Stopped => return Vec::new(),
             Task::Demote if role < Role::Promoted => return Vec::new(),
@@ -149,7 +149,7 @@ impl Cluster<'_> {
         all: &mut Vec<Order>,
     ) {
         let (flags, origin) = (order.flags, order.origin);
-        let moves = |r: RscIx| self.rscs[r].kind == Kind::Primitive && self.rscs[r].allow_migrate;
+        let moves = |r: RscIx| self.rscs[r].kind == Kind::Primitive && self.status[r].allow_migrate;
         let mut add = |x: (RscIx, Task), y: (RscIx, Task), flags: u32| {
             let (first, then) = (End::Op(x.0, x.1, 0), End::Op(y.0, y.1, 0));
             all.push(Order { first, then, flags, origin });

@@ -4,8 +4,8 @@ use tierce_cib::values::INFINITY;
 
 use super::update::Work;
 use crate::action::{Because, Bond, Task};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Colocation, Kind, Role};
 
 impl Colocation<'_> {
@@ -15,19 +15,19 @@ impl Colocation<'_> {
     }
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// What is held where it is within a collective keeps that from being whole: what must be with
     /// the collective does not begin beside it.
     pub(super) fn block_with_held(&mut self, work: &mut Work) {
         for rsc in self.rscs.keys() {
-            let held = self.rscs[rsc].kind == Kind::Primitive && self.rscs[rsc].blocked;
+            let held = self.rscs[rsc].kind == Kind::Primitive && self.status[rsc].blocked;
             let Some(node) = self.rscs[rsc].running_on.first().copied().filter(|_| held) else {
                 continue;
             };
             let mut above = self.rscs[rsc].parent;
             while let Some(collective) = above {
-                for col in self.rscs[collective].with_this.clone() {
-                    let c = &self.colocations[col];
+                for col in self.constraints[collective].with_this.clone() {
+                    let c = &self.constraints.colocations[col];
                     if c.score >= INFINITY && c.primary_role.is_none() {
                         let (dependent, wanted) = (c.dependent, c.wanted());
                         let by = self.op(rsc, Task::Start, 0, Some(node), true);
@@ -60,8 +60,8 @@ impl Cluster<'_> {
             top = parent;
         }
         for source in [Some(rsc), Some(top).filter(|t| *t != rsc)].into_iter().flatten() {
-            for col in self.rscs[source].with_this.clone() {
-                let c = &self.colocations[col];
+            for col in self.constraints[source].with_this.clone() {
+                let c = &self.constraints.colocations[col];
                 if c.score < INFINITY {
                     continue;
                 }

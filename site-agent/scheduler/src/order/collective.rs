@@ -1,8 +1,8 @@
 //! Flags of collectives: what the members' actions add up to.
 
 use crate::action::Task;
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::Kind;
 
 /// What an ordering sees of an action.
@@ -13,7 +13,7 @@ pub(super) struct Seen {
     pub migratable: bool,
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// The flags of an action; for a collective those of all members, on one node if one is given.
     pub(super) fn seen(&mut self, ix: ActIx, node: Option<NodeIx>) -> Seen {
         let a = &self.actions[ix];

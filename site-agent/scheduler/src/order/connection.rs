@@ -3,8 +3,8 @@
 //! what runs behind it can only be stopped by fencing.
 
 use crate::action::{End, Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{NodeKind, Role};
 
 /// What can be said of a remote node now.
@@ -22,7 +22,7 @@ enum State {
     Failed,
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Orders all that happens behind connections. It may find nodes that have to be fenced.
     pub(crate) fn order_connections(&mut self) {
         for ix in self.actions.keys() {
@@ -39,7 +39,7 @@ impl Cluster<'_> {
             if a.pseudo && a.task != Task::Stop && a.task != Task::Start && a.task != Task::Demote {
                 continue;
             }
-            if a.interval > 0 && (self.rscs[rsc].removed || self.is_cancelled(rsc, ix)) {
+            if a.interval > 0 && (self.status[rsc].removed || self.is_cancelled(rsc, ix)) {
                 // It is not begun again.
                 continue;
             }
@@ -85,17 +85,18 @@ impl Cluster<'_> {
     fn begins_anew(&self, ix: ActIx) -> u32 {
         let action = &self.actions[ix];
         let stays = action.rsc.is_some_and(|r| {
-            let r = &self.rscs[r];
-            !r.managed || r.next_role != Role::Stopped && r.assigned == action.node
+            let next = &self.placement[r];
+            !self.status[r].managed
+                || next.next_role != Role::Stopped && next.assigned == action.node
         });
         if stays { flag::FIRST_IMPLIES_THEN } else { 0 }
     }
 
     fn order_on_guest(&mut self, ix: ActIx, connection: RscIx) {
         let Some(container) = self.rscs[connection].container else { return };
-        let failed = self.rscs[container].failed;
+        let failed = self.status[container].failed;
         if failed && let Some(node) = self.actions[ix].node {
-            self.doom(node, "container failed");
+            self.mark_for_fencing(node, "container failed");
         }
         let recurring = self.actions[ix].interval > 0;
         match self.actions[ix].task {
@@ -124,13 +125,14 @@ impl Cluster<'_> {
                 self.after_start(connection, ix, must);
             }
             Task::Stop if state == State::Failed => {
-                self.doom(node, "resources are active but connection is unrecoverable");
+                self.mark_for_fencing(node, "resources are active but connection is unrecoverable");
             }
             Task::Stop
-                if state == State::Alive || self.rscs[connection].next_role == Role::Stopped =>
+                if state == State::Alive
+                    || self.placement[connection].next_role == Role::Stopped =>
             {
                 // A connection that is only made anew ends nothing behind it.
-                let ends = self.rscs[connection].next_role == Role::Stopped;
+                let ends = self.placement[connection].next_role == Role::Stopped;
                 let flags = if ends { flag::THEN_IMPLIES_FIRST } else { 0 };
                 self.before_stop(ix, connection, flags);
             }
@@ -142,7 +144,7 @@ impl Cluster<'_> {
             _ if recurring => self.after_start(connection, ix, self.begins_anew(ix)),
             task => {
                 if task == Task::Monitor && state == State::Failed {
-                    self.doom(
+                    self.mark_for_fencing(
                         node,
                         "resources are in unknown state and connection is unrecoverable",
                     );
@@ -168,22 +170,27 @@ impl Cluster<'_> {
     fn remote_state(&self, node: NodeIx, connection: RscIx) -> State {
         let c = &self.rscs[connection];
         let member = c.running_on.first().copied();
-        let lost = |n: NodeIx| self.nodes[n].unclean || !self.nodes[n].online;
-        if c.next_role == Role::Stopped || c.assigned.is_none() {
-            if member.is_some_and(|m| self.nodes[m].unclean) {
+        let lost = |n: NodeIx| self.status[n].unclean || !self.status[n].online;
+        if self.placement[connection].next_role == Role::Stopped
+            || self.placement[connection].assigned.is_none()
+        {
+            if member.is_some_and(|m| self.status[m].unclean) {
                 return State::Failed;
             }
-            if !c.failed {
+            if !self.status[connection].failed {
                 return State::Stopped;
             }
-            let reconnects =
-                c.next_role == Role::Stopped && self.nodes[node].was_fenced && c.reconnects;
+            let reconnects = self.placement[connection].next_role == Role::Stopped
+                && self.nodes[node].was_fenced
+                && c.reconnects;
             return if reconnects { State::Unknown } else { State::Failed };
         }
         match member {
             None => State::Unknown,
             Some(member) if lost(member) => State::Resting,
-            Some(_) if c.running_on.len() > 1 && c.partial.is_some() => State::Resting,
+            Some(_) if c.running_on.len() > 1 && self.status[connection].partial.is_some() => {
+                State::Resting
+            }
             Some(_) => State::Alive,
         }
     }

@@ -2,11 +2,11 @@
 
 use super::update::{Changed, Filter, Work};
 use crate::action::{Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
-use crate::model::{Kind, Role};
+use crate::model::Kind;
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Whether an edge between two clones goes by instances.
     pub(super) fn interleaves(&self, first: ActIx, then: ActIx) -> bool {
         let (Some(a), Some(b)) = (self.actions[first].rsc, self.actions[then].rsc) else {
@@ -51,8 +51,8 @@ impl Cluster<'_> {
                 let blocks = bit == flag::UNRUNNABLE_BLOCKS || bit == flag::THEN_IMPLIES_FIRST;
                 if !current
                     && blocks
-                    && !self.rscs[instance].assigned_all.is_empty()
-                        | self.rscs[instance].assigned.is_some()
+                    && !self.placement[instance].assigned_all.is_empty()
+                        | self.placement[instance].assigned.is_some()
                 {
                     self.give_up(instance, work);
                     changed.then = true;
@@ -103,15 +103,7 @@ impl Cluster<'_> {
 
     /// An instance without a partner can not come up.
     fn give_up(&mut self, instance: RscIx, work: &mut Work) {
-        let mut parts = Vec::new();
-        self.primitives(instance, &mut parts);
-        for part in parts {
-            if self.rscs[part].assigned.is_none() {
-                continue;
-            }
-            self.unassign(part);
-            self.rscs[part].provisional = false;
-            self.rscs[part].next_role = Role::Stopped;
+        for part in self.withdraw(instance) {
             for ix in self.rsc_actions[part.0 as usize].clone() {
                 let a = &mut self.actions[ix];
                 match a.task {
@@ -132,8 +124,6 @@ impl Cluster<'_> {
                 }
             }
         }
-        self.rscs[instance].assigned = None;
-        self.rscs[instance].assigned_all.clear();
     }
 
     /// The instance of another clone that is on the same node.
@@ -142,19 +132,19 @@ impl Cluster<'_> {
             if current {
                 return self.running_nodes(rsc).first().copied();
             }
-            self.rscs[rsc].assigned
+            self.placement[rsc].assigned
         };
         let matches = |node: NodeIx| {
             self.instances(clone).into_iter().find(|c| {
-                let role = self.role_of(*c, current);
+                let role = if current { self.role_of(*c) } else { self.view().next_role_of(*c) };
                 place(*c) == Some(node) && role.active()
             })
         };
         if let Some(node) = place(instance) {
             return matches(node);
         }
-        let row = &self.rscs[instance].allowed;
-        self.sorted_nodes(row, None).into_iter().find_map(matches)
+        let row = &self.placement[instance].allowed;
+        self.view().sorted_nodes(row, None).into_iter().find_map(matches)
     }
 }
 

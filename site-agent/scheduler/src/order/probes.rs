@@ -1,11 +1,11 @@
 //! Orderings with probes: what a probe may find is to be known before others act on it.
 
 use crate::action::{End, Order, Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::Kind;
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// A probe may find what a stop would stop: what waits for the stop waits for the probe.
     pub(super) fn order_probes_as_stops(&mut self, orders: &[Order]) {
         let kept = flag::SAME_NODE | flag::LOAD;
@@ -86,7 +86,7 @@ impl Cluster<'_> {
         let mut found = Vec::new();
         for instance in self.rscs[clone].children.iter().filter(|i| Some(**i) != group) {
             let members = &self.rscs[*instance].children;
-            if members.iter().any(|m| self.rscs[*m].assigned.is_some()) {
+            if members.iter().any(|m| self.placement[*m].assigned.is_some()) {
                 found.extend(members.iter().flat_map(|m| self.find_actions(*m, Task::Stop, 0)));
             }
         }
@@ -163,7 +163,7 @@ impl Cluster<'_> {
         }
         // Of an interleaved clone only what is beside the beginning of what it follows waits for
         // it.
-        let place = self.rscs[own].assigned.filter(|_| self.rscs[own].parent.is_none());
+        let place = self.placement[own].assigned.filter(|_| self.rscs[own].parent.is_none());
         found.retain(|stop| {
             let stop = &self.actions[*stop];
             let interleaved = stop.rsc.is_some_and(|r| self.rscs[self.top_of(r)].interleave);

@@ -6,11 +6,11 @@
 
 use crate::Error;
 use crate::action::Task;
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::Role;
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Takes back promotions for which there is no place, and follows what that means for others.
     pub(super) fn take_back_promotions(&mut self) -> Result<(), Error> {
         loop {
@@ -56,7 +56,8 @@ impl Cluster<'_> {
             }
         }
         let free = (self.rscs[clone].promoted_max as usize).saturating_sub(staying);
-        rising.sort_by_key(|(instance, _)| std::cmp::Reverse(self.rscs[*instance].sort_weight));
+        rising
+            .sort_by_key(|(instance, _)| std::cmp::Reverse(self.placement[*instance].sort_weight));
         rising.into_iter().skip(free).flat_map(|(_, promotions)| promotions).collect()
     }
 

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use super::collective::Seen;
 use crate::Error;
 use crate::action::{Because, Bond, Edge, Task, flag};
+use crate::actions::Transition;
 use crate::arena::{ActIx, ColIx, Key, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Kind, Role};
 
 /// Which of the two ends changed.
@@ -67,7 +67,7 @@ impl Work {
     }
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Follows all edges until nothing changes. What does not come to rest would be a mistake in
     /// here, and no plan.
     pub(super) fn follow_orders(&mut self) -> Result<(), Error> {
@@ -188,7 +188,7 @@ impl Cluster<'_> {
         let a = &self.actions[ix];
         let group = a.rsc.filter(|r| self.rscs[*r].kind == Kind::Group);
         let begins = matches!(a.task, Task::Start | Task::Running);
-        a.node.or_else(|| group.filter(|_| begins).and_then(|g| self.rscs[g].assigned))
+        a.node.or_else(|| group.filter(|_| begins).and_then(|g| self.placement[g].assigned))
     }
 
     /// One edge, flag by flag.
@@ -296,8 +296,8 @@ impl Cluster<'_> {
         let both = f.task == Task::Stop && waits && apart;
         let mut changed = Changed::default();
         // What nobody manages holds nothing, and what fencing ends is held only by what is blocked.
-        let blocked = f.rsc.is_some_and(|r| self.rscs[r].blocked);
-        let unmanaged = f.rsc.is_some_and(|r| !self.rscs[r].managed);
+        let blocked = f.rsc.is_some_and(|r| self.status[r].blocked);
+        let unmanaged = f.rsc.is_some_and(|r| !self.status[r].managed);
         let held = t.runnable && (blocked || !t.by_fencing && !unmanaged);
         if firm && both && !f.optional && !f.runnable && !t.optional && held {
             let reason = format!("unrunnable {}", self.name_for_reason(first));
@@ -319,8 +319,8 @@ impl Cluster<'_> {
         let a = &self.actions[stop];
         a.task == Task::Stop
             && a.rsc.is_some_and(|r| {
-                let r = &self.rscs[r];
-                r.failed && !r.managed && !r.blocked && r.kind == Kind::Primitive
+                let s = &self.status[r];
+                s.failed && !s.managed && !s.blocked && self.rscs[r].kind == Kind::Primitive
             })
     }
 
@@ -328,8 +328,8 @@ impl Cluster<'_> {
     /// want of it and hold it as well.
     fn must_be_with(&self, dependent: ActIx, primary: ActIx) -> bool {
         let (dependent, primary) = (self.actions[dependent].rsc, self.actions[primary].rsc);
-        let with = |c: &ColIx| Some(self.colocations[*c].dependent) == dependent;
-        primary.is_some_and(|p| self.rscs[p].with_this.iter().any(with))
+        let with = |c: &ColIx| Some(self.constraints.colocations[*c].dependent) == dependent;
+        primary.is_some_and(|p| self.constraints[p].with_this.iter().any(with))
     }
 
     /// Whether it is an action of a cloned group. What must be with one does not ask whether any
@@ -532,7 +532,7 @@ impl Cluster<'_> {
         }
         let Some(rsc) = self.actions[then].rsc else { return };
         if self.actions[then].optional {
-            let role = self.role_of(rsc, true);
+            let role = self.role_of(rsc);
             let task = self.actions[then].task;
             if role == Role::Stopped && task == Task::Stop {
                 return;
@@ -555,7 +555,7 @@ impl Cluster<'_> {
     fn update_restart(&mut self, stop: ActIx, start: ActIx) {
         let s = &self.actions[start];
         let same = s.rsc.is_some() && s.rsc == self.actions[stop].rsc;
-        let managed = s.rsc.is_some_and(|r| self.rscs[r].managed);
+        let managed = s.rsc.is_some_and(|r| self.status[r].managed);
         let needed = !s.optional;
         let impossible = !s.runnable && managed && same;
         if !needed && !impossible {

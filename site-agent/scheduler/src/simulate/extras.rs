@@ -1,6 +1,6 @@
 //! What is shown only when it is asked for: attributes of nodes, failures, capacity.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
 
 use tierce_cib::values;
@@ -8,7 +8,8 @@ use tierce_cib::xml::Element;
 
 use super::options::Request;
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::facts::Facts;
+use crate::unpack::Cluster;
 use crate::unpack::entry::Entry;
 
 /// The blocks that a request asks for, behind the resources.
@@ -40,7 +41,7 @@ fn attributes(c: &Cluster<'_>, out: &mut String) {
             .map(|(name, value)| (&**name, &**value))
             .filter(|(name, _)| shown(name))
             .collect();
-        if !n.online || named.is_empty() {
+        if !c.status[node].online || named.is_empty() {
             continue;
         }
         // Writing to a String can not fail.
@@ -53,7 +54,7 @@ fn attributes(c: &Cluster<'_>, out: &mut String) {
 
 /// By node what has failed there, under the name and in the order in which the history has it.
 fn fail_counts(c: &Cluster<'_>, out: &mut String) {
-    if !c.nodes.keys().any(|node| c.nodes[node].online) {
+    if !c.nodes.keys().any(|node| c.status[node].online) {
         return;
     }
     out.push_str("\n  * Migration Summary:\n");
@@ -61,7 +62,7 @@ fn fail_counts(c: &Cluster<'_>, out: &mut String) {
         .rscs
         .keys()
         .flat_map(|rsc| c.rscs[rsc].history.iter().map(move |(node, xml)| (*xml, *node, rsc)))
-        .filter(|(_, node, _)| c.nodes[*node].online)
+        .filter(|(_, node, _)| c.status[*node].online)
         .collect();
     histories.sort_by_key(|(xml, ..)| xml.node_id());
     let mut shown_node = None;
@@ -92,7 +93,7 @@ fn failed_actions(c: &Cluster<'_>, out: &mut String) {
     };
     let mut told = BTreeSet::new();
     for (node, _, op) in &c.failed_ops {
-        if !c.nodes[*node].online || !failed(*op) {
+        if !c.status[*node].online || !failed(*op) {
             continue;
         }
         let number = |name| op.attr(name).and_then(values::leading_integer);
@@ -213,14 +214,17 @@ fn date(c: &Cluster<'_>, seconds: i64) -> String {
     format!("{day} {month} {:>2} {hour:02}:{minute:02}:{second:02} {}", f.month_day, f.year)
 }
 
-/// The capacity of each node under a heading: all of it before resources are assigned,
-/// and what is left after.
-pub(super) fn capacity(c: &Cluster<'_>, heading: &str) -> String {
+/// Lists the capacity that `free` gives for each node, under a heading.
+pub(super) fn capacity<'c>(
+    c: &Facts<'_>,
+    heading: &str,
+    free: impl Fn(NodeIx) -> &'c HashMap<&'c str, i64>,
+) -> String {
     let mut out = String::new();
     let mut line = |node: NodeIx| {
         let n = &c.nodes[node];
         let kinds: BTreeMap<&str, i64> =
-            n.utilization.iter().map(|(name, free)| (*name, *free)).collect();
+            free(node).iter().map(|(name, free)| (*name, *free)).collect();
         let _ = write!(out, "{heading}: {} capacity:", n.name);
         for (name, free) in kinds {
             let _ = write!(out, " {name}={free}");

@@ -91,7 +91,9 @@ pub fn run_document(mut doc: Document, request: &Request, clock: Moment) -> Resu
     {
         let cluster = crate::unpack::unpack(&doc, now)?;
         let current = status::render(&cluster, "Current cluster status:", request);
-        let capacity = request.utilization.then(|| extras::capacity(&cluster, "Original"));
+        let capacity = request
+            .utilization
+            .then(|| extras::capacity(&cluster, "Original", |n| &cluster.nodes[n].utilization));
         if request.details {
             // Deciding marks guests online that are only about to be.
             out.before = situation::of(&cluster);
@@ -115,7 +117,8 @@ pub fn run_document(mut doc: Document, request: &Request, clock: Moment) -> Resu
                 out.text.push_str("\nUtilization Information:\n");
             }
             out.text.push_str(&capacity);
-            out.text.push_str(&extras::capacity(&plan.cluster, "Remaining"));
+            let t = &plan.transition;
+            out.text.push_str(&extras::capacity(t, "Remaining", |n| &t.placement[n].free));
         }
         if !request.quiet && (request.run || request.simulate) {
             out.text.push_str(&summary::render(&plan));

@@ -9,9 +9,9 @@ use tierce_cib::xml::{Document, NodeId};
 use super::resources::{disabled, shown_pending, shown_role};
 use crate::Error;
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Health, Kind, NodeKind, Role};
 use crate::plan::make_ready;
+use crate::unpack::Cluster;
 
 /// Nodes and resources of a CIB as they are at a moment.
 pub fn monitor(mut doc: Document, now: Moment) -> Result<Document, Error> {
@@ -69,7 +69,7 @@ fn summary(c: &Cluster<'_>, out: &mut Document, root: NodeId) {
     let numbers = [
         ("number", &*count(&|_| true)),
         ("disabled", &count(&|r| disabled(c, *r))),
-        ("blocked", &count(&|r| c.rscs[*r].blocked)),
+        ("blocked", &count(&|r| c.status[*r].blocked)),
     ];
     put(out, summary, "resources_configured", &numbers);
 }
@@ -89,14 +89,14 @@ fn write_node(c: &Cluster<'_>, node: NodeIx, out: &mut Document, parent: NodeId)
     let attributes = [
         ("name", &*n.name),
         ("id", &*n.id),
-        ("online", word(n.online)),
+        ("online", word(c.status[node].online)),
         ("standby", word(n.standby)),
         ("standby_onfail", word(n.standby_on_fail)),
         ("maintenance", word(n.maintenance)),
         ("pending", word(n.pending)),
-        ("unclean", word(n.unclean)),
+        ("unclean", word(c.status[node].unclean)),
         ("health", health),
-        ("shutdown", word(n.shutdown)),
+        ("shutdown", word(c.status[node].shutdown)),
         ("expected_up", word(n.expected_up)),
         ("is_dc", word(n.is_dc)),
         ("resources_running", &running),
@@ -108,10 +108,10 @@ fn write_node(c: &Cluster<'_>, node: NodeIx, out: &mut Document, parent: NodeId)
 fn write_resource(c: &Cluster<'_>, rsc: RscIx, out: &mut Document, parent: NodeId) {
     let r = &c.rscs[rsc];
     let idle = r.running_on.is_empty() && r.role <= Role::Stopped;
-    let (managed, limited) = (word(r.managed), word(disabled(c, rsc)));
+    let (managed, limited) = (word(c.status[rsc].managed), word(disabled(c, rsc)));
     let of = |name: &'static str, flag: bool| (name, word(flag));
     let within = match r.kind {
-        Kind::Primitive if r.removed && idle => return,
+        Kind::Primitive if c.status[rsc].removed && idle => return,
         Kind::Primitive => return write_primitive(c, rsc, out, parent),
         Kind::Group => {
             let members = r.children.len().to_string();
@@ -132,7 +132,7 @@ fn write_resource(c: &Cluster<'_>, rsc: RscIx, out: &mut Document, parent: NodeI
                 of("maintenance", r.maintenance),
                 ("managed", managed),
                 ("disabled", limited),
-                of("failed", r.failed),
+                of("failed", c.status[rsc].failed),
                 of("failure_ignored", r.failure_ignored),
             ];
             put(out, parent, "clone", &attributes)
@@ -145,7 +145,7 @@ fn write_resource(c: &Cluster<'_>, rsc: RscIx, out: &mut Document, parent: NodeI
                 of("unique", c.wished_per_host(rsc) > 1),
                 of("maintenance", r.maintenance),
                 ("managed", managed),
-                of("failed", r.failed),
+                of("failed", c.status[rsc].failed),
             ];
             let bundle = put(out, parent, "bundle", &attributes);
             for (number, replica) in r.replicas.iter().enumerate() {
@@ -173,7 +173,7 @@ fn write_primitive(c: &Cluster<'_>, rsc: RscIx, out: &mut Document, parent: Node
     };
     // What is lost with its node may still run there; on a node that is known to be down nothing
     // does.
-    let runs = |n: &NodeIx| c.nodes[*n].online || c.nodes[*n].unclean || !r.managed;
+    let runs = |n: &NodeIx| c.status[*n].online || c.status[*n].unclean || !c.status[rsc].managed;
     let active = r.running_on.iter().any(runs);
     let places = r.running_on.len().to_string();
     let mut attributes = vec![
@@ -181,11 +181,11 @@ fn write_primitive(c: &Cluster<'_>, rsc: RscIx, out: &mut Document, parent: Node
         ("resource_agent", &*agent),
         ("role", role),
         ("active", word(active)),
-        ("orphaned", word(r.removed)),
-        ("blocked", word(r.blocked)),
+        ("orphaned", word(c.status[rsc].removed)),
+        ("blocked", word(c.status[rsc].blocked)),
         ("maintenance", word(r.maintenance)),
-        ("managed", word(r.managed)),
-        ("failed", word(r.failed)),
+        ("managed", word(c.status[rsc].managed)),
+        ("failed", word(c.status[rsc].failed)),
         ("failure_ignored", word(r.failure_ignored)),
         ("nodes_running_on", &*places),
     ];
@@ -198,14 +198,14 @@ fn write_primitive(c: &Cluster<'_>, rsc: RscIx, out: &mut Document, parent: Node
     let element = put(out, parent, "resource", &attributes);
     for node in &r.running_on {
         let n = &c.nodes[*node];
-        let cached = word(n.online);
+        let cached = word(c.status[*node].online);
         put(out, element, "node", &[("name", &*n.name), ("id", &*n.id), ("cached", cached)]);
     }
 }
 
 fn attributes(c: &Cluster<'_>, out: &mut Document, root: NodeId) {
     let all = out.create(root, "node_attributes");
-    for node in c.nodes.keys().map(|n| &c.nodes[n]).filter(|n| n.online) {
+    for node in c.nodes.keys().filter(|n| c.status[*n].online).map(|n| &c.nodes[n]) {
         let at = put(out, all, "node", &[("name", &*node.name)]);
         let mut known: Vec<(&str, &str)> =
             node.attributes.iter().map(|(name, value)| (*name, &**value)).collect();
@@ -221,7 +221,7 @@ fn attributes(c: &Cluster<'_>, out: &mut Document, root: NodeId) {
 /// By node what it has tried, with the failures that count.
 fn histories(c: &Cluster<'_>, out: &mut Document, root: NodeId) {
     let all = out.create(root, "node_history");
-    for node in c.nodes.keys().filter(|n| c.nodes[*n].online) {
+    for node in c.nodes.keys().filter(|n| c.status[*n].online) {
         let at = put(out, all, "node", &[("name", &*c.nodes[node].name)]);
         for rsc in c.rscs.keys() {
             let r = &c.rscs[rsc];
@@ -231,7 +231,7 @@ fn histories(c: &Cluster<'_>, out: &mut Document, root: NodeId) {
                 let threshold = r.migration_threshold.to_string();
                 let mut attributes = vec![
                     ("id", id),
-                    ("orphan", word(r.removed)),
+                    ("orphan", word(c.status[rsc].removed)),
                     ("migration-threshold", &threshold),
                 ];
                 let count = c.raw_fail_count(rsc, node).to_string();

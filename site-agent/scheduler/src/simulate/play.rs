@@ -9,8 +9,8 @@ use tierce_cib::xml::Document;
 
 use super::options::Request;
 use crate::action::Task;
+use crate::actions::Transition;
 use crate::arena::{ActIx, Key};
-use crate::cluster::Cluster;
 use crate::history::{Change, write};
 use crate::plan::Plan;
 
@@ -27,7 +27,7 @@ pub(crate) struct Played {
 /// Plays the graph of a plan.
 pub(crate) fn play(plan: &Plan<'_>, request: &Request) -> Played {
     let mut played = Played::default();
-    let n = plan.cluster.actions.len();
+    let n = plan.transition.actions.len();
     let mut done = vec![false; n];
     let mut fired = vec![false; plan.graph.synapses.len()];
     let mut stopped = false;
@@ -44,7 +44,7 @@ pub(crate) fn play(plan: &Plan<'_>, request: &Request) -> Played {
         for i in wave {
             fired[i] = true;
             let action = plan.graph.synapses[i].action;
-            if carry_out(&plan.cluster, action, request, &mut played) {
+            if carry_out(&plan.transition, action, request, &mut played) {
                 done[action.position()] = true;
             } else {
                 played.failed = true;
@@ -56,7 +56,7 @@ pub(crate) fn play(plan: &Plan<'_>, request: &Request) -> Played {
 }
 
 /// Carries one action out. Whether it succeeded.
-fn carry_out(c: &Cluster<'_>, ix: ActIx, request: &Request, played: &mut Played) -> bool {
+fn carry_out(c: &Transition<'_>, ix: ActIx, request: &Request, played: &mut Played) -> bool {
     let a = &c.actions[ix];
     let node = c.node_name(a.node).to_owned();
     if a.pseudo {
@@ -127,7 +127,12 @@ fn carry_out(c: &Cluster<'_>, ix: ActIx, request: &Request, played: &mut Played)
     }
 }
 
-fn carry_out_operation(c: &Cluster<'_>, ix: ActIx, request: &Request, played: &mut Played) -> bool {
+fn carry_out_operation(
+    c: &Transition<'_>,
+    ix: ActIx,
+    request: &Request,
+    played: &mut Played,
+) -> bool {
     let a = &c.actions[ix];
     let Some(rsc) = a.rsc else { return true };
     let r = &c.rscs[rsc];

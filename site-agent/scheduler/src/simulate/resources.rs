@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 use tierce_cib::values;
 
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Kind, Role};
+use crate::unpack::Cluster;
 use crate::unpack::nodes::natural;
 
 /// Whether `target-role` keeps a resource from its full role.
@@ -30,7 +30,7 @@ fn out_of_sight(c: &Cluster<'_>, collective: RscIx) -> bool {
     let mut places =
         parts.iter().flat_map(|p| c.rscs[*p].running_on.iter().map(move |n| (*p, *n))).peekable();
     places.peek().is_some()
-        && places.all(|(p, n)| !c.rscs[p].managed && !c.rscs[p].blocked && !c.nodes[n].online)
+        && places.all(|(p, n)| !c.status[p].managed && !c.status[p].blocked && !c.status[n].online)
 }
 
 /// Whether any of it runs somewhere for certain, or may. What a node ran that is away and needs no
@@ -40,7 +40,9 @@ fn counts_as_active(c: &Cluster<'_>, instance: RscIx) -> bool {
     c.primitives(instance, &mut parts);
     parts.iter().any(|p| {
         let r = &c.rscs[*p];
-        r.running_on.iter().any(|n| c.nodes[*n].online || c.nodes[*n].unclean || !r.managed)
+        r.running_on
+            .iter()
+            .any(|n| c.status[*n].online || c.status[*n].unclean || !c.status[*p].managed)
     })
 }
 
@@ -52,8 +54,8 @@ pub(crate) fn render(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String
     }
     match r.kind {
         Kind::Primitive => {
-            let gone = r.removed && r.running_on.is_empty() && r.role <= Role::Stopped;
-            if gone || crate::implied::is_implied(r.xml) && !r.removed {
+            let gone = c.status[rsc].removed && r.running_on.is_empty() && r.role <= Role::Stopped;
+            if gone || crate::implied::is_implied(r.xml) && !c.status[rsc].removed {
                 return;
             }
             line(c, rsc, depth, out);
@@ -61,7 +63,7 @@ pub(crate) fn render(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String
         Kind::Group => {
             let words = flags(&[
                 (disabled(c, rsc), "disabled"),
-                (!r.managed && !r.maintenance, "unmanaged"),
+                (!c.status[rsc].managed && !r.maintenance, "unmanaged"),
                 (r.maintenance, "maintenance"),
             ]);
             let _ = writeln!(out, "{}* Resource Group: {}{words}:", indent(depth), r.id);
@@ -107,7 +109,7 @@ fn line(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
     let r = &c.rscs[rsc];
     let name = if c.anonymous(rsc) { r.base } else { r.id.as_str() };
     let place = match r.running_on.as_slice() {
-        [] => r.lock.map(|(n, _)| n),
+        [] => r.recorded_lock.map(|(n, _)| n),
         [one] => Some(*one),
         _ => None,
     };
@@ -126,12 +128,12 @@ fn line_at(
     let r = &c.rscs[rsc];
     let _ = write!(out, "{}* {name}\t({}):\t ", indent(depth), agent(c, rsc));
     let mut words = String::new();
-    if r.removed {
+    if c.status[rsc].removed {
         words.push_str("ORPHANED ");
     }
-    if r.failed && r.role > Role::Unpromoted {
+    if c.status[rsc].failed && r.role > Role::Unpromoted {
         let _ = write!(words, "FAILED {}", shown_role(c, rsc));
-    } else if r.failed {
+    } else if c.status[rsc].failed {
         words.push_str("FAILED");
     } else if let Some(pending) = shown_pending(c, rsc) {
         if pending == "Monitoring" {
@@ -151,18 +153,18 @@ fn line_at(
         let _ = write!(words, " {}", c.nodes[node].name);
     }
     out.push_str(&words);
-    let unclean = place.is_some_and(|n| !c.nodes[n].online && c.nodes[n].unclean);
-    let monitoring = shown_pending(c, rsc) == Some("Monitoring") && !r.failed;
+    let unclean = place.is_some_and(|n| !c.status[n].online && c.status[n].unclean);
+    let monitoring = shown_pending(c, rsc) == Some("Monitoring") && !c.status[rsc].failed;
     let limited = disabled(c, rsc);
     let list = flags(&[
         (unclean, "UNCLEAN"),
         (monitoring, "Monitoring"),
-        (r.lock.is_some() && r.running_on.is_empty(), "LOCKED"),
+        (r.recorded_lock.is_some() && r.running_on.is_empty(), "LOCKED"),
         (limited, "disabled"),
-        (r.blocked, "blocked"),
-        (!r.managed && !r.blocked && !r.maintenance, "unmanaged"),
-        (r.maintenance && !r.blocked, "maintenance"),
-        (r.failure_ignored && !r.failed, "failure ignored"),
+        (c.status[rsc].blocked, "blocked"),
+        (!c.status[rsc].managed && !c.status[rsc].blocked && !r.maintenance, "unmanaged"),
+        (r.maintenance && !c.status[rsc].blocked, "maintenance"),
+        (r.failure_ignored && !c.status[rsc].failed, "failure ignored"),
     ]);
     out.push_str(&list);
     if r.running_on.len() > 1 {
@@ -207,14 +209,14 @@ fn plain(c: &Cluster<'_>, rsc: RscIx) -> bool {
                 || r.children.iter().all(|m| !c.rscs[*m].role.active()));
     }
     let pending = shown_pending(c, rsc).is_some();
-    let away = r.running_on.iter().any(|n| !c.nodes[*n].online);
-    !r.failed && !r.removed && !pending && !away && r.running_on.len() <= 1
+    let away = r.running_on.iter().any(|n| !c.status[*n].online);
+    !c.status[rsc].failed && !c.status[rsc].removed && !pending && !away && r.running_on.len() <= 1
 }
 
 fn blocked_or_unmanaged(c: &Cluster<'_>, rsc: RscIx) -> bool {
     let r = &c.rscs[rsc];
     if r.kind == Kind::Primitive {
-        return r.blocked || !r.managed;
+        return c.status[rsc].blocked || !c.status[rsc].managed;
     }
     r.children.iter().any(|m| blocked_or_unmanaged(c, *m))
 }
@@ -226,13 +228,13 @@ fn clone(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
         (r.promotable, "promotable"),
         (r.unique, "unique"),
         (disabled(c, rsc), "disabled"),
-        (!r.managed && !r.maintenance, "unmanaged"),
+        (!c.status[rsc].managed && !r.maintenance, "unmanaged"),
         (r.maintenance, "maintenance"),
     ]);
     let _ = writeln!(out, "{}* Clone Set: {} [{inner}]{words}:", indent(depth), r.id);
     let (mut promoted, mut started): (Vec<NodeIx>, Vec<NodeIx>) = (Vec::new(), Vec::new());
     for instance in &r.children {
-        let i = &c.rscs[*instance];
+        let i = &c.status[*instance];
         let nodes = c.running_nodes(*instance);
         let active = counts_as_active(c, *instance);
         let failed = nodes.is_empty() && part_failed(c, *instance);
@@ -243,7 +245,7 @@ fn clone(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
         if full || (active && blocked_or_unmanaged(c, *instance)) {
             render_instance(c, *instance, depth + 1, out);
         } else if let Some(node) = nodes.first().filter(|_| active) {
-            if c.role_of(*instance, true) == Role::Promoted {
+            if c.role_of(*instance) == Role::Promoted {
                 promoted.push(*node);
             } else {
                 started.push(*node);
@@ -268,10 +270,9 @@ fn clone(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
         certain(c, rsc, &mut running);
         // Where nothing may run unless it is said so, a node counts once it was heard of it: that
         // the clone can not be there, if that is said of any node, else anything.
-        let bars = |n: NodeIx| {
-            r.locations.iter().any(|l| c.locations[*l].nodes.iter().any(|(at, _)| *at == n))
-        };
-        let told = |n: NodeIx| if r.locations.is_empty() { heard(c, rsc, n) } else { bars(n) };
+        let scores: Vec<_> = c.history_scores.iter().filter(|(of, _)| *of == rsc).collect();
+        let bars = |n: NodeIx| scores.iter().any(|(_, l)| l.nodes.iter().any(|(at, _)| *at == n));
+        let told = |n: NodeIx| if scores.is_empty() { heard(c, rsc, n) } else { bars(n) };
         let counts = |n: NodeIx| c.options.symmetric || told(n);
         let stopped: Vec<NodeIx> = c
             .nodes
@@ -295,8 +296,8 @@ fn clone(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
 /// Nodes where a clone runs; of what nobody manages nothing is certain on a node that is away.
 fn certain(c: &Cluster<'_>, rsc: RscIx, nodes: &mut Vec<NodeIx>) {
     let r = &c.rscs[rsc];
-    let told = r.managed || r.blocked;
-    let there = |n: &NodeIx| c.nodes[*n].online || c.nodes[*n].member;
+    let told = c.status[rsc].managed || c.status[rsc].blocked;
+    let there = |n: &NodeIx| c.status[*n].online || c.nodes[*n].member;
     nodes.extend(r.running_on.iter().filter(|n| told || there(n)));
     for child in &r.children {
         certain(c, *child, nodes);
@@ -312,7 +313,7 @@ fn heard(c: &Cluster<'_>, rsc: RscIx, node: NodeIx) -> bool {
 fn part_failed(c: &Cluster<'_>, rsc: RscIx) -> bool {
     let r = &c.rscs[rsc];
     if r.kind == Kind::Primitive {
-        return r.failed;
+        return c.status[rsc].failed;
     }
     r.children.iter().any(|m| part_failed(c, *m))
 }

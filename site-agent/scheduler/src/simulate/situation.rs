@@ -1,7 +1,7 @@
 //! What is where, as data.
 
-use crate::cluster::Cluster;
 use crate::model::Kind;
+use crate::unpack::Cluster;
 
 /// Nodes and resources as they are.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -33,7 +33,9 @@ pub(super) fn of(c: &Cluster<'_>) -> Situation {
     for rsc in c.rscs.keys() {
         let r = &c.rscs[rsc];
         let idle = r.running_on.is_empty();
-        if r.kind != Kind::Primitive || idle && (r.removed || r.instance.is_some_and(|n| n > 0)) {
+        if r.kind != Kind::Primitive
+            || idle && (c.status[rsc].removed || r.instance.is_some_and(|n| n > 0))
+        {
             continue;
         }
         found.resources.push(Located {

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use super::options::Request;
 use super::{extras, resources};
 use crate::arena::NodeIx;
-use crate::cluster::Cluster;
 use crate::model::{Health, Kind, NodeKind};
+use crate::unpack::Cluster;
 
 /// The whole block under a heading.
 pub(crate) fn render(c: &Cluster<'_>, title: &str, request: &Request) -> String {
@@ -39,7 +39,7 @@ fn counts(c: &Cluster<'_>) -> (usize, usize, usize) {
         if resources::disabled(c, rsc) {
             disabled += 1;
         }
-        if r.blocked {
+        if c.status[rsc].blocked {
             blocked += 1;
         }
     }
@@ -89,8 +89,8 @@ fn nodes(c: &Cluster<'_>, out: &mut String) {
 pub(super) fn state(c: &Cluster<'_>, node: NodeIx) -> String {
     let n = &c.nodes[node];
     let active = !n.running.is_empty();
-    let base = if n.unclean {
-        if n.online {
+    let base = if c.status[node].unclean {
+        if c.status[node].online {
             "UNCLEAN (online)"
         } else if n.pending {
             "UNCLEAN (pending)"
@@ -99,17 +99,17 @@ pub(super) fn state(c: &Cluster<'_>, node: NodeIx) -> String {
         }
     } else if n.pending {
         "pending"
-    } else if n.standby_on_fail && n.online {
+    } else if n.standby_on_fail && c.status[node].online {
         "standby (on-fail)"
     } else if n.standby {
-        match (n.online, active) {
+        match (c.status[node].online, active) {
             (true, true) => "standby (with active resources)",
             (true, false) => "standby",
             (false, _) => "OFFLINE (standby)",
         }
     } else if n.maintenance {
-        if n.online { "maintenance" } else { "OFFLINE (maintenance)" }
-    } else if n.online {
+        if c.status[node].online { "maintenance" } else { "OFFLINE (maintenance)" }
+    } else if c.status[node].online {
         "online"
     } else {
         "OFFLINE"

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use tierce_cib::values;
 
 use crate::action::{NOWHERE, Task};
+use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Kind, Role};
 use crate::plan::Plan;
 
@@ -29,7 +29,7 @@ type Row = Change;
 
 /// Nodes that are fenced.
 fn fences(plan: &Plan<'_>) -> Vec<Change> {
-    let c = &plan.cluster;
+    let c = &plan.transition;
     let mut found = Vec::new();
     let fences = c.nodes.keys().map(|n| c.fence_actions.get(n.0 as usize).copied().flatten());
     let unfences = c.nodes.keys().map(|n| c.unfence_actions.get(&n).copied());
@@ -52,8 +52,8 @@ fn fences(plan: &Plan<'_>) -> Vec<Change> {
 /// What happens to resources.
 fn moves(plan: &Plan<'_>) -> Vec<(RscIx, Change)> {
     let mut rows = Vec::new();
-    for rsc in &plan.cluster.top {
-        collect(&plan.cluster, *rsc, &mut rows);
+    for rsc in &plan.transition.placement.order {
+        collect(&plan.transition, *rsc, &mut rows);
     }
     rows
 }
@@ -64,7 +64,7 @@ pub(crate) fn changes(plan: &Plan<'_>) -> Vec<Change> {
     let mut all = fences(plan);
     for (rsc, mut row) in moves(plan) {
         if row.why.contains(NOWHERE)
-            && let Some(ticket) = plan.cluster.lacks_ticket(rsc)
+            && let Some(ticket) = plan.transition.lacks_ticket(rsc)
         {
             row.why = row.why.replace(NOWHERE, &ticket.to_string());
         }
@@ -97,7 +97,7 @@ pub(crate) fn render(plan: &Plan<'_>) -> String {
     out
 }
 
-fn collect(c: &Cluster<'_>, rsc: RscIx, rows: &mut Vec<(RscIx, Row)>) {
+fn collect(c: &Transition<'_>, rsc: RscIx, rows: &mut Vec<(RscIx, Row)>) {
     let r = &c.rscs[rsc];
     if r.kind == Kind::Primitive {
         if let Some(row) = row(c, rsc) {
@@ -118,11 +118,11 @@ fn collect(c: &Cluster<'_>, rsc: RscIx, rows: &mut Vec<(RscIx, Row)>) {
     }
 }
 
-fn wanted(c: &Cluster<'_>, rsc: RscIx, task: Task) -> Option<ActIx> {
+fn wanted(c: &Transition<'_>, rsc: RscIx, task: Task) -> Option<ActIx> {
     c.find_actions(rsc, task, 0).into_iter().find(|a| !c.actions[*a].optional)
 }
 
-fn reason_of(c: &Cluster<'_>, ix: Option<ActIx>) -> String {
+fn reason_of(c: &Transition<'_>, ix: Option<ActIx>) -> String {
     let Some(ix) = ix else { return String::new() };
     let a = &c.actions[ix];
     let blocked = !a.runnable;
@@ -134,14 +134,14 @@ fn reason_of(c: &Cluster<'_>, ix: Option<ActIx>) -> String {
     }
 }
 
-fn row(c: &Cluster<'_>, rsc: RscIx) -> Option<Row> {
+fn row(c: &Transition<'_>, rsc: RscIx) -> Option<Row> {
     let r = &c.rscs[rsc];
-    if !r.managed && r.next_role == r.role {
+    if !c.status[rsc].managed && c.placement[rsc].next_role == r.role {
         return None;
     }
     let name = |n: Option<NodeIx>| n.map_or(String::new(), |n| c.nodes[n].name.to_string());
-    let current = c.current_node(rsc);
-    let next = r.assigned.filter(|_| r.next_role.active());
+    let current = c.view().current_node(rsc);
+    let next = c.placement[rsc].assigned.filter(|_| c.placement[rsc].next_role.active());
     let (start, stop) = (wanted(c, rsc, Task::Start), wanted(c, rsc, Task::Stop));
     let (promote, demote) = (wanted(c, rsc, Task::Promote), wanted(c, rsc, Task::Demote));
     let migrate = wanted(c, rsc, Task::MigrateFrom).filter(|m| c.actions[*m].runnable);
@@ -159,7 +159,7 @@ fn row(c: &Cluster<'_>, rsc: RscIx) -> Option<Row> {
     let make = |verb: &str, from: String, to: String, why: String| {
         Some(Row { verb: verb.to_owned(), what: r.id.clone(), from, to, why })
     };
-    let (now, then) = (r.role, r.next_role);
+    let (now, then) = (r.role, c.placement[rsc].next_role);
     let stop_reason =
         c.find_actions(rsc, Task::Stop, 0).into_iter().find(|a| !c.actions[*a].optional);
     if !now.active() && then.active() && next.is_some() {
@@ -175,7 +175,7 @@ fn row(c: &Cluster<'_>, rsc: RscIx) -> Option<Row> {
         return make("Start", String::new(), name(next), reason_of(c, start));
     }
     if now.active() && next.is_none() {
-        if stop.is_none() && r.managed {
+        if stop.is_none() && c.status[rsc].managed {
             return None;
         }
         let stop_ix = stop?;
@@ -199,7 +199,7 @@ fn row(c: &Cluster<'_>, rsc: RscIx) -> Option<Row> {
         }
         let verb = if migrate.is_some() {
             "Migrate"
-        } else if r.failed {
+        } else if c.status[rsc].failed {
             "Recover"
         } else {
             "Move"
@@ -237,15 +237,15 @@ fn row(c: &Cluster<'_>, rsc: RscIx) -> Option<Row> {
             }
             return make("Stop", String::new(), format!("{}{}", role(now), name(current)), tail);
         }
-        let verb = if r.failed { "Recover" } else { "Restart" };
+        let verb = if c.status[rsc].failed { "Recover" } else { "Restart" };
         let place = if now == then || !c.promotable(rsc) {
             (String::new(), format!("{}{}", role(then), name(next)))
         } else {
             (format!("{}-> ", role(now)), format!("{}{}", role(then), name(next)))
         };
-        let tail = if r.failed {
+        let tail = if c.status[rsc].failed {
             String::new()
-        } else if let Some(why) = r.restart {
+        } else if let Some(why) = c.changes[rsc].restart {
             if why.is_empty() { String::new() } else { format!("due to {why}") }
         } else {
             reason_of(c, start.or(Some(ix)))
@@ -279,13 +279,13 @@ fn row(c: &Cluster<'_>, rsc: RscIx) -> Option<Row> {
     None
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// Scores by resource and node.
     pub(crate) fn scores(&self) -> String {
         let mut out = String::new();
         for rsc in self.rscs.keys() {
             let r = &self.rscs[rsc];
-            if r.removed {
+            if self.status[rsc].removed {
                 continue;
             }
             let stage = match r.kind {
@@ -294,7 +294,7 @@ impl Cluster<'_> {
                 _ => "pcmk__clone_assign",
             };
             for node in self.nodes.keys() {
-                let place = r.allowed[node.0 as usize];
+                let place = self.placement[rsc].allowed[node.0 as usize];
                 if place.listed {
                     let score = values::show_score(place.score);
                     let _ = writeln!(
@@ -310,8 +310,10 @@ impl Cluster<'_> {
             if r.kind == Kind::Clone && r.promotable {
                 for instance in &r.children {
                     let i = &self.rscs[*instance];
-                    let at = i.assigned.map_or("none", |n| self.nodes[n].name.as_ref());
-                    let score = values::show_score(i.sort_weight);
+                    let at = self.placement[*instance]
+                        .assigned
+                        .map_or("none", |n| self.nodes[n].name.as_ref());
+                    let score = values::show_score(self.placement[*instance].sort_weight);
                     let _ = writeln!(out, "{} promotion score on {at}: {score}", i.id);
                 }
             }

@@ -5,14 +5,14 @@ use tierce_cib::values::INFINITY;
 
 use super::history::Replay;
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Kind, MultipleActive, NodeKind, OnFail, Role};
+use crate::unpack::Cluster;
 
 impl<'a> Cluster<'a> {
     /// What follows once all of a history was replayed.
     pub(super) fn settle(&mut self, rsc: RscIx, node: NodeIx, replay: &Replay<'a>) {
         let mut on_fail = replay.on_fail;
-        let lost = self.nodes[node].unclean;
+        let lost = self.status[node].unclean;
         if self.rscs[rsc].role == Role::Unknown {
             self.rscs[rsc].role = Role::Stopped;
         } else {
@@ -20,14 +20,18 @@ impl<'a> Cluster<'a> {
         }
         let n = &self.nodes[node];
         let r = &self.rscs[rsc];
-        if r.role.active() && !n.online && !n.maintenance && r.managed {
+        if r.role.active()
+            && !self.status[node].online
+            && !n.maintenance
+            && self.status[rsc].managed
+        {
             let should_fence = match n.kind {
                 NodeKind::Guest => {
-                    self.rscs[rsc].failed = true;
+                    self.status[rsc].failed = true;
                     true
                 }
                 NodeKind::Remote if self.fencing() => {
-                    if n.connection.is_some_and(|c| !self.rscs[c].failed) {
+                    if n.connection.is_some_and(|c| !self.status[c].failed) {
                         self.nodes[node].unseen = true;
                     }
                     true
@@ -36,40 +40,43 @@ impl<'a> Cluster<'a> {
             };
             if should_fence {
                 let reason = format!("{} is thought to be active there", self.rscs[rsc].id);
-                self.doom(node, &reason);
+                self.mark_for_fencing(node, &reason);
             }
         }
-        if replay.stop_hopeless && !self.nodes[node].is_remote() && !self.can_fence(node) {
+        if replay.stop_hopeless
+            && !self.nodes[node].is_remote()
+            && !self.status.can_fence(self, node)
+        {
             // Nothing can be done about it. Of a node that was lost before it says nothing more.
-            let r = &mut self.rscs[rsc];
+            let r = &mut self.status[rsc];
             (r.managed, r.blocked) = (false, true);
             on_fail = if lost { OnFail::Ignore } else { on_fail.max(OnFail::Block) };
-        } else if self.nodes[node].unclean {
+        } else if self.status[node].unclean {
             on_fail = OnFail::Ignore;
         }
         let name = self.rscs[rsc].id.clone();
         match on_fail {
             OnFail::Ignore => {}
             OnFail::Demote => {
-                self.rscs[rsc].failed = true;
+                self.status[rsc].failed = true;
                 self.rscs[rsc].demote_only = true;
             }
-            OnFail::Fence => self.doom(node, &format!("{name} failed there")),
+            OnFail::Fence => self.mark_for_fencing(node, &format!("{name} failed there")),
             OnFail::Standby => {
                 self.nodes[node].standby = true;
                 self.nodes[node].standby_on_fail = true;
             }
             OnFail::Block => {
-                self.rscs[rsc].managed = false;
-                self.rscs[rsc].blocked = true;
+                self.status[rsc].managed = false;
+                self.status[rsc].blocked = true;
             }
             OnFail::Ban => self.ban(rsc, node, "__action_migration_auto__"),
             OnFail::Stop => {
-                self.rscs[rsc].next_role = Role::Stopped;
+                self.rscs[rsc].requested_role = Role::Stopped;
             }
             OnFail::Restart => {
                 if self.rscs[rsc].role.active() {
-                    self.rscs[rsc].failed = true;
+                    self.status[rsc].failed = true;
                 }
             }
             OnFail::RestartContainer => self.restart_container_of(rsc, node),
@@ -79,9 +86,9 @@ impl<'a> Cluster<'a> {
         if self.rscs[rsc].role.active() {
             self.add_running(rsc, node);
             if on_fail != OnFail::Ignore {
-                self.rscs[rsc].failed = true;
+                self.status[rsc].failed = true;
             }
-        } else if let Some(partial) = self.rscs[rsc].partial
+        } else if let Some(partial) = self.status[rsc].partial
             && partial.source == node
             && self.rscs[rsc].running_on.contains(&partial.target)
         {
@@ -92,23 +99,23 @@ impl<'a> Cluster<'a> {
     /// A connection that failed says nothing of the node behind it. If nothing else does, the node
     /// is fenced, even if the connection is tried anew.
     fn fence_behind_failed_connection(&mut self, rsc: RscIx) {
-        let Some(node) = self.rscs[rsc].remote_node.filter(|_| self.rscs[rsc].failed) else {
+        let Some(node) = self.rscs[rsc].remote_node.filter(|_| self.status[rsc].failed) else {
             return;
         };
         let n = &self.nodes[node];
         let never_seen = n.unseen && self.options.startup_fencing && self.fencing();
-        if n.kind == NodeKind::Remote && (n.unclean || never_seen) {
+        if n.kind == NodeKind::Remote && (self.status[node].unclean || never_seen) {
             self.nodes[node].unseen = false;
-            self.doom(node, "its connection failed, and nothing else is known of it");
+            self.mark_for_fencing(node, "its connection failed, and nothing else is known of it");
         }
     }
 
     /// A remote connection that failed: the node behind it must be fenced, if it can be.
     fn reset_remote(&mut self, rsc: RscIx) {
-        self.rscs[rsc].failed = true;
+        self.status[rsc].failed = true;
         if self.rscs[rsc].reconnects {
             // Not before its time has passed, and the failure with it.
-            self.rscs[rsc].next_role = Role::Stopped;
+            self.rscs[rsc].requested_role = Role::Stopped;
         }
         if !self.fencing() {
             return;
@@ -121,7 +128,7 @@ impl<'a> Cluster<'a> {
             return;
         }
         let reason = "remote connection is unrecoverable";
-        self.doom(node, reason);
+        self.mark_for_fencing(node, reason);
     }
 
     /// Notes that a resource is active on a node, and what follows if it is active on several.
@@ -132,10 +139,10 @@ impl<'a> Cluster<'a> {
         self.rscs[rsc].running_on.push(node);
         self.nodes[node].running.push(rsc);
         if self.nodes[node].maintenance {
-            self.rscs[rsc].managed = false;
+            self.status[rsc].managed = false;
             self.rscs[rsc].maintenance = true;
         }
-        if !self.rscs[rsc].managed {
+        if !self.status[rsc].managed {
             self.locate(rsc, node, INFINITY, "not_managed_default");
             return;
         }
@@ -151,8 +158,8 @@ impl<'a> Cluster<'a> {
                         block.clone_from(&self.rscs[p].children);
                     }
                     for r in block {
-                        self.rscs[r].managed = false;
-                        self.rscs[r].blocked = true;
+                        self.status[r].managed = false;
+                        self.status[r].blocked = true;
                     }
                 }
                 MultipleActive::StopStart | MultipleActive::StopUnexpected => {}

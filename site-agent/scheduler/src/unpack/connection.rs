@@ -7,10 +7,10 @@
 use tierce_cib::xml::Element;
 
 use crate::Error;
-use crate::action::Task;
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::facts::Stray;
 use crate::model::{NodeKind, Role};
+use crate::unpack::Cluster;
 
 impl<'a> Cluster<'a> {
     /// Reads the histories of all nodes.
@@ -25,7 +25,7 @@ impl<'a> Cluster<'a> {
                 self.rest_with_connection(node);
                 self.judge_remote(node);
                 judged.push(node);
-                self.nodes[node].shutdown |= self.asked_to_shut_down(node);
+                self.status[node].shutdown |= self.asked_to_shut_down(node);
             }
             self.unpack_histories(node, xml)?;
         }
@@ -46,10 +46,10 @@ impl<'a> Cluster<'a> {
             if !n.is_remote() {
                 continue;
             }
-            if n.shutdown
+            if self.status[node].shutdown
                 && let Some(connection) = n.connection
             {
-                self.rscs[connection].next_role = Role::Stopped;
+                self.rscs[connection].requested_role = Role::Stopped;
             }
             if !judged.contains(&node) {
                 self.judge_remote(node);
@@ -62,7 +62,7 @@ impl<'a> Cluster<'a> {
     /// something be done there and fail.
     fn rest_with_connection(&mut self, node: NodeIx) {
         let connection = self.nodes[node].connection;
-        self.nodes[node].maintenance |= connection.is_some_and(|c| !self.rscs[c].managed);
+        self.nodes[node].maintenance |= connection.is_some_and(|c| !self.status[c].managed);
     }
 
     /// Whether it is known by now what a node's history is worth.
@@ -70,7 +70,9 @@ impl<'a> Cluster<'a> {
         let n = &self.nodes[node];
         let connected = n.connection.is_some_and(|c| self.rscs[c].role == Role::Started);
         match n.kind {
-            NodeKind::Member => n.online || self.fencing() || self.options.shutdown_lock,
+            NodeKind::Member => {
+                self.status[node].online || self.fencing() || self.options.shutdown_lock
+            }
             NodeKind::Remote => connected || self.options.shutdown_lock && n.connection.is_some(),
             NodeKind::Guest => {
                 let container = n.connection.and_then(|c| self.rscs[c].container);
@@ -101,13 +103,13 @@ impl<'a> Cluster<'a> {
     /// Decides whether a remote or guest node is online.
     fn judge_remote(&mut self, node: NodeIx) {
         let Some(connection) = self.nodes[node].connection else {
-            self.nodes[node].online = false;
+            self.status[node].online = false;
             return;
         };
-        let c = &self.rscs[connection];
+        let c = &self.facts.rscs[connection];
         let container = c.container;
-        if c.role == Role::Started && c.next_role == Role::Stopped {
-            self.nodes[node].shutdown = true;
+        if c.role == Role::Started && c.requested_role == Role::Stopped {
+            self.status[node].shutdown = true;
         }
         // A guest is reached from where its connection is,
         // which need not be where its container runs.
@@ -116,11 +118,11 @@ impl<'a> Cluster<'a> {
             _ => None,
         };
         let container_is = |role: Role| container.is_some_and(|x| self.rscs[x].role == role);
-        let lost = host.is_some_and(|h| !self.nodes[h].online && self.nodes[h].unclean);
+        let lost = host.is_some_and(|h| !self.status[h].online && self.status[h].unclean);
         let c = &self.rscs[connection];
-        let (online, reset) = if container.is_some_and(|x| self.rscs[x].failed) {
+        let (online, reset) = if container.is_some_and(|x| self.status[x].failed) {
             (false, Some(true))
-        } else if c.failed {
+        } else if self.status[connection].failed {
             (false, None)
         } else if c.role == Role::Stopped || container_is(Role::Stopped) {
             (false, Some(false))
@@ -129,22 +131,9 @@ impl<'a> Cluster<'a> {
         } else {
             (c.role == Role::Started, None)
         };
-        let n = &mut self.nodes[node];
+        let n = &mut self.status[node];
         n.online = online;
         n.remote_reset = reset.unwrap_or(n.remote_reset);
-    }
-
-    /// A guest is fenced by recovering its container.
-    pub(super) fn doom_guest(&mut self, node: NodeIx) {
-        let Some(container) = self.nodes[node].connection.and_then(|c| self.rscs[c].container)
-        else {
-            return;
-        };
-        if self.rscs[container].failed || !self.rscs[container].managed {
-            return;
-        }
-        self.rscs[container].failed = true;
-        self.nodes[node].remote_reset = true;
     }
 
     /// A failure inside of a container restarts it, wherever it turned out to run. A guest is
@@ -154,39 +143,32 @@ impl<'a> Cluster<'a> {
         for (container, node) in std::mem::take(&mut self.stop_needed) {
             let guest = self.replica_of(container).is_none();
             if guest && !self.rscs[container].running_on.contains(&node) {
-                let stop = self.op(container, Task::Stop, 0, Some(node), false);
-                self.actions[stop]
-                    .reason
-                    .get_or_insert_with(|| "its connection failed there".into());
+                self.note_stray(container, node);
             } else {
-                self.rscs[container].restart.get_or_insert("");
+                self.rscs[container].failed_inside = true;
             }
         }
+    }
+
+    fn note_stray(&mut self, container: RscIx, node: NodeIx) {
+        if self.strays.iter().any(|s| (s.container, s.node) == (container, node)) {
+            return;
+        }
+        let can_stop = if self.status.reachable(self, node) {
+            let n = &self.nodes[node];
+            !n.pending && (n.kind != NodeKind::Guest || self.status.can_fence(self, node))
+        } else {
+            self.status.stop_by_fencing(&self.facts, container, node);
+            false
+        };
+        self.strays.push(Stray { container, node, can_stop });
     }
 
     /// Notes what a failure inside of a container asks for.
     pub(super) fn restart_container_of(&mut self, rsc: RscIx, node: NodeIx) {
-        self.rscs[rsc].failed = true;
+        self.status[rsc].failed = true;
         if let Some(container) = self.rscs[rsc].container {
             self.stop_needed.push((container, node));
-        }
-    }
-
-    /// What follows for the nodes from where connections were assigned: they are going to be up, or
-    /// to be shut down.
-    pub(crate) fn connection_assigned(&mut self, rsc: RscIx) {
-        let Some(node) = self.rscs[rsc].remote_node else { return };
-        let up = self.rscs[rsc].assigned.is_some() && self.rscs[rsc].next_role != Role::Stopped;
-        let n = &mut self.nodes[node];
-        if up {
-            n.online = true;
-            if n.unseen {
-                n.unclean = false;
-            }
-        } else {
-            // What runs inside of a bundle stays assigned to it;
-            // that it can not run comes out later.
-            n.shutdown |= !n.bundled;
         }
     }
 }

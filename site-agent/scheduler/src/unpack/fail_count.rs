@@ -8,7 +8,7 @@
 use tierce_cib::values::{self, INFINITY, add_scores};
 
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::facts::Facts;
 use crate::model::{FailCount, Kind};
 
 /// Strips an instance number.
@@ -28,7 +28,7 @@ fn split<'a>(name: &'a str, prefix: &str) -> Option<(&'a str, &'a str)> {
     name.strip_prefix(prefix)?.split_once('#')
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> Facts<'a> {
     /// Reads the counts of a node from its attributes.
     pub(super) fn index_fail_counts(&mut self, node: NodeIx) {
         let attributes = &self.nodes[node].attributes;

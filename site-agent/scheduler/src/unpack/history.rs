@@ -13,8 +13,9 @@ use super::entry::{Entry, current};
 use super::fail_count::base_name;
 use crate::Error;
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::{Cluster, StaleOp};
+use crate::facts::StaleOp;
 use crate::model::{Kind, NodeKind, OnFail, Requires, Role};
+use crate::unpack::Cluster;
 
 /// Why failures are cleared that other parameters than those of now had.
 pub(crate) const OUTDATED: &str = "resource parameters have changed";
@@ -113,9 +114,9 @@ impl<'a> Cluster<'a> {
         }
         let r = &mut self.rscs[rsc];
         if r.target_role != Role::Unknown
-            && (r.next_role == Role::Unknown || r.target_role < r.next_role)
+            && (r.requested_role == Role::Unknown || r.target_role < r.requested_role)
         {
-            r.next_role = r.target_role;
+            r.requested_role = r.target_role;
         }
         if saved > r.role {
             r.role = saved;
@@ -159,7 +160,7 @@ impl<'a> Cluster<'a> {
                     .history
                     .iter()
                     .any(|(n, _)| *n != node && self.nodes[*n].pending);
-                if free.is_none() && !skip_free && !self.rscs[instance].removed && !busy {
+                if free.is_none() && !skip_free && !self.status[instance].removed && !busy {
                     free = Some(candidate);
                 }
             } else if nodes.contains(&node) {
@@ -177,8 +178,8 @@ impl<'a> Cluster<'a> {
             let short = self.rscs[clone].clone_max < self.nodes.len() as u32;
             let wasted = exact.is_none()
                 && self.rscs[rsc].requires < Requires::Fencing
-                && !n.online
-                && n.unclean
+                && !self.status[node].online
+                && self.status[node].unclean
                 && n.kind != NodeKind::Guest
                 && short;
             if !wasted {
@@ -187,7 +188,7 @@ impl<'a> Cluster<'a> {
         }
         // A spare instance that is not in use serves again.
         for instance in self.rscs[clone].children.clone() {
-            if self.rscs[instance].removed
+            if self.status[instance].removed
                 && self.running_nodes(instance).is_empty()
                 && let Some(candidate) = self.in_instance(instance, base)
                 && !skip_free
@@ -215,8 +216,8 @@ impl<'a> Cluster<'a> {
         let stop = self.options.stop_removed;
         let r = &mut self.rscs[rsc];
         id.clone_into(&mut r.id);
-        r.removed = true;
-        r.managed = stop && r.managed;
+        self.status[rsc].removed = true;
+        self.status[rsc].managed = stop && self.status[rsc].managed;
         self.top.push(rsc);
         if stop {
             self.ban_everywhere(rsc, "__orphan_do_not_run__");
@@ -244,13 +245,13 @@ impl<'a> Cluster<'a> {
             matches!(outcome, Outcome::Failed | Outcome::FailedHard | Outcome::FailedFatal);
         if outcome != Outcome::Pending && self.expired(rsc, node, &entry, failed) && failed {
             outcome = Outcome::Ignored;
-            if entry.interval > 0 && self.nodes[node].online {
+            if entry.interval > 0 && self.status[node].online {
                 self.expired_recurring.push((rsc, node, entry.interval, entry.call));
             }
         }
         if outcome != Outcome::Pending
             && self.rscs[rsc].kind == Kind::Primitive
-            && !self.rscs[rsc].removed
+            && !self.status[rsc].removed
             && self.outdated(rsc, node, &entry)
         {
             self.clear_failures.push((rsc, node, OUTDATED));
@@ -295,9 +296,9 @@ impl<'a> Cluster<'a> {
         match entry.rc {
             0 if probe || target.is_none_or(|t| t == 0) => Outcome::Done,
             7 => {
-                if probe || target == Some(7) || !self.rscs[rsc].managed {
+                if probe || target == Some(7) || !self.status[rsc].managed {
                     self.rscs[rsc].role = Role::Stopped;
-                    self.rscs[rsc].next_role = Role::Unknown;
+                    self.rscs[rsc].requested_role = Role::Unknown;
                     Outcome::Done
                 } else {
                     Outcome::Failed
@@ -329,12 +330,12 @@ impl<'a> Cluster<'a> {
             return false;
         }
         let Some(was) = entry.xml.attr("op-digest") else { return false };
-        let params = self.digest_parameters(rsc, node, entry.task, entry.interval);
+        let params = self.digest_parameters(rsc, node, entry.task, entry.interval, None);
         if params.get("addr").is_some_and(|a| a == "#uname") {
             // It is not known yet where its container runs.
             return false;
         }
-        crate::actions::params::digest(&params) != was
+        crate::params::digest(&params) != was
     }
 
     /// Whether a failure is too old to count. Then its count is to be cleared as well.
@@ -378,9 +379,9 @@ impl<'a> Cluster<'a> {
     }
 
     fn pending(&mut self, rsc: RscIx, node: NodeIx, entry: &Entry<'a>) {
-        let unclean = self.nodes[node].unclean;
+        let unclean = self.status[node].unclean;
         let promotable = self.promotable(rsc);
-        let r = &mut self.rscs[rsc];
+        let r = &mut self.facts.rscs[rsc];
         match entry.task {
             "start" => {
                 r.start_pending = true;
@@ -396,9 +397,9 @@ impl<'a> Cluster<'a> {
             "demote" if entry.call >= 0 => r.role = Role::Promoted,
             "migrate_to" if unclean => {
                 // Where it is now can not be known; fencing will tell.
-                r.failed = true;
+                self.status[rsc].failed = true;
                 r.role = Role::Started;
-                r.allow_migrate = false;
+                self.status[rsc].allow_migrate = false;
             }
             "migrate_to" | "migrate_from" => {
                 r.role = Role::Started;
@@ -481,7 +482,7 @@ impl<'a> Cluster<'a> {
                 OnFail::ResetRemote if self.rscs[rsc].reconnects => {}
                 _ => {
                     replay.on_fail = OnFail::Ignore;
-                    self.rscs[rsc].next_role = Role::Unknown;
+                    self.rscs[rsc].requested_role = Role::Unknown;
                 }
             }
         }
@@ -497,6 +498,10 @@ impl<'a> Cluster<'a> {
     ) {
         self.rscs[rsc].pending = None;
         let mut on_fail = self.op_options(rsc, entry.task, entry.interval).on_fail;
+        if on_fail == OnFail::ResetRemote && !self.status[rsc].managed {
+            // An unmanaged connection is never made again, so there is no reason to fence.
+            on_fail = OnFail::Stop;
+        }
         let not_there = entry.not_there();
         replay.stop_hopeless |=
             entry.task == "stop" && outcome == Outcome::FailedHard && matches!(entry.status, 0 | 4);
@@ -529,13 +534,13 @@ impl<'a> Cluster<'a> {
                 let r = &mut self.rscs[rsc];
                 r.role = Role::Promoted;
                 // It is not tried again here until something else has succeeded.
-                r.next_role = r.next_role.max(Role::Unpromoted);
+                r.requested_role = r.requested_role.max(Role::Unpromoted);
             }
             "demote" => {
                 let r = &mut self.rscs[rsc];
                 if on_fail == OnFail::Block {
                     r.role = Role::Promoted;
-                    r.next_role = Role::Stopped;
+                    r.requested_role = Role::Stopped;
                 } else if entry.rc == 7 {
                     r.role = Role::Stopped;
                 } else {
@@ -554,7 +559,7 @@ impl<'a> Cluster<'a> {
         }
         // A connection that waits before it is tried again is tried nowhere.
         if on_fail == OnFail::Stop || on_fail == OnFail::ResetRemote && self.rscs[rsc].reconnects {
-            self.rscs[rsc].next_role = Role::Stopped;
+            self.rscs[rsc].requested_role = Role::Stopped;
             let target = if self.anonymous(rsc) { self.top_of(rsc) } else { rsc };
             self.ban_everywhere(target, "on-fail");
         }
@@ -568,12 +573,23 @@ impl<'a> Cluster<'a> {
 
     /// Recurring operations that run now, for cancelling what is not configured any more.
     fn note_recurring(&mut self, rsc: RscIx, node: NodeIx, entries: &[Entry<'a>]) {
-        if !self.nodes[node].online {
+        if !self.status[node].online {
             return;
         }
         let Some(from) = current(entries) else { return };
         for e in entries[from..].iter().filter(|e| e.interval > 0 && e.status != -1) {
             self.stale_recurring.push(StaleOp { rsc, node, task: e.task, interval: e.interval });
+        }
+    }
+
+    /// Notes a lock that a history tells of, unless it has expired. Then what the node knows of the
+    /// resource is forgotten.
+    fn note_lock(&mut self, rsc: RscIx, node: NodeIx, since: i64) {
+        let limit = self.options.shutdown_lock_limit;
+        if limit > 0 && self.now.epoch() > since + limit {
+            self.expired_locks.push((rsc, node));
+        } else {
+            self.rscs[rsc].recorded_lock = Some((node, since));
         }
     }
 }

@@ -8,8 +8,8 @@ use std::cmp::Ordering;
 
 use super::entry::Entry;
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{Partial, Role};
+use crate::unpack::Cluster;
 
 impl<'a> Cluster<'a> {
     fn entries_on(&self, rsc: RscIx, node: NodeIx) -> Vec<Entry<'a>> {
@@ -82,13 +82,13 @@ impl<'a> Cluster<'a> {
             return;
         }
         self.rscs[rsc].role = Role::Started;
-        let on_target = !target_newer && self.nodes[target].online;
+        let on_target = !target_newer && self.status[target].online;
         if from.as_ref().is_some_and(|f| f.status != -1) {
             if on_target {
                 self.add_running(rsc, target);
             } else {
-                self.rscs[rsc].failed = true;
-                self.rscs[rsc].allow_migrate = false;
+                self.status[rsc].failed = true;
+                self.status[rsc].allow_migrate = false;
             }
             return;
         }
@@ -97,12 +97,12 @@ impl<'a> Cluster<'a> {
                 return;
             }
             self.add_running(rsc, target);
-            if self.nodes[source].online {
-                self.rscs[rsc].partial = Some(Partial { source, target });
+            if self.status[source].online {
+                self.status[rsc].partial = Some(Partial { source, target });
             }
         } else if !source_newer {
-            self.rscs[rsc].failed = true;
-            self.rscs[rsc].allow_migrate = false;
+            self.status[rsc].failed = true;
+            self.status[rsc].allow_migrate = false;
         }
     }
 
@@ -118,8 +118,8 @@ impl<'a> Cluster<'a> {
     pub(super) fn pending_migrate_to(&mut self, rsc: RscIx, node: NodeIx, entry: &Entry<'a>) {
         let (_, target) = self.migrate_nodes(entry);
         if let Some(target) = target
-            && self.nodes[node].unclean
-            && self.nodes[target].online
+            && self.status[node].unclean
+            && self.status[target].online
             && !self.entries_on(rsc, target).is_empty()
             && !self.stopped_or_started_since(rsc, target, entry)
         {
@@ -134,7 +134,7 @@ impl<'a> Cluster<'a> {
         let Some(target) = target else { return };
         let target_newer = self.stopped_or_started_since(rsc, target, entry);
         if !target_newer {
-            if self.nodes[target].online && !self.entries_on(rsc, target).is_empty() {
+            if self.status[target].online && !self.entries_on(rsc, target).is_empty() {
                 self.add_running(rsc, target);
             }
         } else if !self.newer_state(rsc, node, entry, true)
@@ -148,7 +148,7 @@ impl<'a> Cluster<'a> {
         self.rscs[rsc].role = Role::Started;
         let (source, _) = self.migrate_nodes(entry);
         let Some(source) = source else { return };
-        if self.nodes[source].online && !self.stopped_or_started_since(rsc, source, entry) {
+        if self.status[source].online && !self.stopped_or_started_since(rsc, source, entry) {
             self.add_running(rsc, source);
         }
     }

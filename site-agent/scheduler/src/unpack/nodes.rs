@@ -11,9 +11,10 @@ use tierce_cib::xml::Element;
 
 use crate::Error;
 use crate::arena::NodeIx;
-use crate::cluster::Cluster;
 use crate::implied;
 use crate::model::{Health, Node, NodeKind};
+use crate::status::NodeStatus;
+use crate::unpack::Cluster;
 
 impl<'a> Node<'a> {
     /// A node of which nothing is known yet.
@@ -22,12 +23,9 @@ impl<'a> Node<'a> {
             id,
             name,
             kind,
-            online: false,
-            unclean: false,
             member: false,
             unseen: true,
             pending: false,
-            shutdown: false,
             expected_up: false,
             standby: false,
             standby_on_fail: false,
@@ -35,7 +33,6 @@ impl<'a> Node<'a> {
             is_dc: false,
             health: Health::Green,
             discovery: true,
-            remote_reset: false,
             connection: None,
             bundled: false,
             was_fenced: false,
@@ -44,9 +41,7 @@ impl<'a> Node<'a> {
             attributes: HashMap::new(),
             utilization: HashMap::new(),
             running: Vec::new(),
-            assigned: 0,
             priority: 0,
-            fence_reason: None,
             fence_priority_delay: false,
             fail_counts: Vec::new(),
         }
@@ -131,8 +126,7 @@ impl<'a> Cluster<'a> {
 
     fn add_node(&mut self, mut node: Node<'a>, xml: Option<Element<'a>>) {
         let unseen_unclean = self.options.fencing_enabled && self.options.startup_fencing;
-        node.unclean = unseen_unclean && node.kind == NodeKind::Member;
-        node.online = false;
+        let unclean = unseen_unclean && node.kind == NodeKind::Member;
         if self.node_by_name.contains_key(node.name.as_ref()) {
             return;
         }
@@ -151,6 +145,7 @@ impl<'a> Cluster<'a> {
         }
         let (name, id) = (node.name.to_string(), node.id.to_string());
         let ix = self.nodes.push(node);
+        self.status.nodes.push(NodeStatus { unclean, ..NodeStatus::default() });
         if self.nodes[ix].is_dc {
             self.dc = Some(ix);
         }
@@ -176,14 +171,6 @@ impl<'a> Cluster<'a> {
         if let Some(site) = site {
             node.attributes.insert("#site-name", site);
         }
-    }
-
-    /// A node by its name.
-    pub(crate) fn find_node(&self, name: &str) -> Option<NodeIx> {
-        self.node_by_name
-            .get(name)
-            .copied()
-            .or_else(|| self.nodes.keys().find(|n| self.nodes[*n].name.eq_ignore_ascii_case(name)))
     }
 
     /// The word of an attribute of a node that the administrator sets (`standby`, `maintenance`…).

@@ -6,7 +6,7 @@ use tierce_cib::values;
 use tierce_cib::xml::Element;
 
 use crate::arena::RscIx;
-use crate::cluster::Cluster;
+use crate::facts::Facts;
 use crate::model::{OnFail, OpConfig, Role};
 
 /// Options of one operation after precedence.
@@ -20,7 +20,7 @@ pub(crate) struct OpOptions<'a> {
     pub xml: Option<Element<'a>>,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> Facts<'a> {
     /// The configured operation of a name and interval; a disabled one counts only if asked for.
     pub(crate) fn op_config(
         &self,
@@ -114,12 +114,7 @@ impl<'a> Cluster<'a> {
             _ => {}
         }
         if remote && !(task == "monitor" && interval == 0) && r.container.is_none() {
-            return match task {
-                "start" => OnFail::Restart,
-                // Nobody is to connect anew, and nothing behind it is at stake.
-                _ if !r.managed => OnFail::Stop,
-                _ => OnFail::ResetRemote,
-            };
+            return if task == "start" { OnFail::Restart } else { OnFail::ResetRemote };
         }
         match task {
             _ if r.container.is_some() => OnFail::RestartContainer,

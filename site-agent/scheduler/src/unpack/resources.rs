@@ -15,11 +15,10 @@ use tierce_cib::xml::Element;
 
 use crate::Error;
 use crate::arena::RscIx;
-use crate::cluster::Cluster;
-use crate::model::{
-    Discover, Kind, MultipleActive, OpConfig, Place, Requires, Resource, Role, Row,
-};
-use crate::row::Own;
+use crate::facts::Facts;
+use crate::model::{Kind, MultipleActive, OpConfig, Requires, Resource, Role};
+use crate::status::RscStatus;
+use crate::unpack::Cluster;
 
 /// More instances than this are refused: each costs memory, and a typing error must not take all of
 /// it.
@@ -52,8 +51,8 @@ impl<'a> Cluster<'a> {
                 _ => {}
             }
         }
-        let rscs = &self.rscs;
-        self.top.sort_by_key(|r| Reverse(rscs[*r].priority));
+        let rscs = &self.facts.rscs;
+        self.facts.top.sort_by_key(|r| Reverse(rscs[*r].priority));
         self.link_remotes();
         Ok(())
     }
@@ -94,9 +93,8 @@ impl<'a> Cluster<'a> {
             rsc.id = format!("{base}:{n}");
         }
         self.meta(&mut rsc);
-        self.interpret(&mut rsc, xml.name() == "master");
+        let status = self.interpret(&mut rsc, xml.name() == "master");
         self.operations(&mut rsc);
-        rsc.allowed = self.empty_row();
         if kind == Kind::Primitive {
             let mut needs = Pairs::default();
             needs.add(sets(xml, template, "utilization"), &self.ids, &self.situation());
@@ -107,7 +105,7 @@ impl<'a> Cluster<'a> {
         }
         let id = rsc.id.clone();
         let ix = self.rscs.push(rsc);
-        self.rsc_actions.push(Vec::new());
+        self.status.rscs.push(status);
         self.rsc_by_id.insert(id, ix);
         if let Some(p) = parent {
             self.rscs[p].children.push(ix);
@@ -163,7 +161,7 @@ impl<'a> Cluster<'a> {
                 let mut all = vec![instance];
                 all.extend(self.rscs[instance].children.clone());
                 for r in all {
-                    self.rscs[r].removed = true;
+                    self.status[r].removed = true;
                 }
             }
         }
@@ -186,7 +184,7 @@ impl<'a> Cluster<'a> {
         let mut all = vec![ix];
         all.extend(self.rscs[ix].children.clone());
         for r in all {
-            self.rscs[r].removed = true;
+            self.status[r].removed = true;
         }
         Ok(ix)
     }
@@ -200,21 +198,6 @@ impl<'a> Cluster<'a> {
             .flat_map(|r| r.children_named("template"))
             .filter_map(|t| t.id().map(|id| (id, t)))
             .collect()
-    }
-
-    /// A row in which every node may be used, or none in a cluster that must be asked.
-    pub(crate) fn empty_row(&self) -> Row {
-        let mut row = Row::of(Place::new(self.options.symmetric), self.nodes.len());
-        for node in self.nodes.keys().filter(|n| self.nodes[*n].removed) {
-            row[node.0 as usize].listed = false;
-        }
-        for node in self.nodes.keys().filter(|n| self.nodes[*n].bundled) {
-            // Only what a bundle brings runs inside of it.
-            row[node.0 as usize].score = -INFINITY;
-            row[node.0 as usize].discover = Discover::Never;
-        }
-        row.tell(Own::Inside);
-        row
     }
 
     fn meta(&self, rsc: &mut Resource<'a>) {
@@ -244,18 +227,15 @@ impl<'a> Cluster<'a> {
         rsc.meta = meta;
     }
 
-    fn interpret(&self, rsc: &mut Resource<'a>, master: bool) {
+    fn interpret(&self, rsc: &mut Resource<'a>, master: bool) -> RscStatus {
         let meta = std::mem::take(&mut rsc.meta);
         let get = |name: &str| meta.get(name);
         // A word that is no boolean is no "true".
         let flag = |name: &str, default: bool| {
             get(name).map_or(default, |word| values::boolean(word) == Some(true))
         };
-        rsc.managed = flag("is-managed", true);
-        if flag("maintenance", false) || self.options.maintenance {
-            rsc.managed = false;
-            rsc.maintenance = true;
-        }
+        rsc.maintenance = flag("maintenance", false) || self.options.maintenance;
+        let managed = flag("is-managed", true) && !rsc.maintenance;
         rsc.critical = flag("critical", true);
         rsc.priority = get("priority").and_then(values::score).unwrap_or(0);
         rsc.stickiness = get("resource-stickiness").and_then(values::score).unwrap_or(0);
@@ -276,7 +256,7 @@ impl<'a> Cluster<'a> {
         // A connection to a remote node moves without a stop of all that runs there; that of a
         // guest goes with the guest.
         let remote = rsc.is_connection();
-        rsc.allow_migrate = flag("allow-migrate", remote && get("container").is_none());
+        let allow_migrate = flag("allow-migrate", remote && get("container").is_none());
         rsc.fence_device = rsc.class == "stonith";
         rsc.requires = self.requires(rsc, get("requires"));
         if rsc.kind == Kind::Clone {
@@ -314,8 +294,9 @@ impl<'a> Cluster<'a> {
             rsc.promotable = parent.promotable;
         }
         rsc.target_role = get("target-role").map_or(Role::Unknown, |w| target_role(rsc, w));
-        rsc.next_role = rsc.target_role;
+        rsc.requested_role = rsc.target_role;
         rsc.meta = meta;
+        RscStatus { managed, allow_migrate, ..RscStatus::default() }
     }
 
     fn requires(&self, rsc: &Resource<'a>, word: Option<&str>) -> Requires {
@@ -381,17 +362,17 @@ impl<'a> Cluster<'a> {
             {
                 self.rscs[ix].remote_node = Some(node);
                 let remote = self.rscs[ix].container.is_none();
-                let interval = self.parameters(ix, None);
+                let interval = self.parameters(ix, None, None);
                 let interval =
                     interval.get("reconnect_interval").and_then(|i| values::duration_ms(i));
                 if let Some(ms) = interval.filter(|ms| *ms > 0) {
                     let r = &mut self.rscs[ix];
                     (r.reconnects, r.failure_timeout) = (true, (ms / 1000).cast_signed());
                 }
-                let n = &mut self.nodes[node];
-                n.connection = Some(ix);
+                self.nodes[node].connection = Some(ix);
                 // A remote node of which nothing was ever heard is no better than such a member.
-                n.unclean |= remote && self.options.fencing_enabled && self.options.startup_fencing;
+                self.status[node].unclean |=
+                    remote && self.options.fencing_enabled && self.options.startup_fencing;
             }
         }
         self.link_replicas();
@@ -399,9 +380,9 @@ impl<'a> Cluster<'a> {
 }
 
 /// A word of an operation: an attribute, or a meta-attribute of it.
-pub(super) fn op_word<'a>(cluster: &Cluster<'a>, op: Element<'a>, key: &str) -> Option<&'a str> {
+pub(super) fn op_word<'a>(facts: &Facts<'a>, op: Element<'a>, key: &str) -> Option<&'a str> {
     op.attr(key)
-        .or_else(|| Pairs::of(op, "meta_attributes", &cluster.ids, &cluster.situation()).get(key))
+        .or_else(|| Pairs::of(op, "meta_attributes", &facts.ids, &facts.situation()).get(key))
 }
 
 impl<'a> Resource<'a> {
@@ -432,23 +413,15 @@ impl<'a> Resource<'a> {
             agent: "",
             meta: Pairs::default(),
             ops: Vec::new(),
-            managed: true,
-            removed: false,
-            held: false,
-            blocked: false,
             maintenance: false,
-            failed: false,
             failure_ignored: false,
             demote_only: false,
             stop_failed: false,
             start_pending: false,
             pending: None,
-            reload: false,
-            restart: None,
-            reload_on: None,
+            failed_inside: false,
             stop_unexpected: false,
             critical: true,
-            allow_migrate: false,
             unique: false,
             notify: false,
             ordered: false,
@@ -471,34 +444,17 @@ impl<'a> Resource<'a> {
             container: None,
             fillers: Vec::new(),
             remote_node: None,
-            exclusive_discover: false,
             replicas: Vec::new(),
             inner: None,
-            lock: None,
+            recorded_lock: None,
             role: Role::Stopped,
-            next_role: Role::Unknown,
+            requested_role: Role::Unknown,
             target_role: Role::Unknown,
-            next_role_reason: None,
             running_on: Vec::new(),
             known_on: Vec::new(),
-            partial: None,
             dangling: Vec::new(),
             history: Vec::new(),
             history_name: None,
-            allowed: Row::default(),
-            choice: None,
-            promotion: None,
-            provisional: true,
-            assigning: false,
-            merging: false,
-            assigned: None,
-            assigned_all: Vec::new(),
-            sort_weight: 0,
-            migrating: false,
-            locations: Vec::new(),
-            this_with: Vec::new(),
-            with_this: Vec::new(),
-            tickets: Vec::new(),
         }
     }
 }

@@ -12,9 +12,9 @@ use tierce_cib::xml::Element;
 
 use crate::Error;
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
 use crate::model::{NodeKind, Role, Ticket};
 use crate::options::NoQuorum;
+use crate::unpack::Cluster;
 
 /// What a node's membership words say.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl<'a> Cluster<'a> {
         let n = &self.nodes[node];
         if n.unseen {
             self.nodes[node].unseen = false;
-            self.nodes[node].unclean = false;
+            self.status[node].unclean = false;
         }
         self.index_fail_counts(node);
         if self.node_flag(node, "standby") {
@@ -122,14 +122,15 @@ impl<'a> Cluster<'a> {
             values::boolean(w).unwrap_or_else(|| values::leading_integer(w).is_some_and(|n| n > 0))
         });
         let shutdown = self.asked_to_shut_down(node);
-        let n = &mut self.nodes[node];
+        let n = &mut self.facts.nodes[node];
+        let status = &mut self.status[node];
         n.member = in_cluster;
         n.expected_up = expected_up;
-        n.shutdown = shutdown;
-        if !self.options.fencing_enabled {
-            n.online = in_cluster && process && join == Join::Member;
+        status.shutdown = shutdown;
+        if !self.facts.options.fencing_enabled {
+            status.online = in_cluster && process && join == Join::Member;
             if in_cluster && !process && expected_up && !shutdown {
-                self.doom(node, "peer is unexpectedly down");
+                self.mark_for_fencing(node, "peer is unexpectedly down");
             }
             let n = &mut self.nodes[node];
             if shutdown {
@@ -137,15 +138,16 @@ impl<'a> Cluster<'a> {
             }
             return;
         }
-        n.online = in_cluster;
-        let pending_too_long = self.options.node_pending_timeout > 0 && in_cluster && !process && {
-            let joined = seen.and_then(values::leading_integer).unwrap_or(0);
-            joined > 1
-                && self.now.epoch() - joined
-                    >= (self.options.node_pending_timeout / 1000).cast_signed()
-        };
+        status.online = in_cluster;
+        let pending_too_long =
+            self.facts.options.node_pending_timeout > 0 && in_cluster && !process && {
+                let joined = seen.and_then(values::leading_integer).unwrap_or(0);
+                joined > 1
+                    && self.facts.now.epoch() - joined
+                        >= (self.facts.options.node_pending_timeout / 1000).cast_signed()
+            };
         let reason = if shutdown {
-            n.online = process;
+            status.online = process;
             n.expected_up = false;
             None
         } else if seen.is_none() {
@@ -161,7 +163,7 @@ impl<'a> Cluster<'a> {
             }
             None
         } else if terminate && join == Join::Down && !in_cluster && !process {
-            n.online = false;
+            status.online = false;
             None
         } else if !in_cluster {
             n.fence_priority_delay = true;
@@ -180,7 +182,7 @@ impl<'a> Cluster<'a> {
             Some("peer was in an unknown state")
         };
         if let Some(reason) = reason {
-            self.doom(node, reason);
+            self.mark_for_fencing(node, reason);
         }
     }
 
@@ -189,24 +191,6 @@ impl<'a> Cluster<'a> {
         self.node_attribute(node, "shutdown").is_some_and(|w| {
             values::leading_integer(w).map_or(values::boolean(w) == Some(true), |n| n != 0)
         })
-    }
-
-    /// Marks a node for fencing; the first reason stays.
-    pub(crate) fn doom(&mut self, node: NodeIx, reason: &str) {
-        if self.nodes[node].kind == NodeKind::Guest {
-            return self.doom_guest(node);
-        }
-        let unmanaged = self.nodes[node].connection.is_some_and(|c| !self.rscs[c].managed);
-        if unmanaged {
-            // What nobody manages is not fenced.
-            return;
-        }
-        let n = &mut self.nodes[node];
-        n.remote_reset |= n.kind == NodeKind::Remote;
-        n.unclean = true;
-        if n.fence_reason.is_none() {
-            n.fence_reason = Some(reason.to_owned());
-        }
     }
 
     /// `no-quorum-policy=fence`: all members of this partition are to be fenced,
@@ -220,8 +204,8 @@ impl<'a> Cluster<'a> {
             return;
         }
         for node in self.nodes.keys() {
-            if self.nodes[node].online && !self.nodes[node].unclean {
-                self.doom(node, "cluster does not have quorum");
+            if self.status[node].online && !self.status[node].unclean {
+                self.mark_for_fencing(node, "cluster does not have quorum");
             }
         }
     }
@@ -230,8 +214,8 @@ impl<'a> Cluster<'a> {
         let all: Vec<RscIx> = self.rscs.keys().collect();
         for rsc in all {
             let r = &self.rscs[rsc];
-            if r.blocked && r.next_role != Role::Stopped {
-                self.rscs[rsc].managed = false;
+            if self.status[rsc].blocked && r.requested_role != Role::Stopped {
+                self.status[rsc].managed = false;
             }
         }
     }

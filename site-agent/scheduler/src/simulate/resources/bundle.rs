@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::{flags, indent, line_at};
 use crate::arena::RscIx;
-use crate::cluster::Cluster;
+use crate::unpack::Cluster;
 
 pub(super) fn render(c: &Cluster<'_>, bundle: RscIx, depth: usize, out: &mut String) {
     let r = &c.rscs[bundle];
@@ -13,14 +13,14 @@ pub(super) fn render(c: &Cluster<'_>, bundle: RscIx, depth: usize, out: &mut Str
     let words = flags(&[
         (c.wished_per_host(bundle) > 1, "unique"),
         (r.maintenance, "maintenance"),
-        (!r.managed && !r.maintenance, "unmanaged"),
+        (!c.status[bundle].managed && !r.maintenance, "unmanaged"),
     ]);
     let _ = writeln!(out, "{}* Container bundle{set}: {} [{image}]{words}:", indent(depth), r.id);
     for replica in &r.replicas {
         let shown = replica.child.unwrap_or(replica.container);
         let mut name = c.rscs[replica.remote.unwrap_or(replica.container)].id.clone();
         if let Some(ip) = replica.ip
-            && let Some(address) = c.parameters(ip, None).get("ip")
+            && let Some(address) = c.parameters(ip, None, None).get("ip")
         {
             let _ = write!(name, " ({address})");
         }

@@ -1,32 +1,33 @@
-//! The state of one scheduling pass.
+//! The facts: what the CIB says, apart from its constraints.
 //!
-//! `Cluster` is filled by `unpack`, given scores by `constraints` and `assign`, and gets its
-//! actions from `actions` and `order`. It holds everything by index,
-//! so a pass never searches a list by name.
+//! `unpack` writes them and `Frozen` keeps every later stage from doing so. Everything is held by
+//! index, so a pass never searches a list by name.
 
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::HashMap;
+use std::ops::Deref;
 
 use tierce_cib::ids::Ids;
+use tierce_cib::rules::Situation;
 use tierce_cib::time::Moment;
 use tierce_cib::xml::{Document, Element};
 
-use crate::action::{Action, Order};
-use crate::arena::{ActIx, Arena, ColIx, LocIx, NodeIx, OrdIx, RscIx};
-use crate::model::{Colocation, Kind, Location, Node, Resource, Role, Ticket, TicketUse};
+use crate::arena::{Arena, NodeIx, RscIx};
+use crate::model::{Kind, Location, Node, Resource, Role, Ticket};
 use crate::options::Options;
 
-/// One pass over one CIB.
+/// What one CIB says at one moment.
 #[derive(Clone)]
-pub(crate) struct Cluster<'a> {
+pub(crate) struct Facts<'a> {
     /// The document.
     pub doc: &'a Document,
     /// What its references stand for.
     pub ids: Ids<'a>,
     /// The moment that counts as now.
     pub now: Moment,
-    /// When to look again at the latest.
+    /// When to plan again at the latest, seconds since 1970. Any stage that evaluates a date rule
+    /// or a timeout may bring it forward. No decision depends on it.
     pub next_change: Cell<Option<i64>>,
     /// Cluster options.
     pub options: Options<'a>,
@@ -54,36 +55,14 @@ pub(crate) struct Cluster<'a> {
     pub tags: HashMap<&'a str, Vec<&'a str>>,
     /// Tickets by name.
     pub tickets: HashMap<Cow<'a, str>, Ticket>,
-    /// Ticket constraints.
-    pub ticket_uses: Vec<TicketUse<'a>>,
-    /// Location constraints.
-    pub locations: Arena<LocIx, Location<'a>>,
-    /// Colocations.
-    pub colocations: Arena<ColIx, Colocation<'a>>,
     /// Defaults of resources.
     pub rsc_defaults: Option<Element<'a>>,
     /// Defaults of operations.
     pub op_defaults: Option<Element<'a>>,
-    /// Actions.
-    pub actions: Arena<ActIx, Action<'a>>,
-    /// Actions of each resource.
-    pub rsc_actions: Vec<Vec<ActIx>>,
-    /// Orderings that are not applied yet.
-    pub orders: Vec<Order>,
-    /// The ordering constraints.
-    pub order_xml: Arena<OrdIx, Element<'a>>,
-    /// The constraint that asks for what is being ordered or followed now, if one does.
-    pub origin: Option<OrdIx>,
-    /// The fencing action of each node.
-    pub fence_actions: Vec<Option<ActIx>>,
-    /// The actions that let nodes in.
-    pub unfence_actions: HashMap<NodeIx, ActIx>,
     /// Whether fencing is on and a device asks for unfencing.
     pub unfencing: bool,
     /// Shutdown locks that are over.
     pub expired_locks: Vec<(RscIx, NodeIx)>,
-    /// Pseudo actions of the whole cluster by name.
-    pub pseudo_actions: HashMap<String, ActIx>,
     /// Recurring operations in the history that are not configured any more.
     pub stale_recurring: Vec<StaleOp<'a>>,
     /// Fail counts that are to be cleared: resource, node, why.
@@ -94,14 +73,41 @@ pub(crate) struct Cluster<'a> {
     pub blocking_failures: Vec<(RscIx, NodeIx)>,
     /// Recurring operations that failed so long ago that they begin anew.
     pub expired_recurring: Vec<(RscIx, NodeIx, u64, i64)>,
-    /// Ends of recurring operations that are in a history and not configured.
-    pub unconfigured: Vec<ActIx>,
-    /// Notifications around the operations of clones.
-    pub notices: Vec<crate::actions::notify::Notices>,
-    /// Containers that a failure inside asks to restart, and where that was.
-    pub stop_needed: Vec<(RscIx, NodeIx)>,
+    /// Scores that follow from the history, such as the ban after a failed stop.
+    pub history_scores: Vec<(RscIx, Location<'a>)>,
+    /// Containers that may have been left behind where their connection failed.
+    pub strays: Vec<Stray>,
     /// Where the DC runs.
     pub dc: Option<NodeIx>,
+}
+
+/// Facts that can only be read.
+pub(crate) struct Frozen<'a>(Facts<'a>);
+
+impl<'a> Facts<'a> {
+    /// Ends unpacking. There is no way back.
+    pub(crate) fn freeze(self) -> Frozen<'a> {
+        Frozen(self)
+    }
+}
+
+impl<'a> Deref for Frozen<'a> {
+    type Target = Facts<'a>;
+
+    fn deref(&self) -> &Facts<'a> {
+        &self.0
+    }
+}
+
+/// A container that must be stopped on a node although no history shows it running there.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stray {
+    /// The container.
+    pub container: RscIx,
+    /// The node on which its connection failed.
+    pub node: NodeIx,
+    /// Whether the node can run the stop.
+    pub can_stop: bool,
 }
 
 /// A recurring operation in a history.
@@ -117,7 +123,7 @@ pub(crate) struct StaleOp<'a> {
     pub interval: u64,
 }
 
-impl Cluster<'_> {
+impl Facts<'_> {
     /// The outermost resource that a resource is in.
     pub(crate) fn top_of(&self, mut rsc: RscIx) -> RscIx {
         while let Some(parent) = self.rscs[rsc].parent {
@@ -159,11 +165,6 @@ impl Cluster<'_> {
         self.clone_above(rsc).is_some_and(|c| self.rscs[c].promotable)
     }
 
-    /// Whether a node can take resources now.
-    pub(crate) fn usable(&self, node: NodeIx) -> bool {
-        self.nodes[node].unusable().is_none()
-    }
-
     /// Notes a moment at which things may be seen otherwise.
     pub(crate) fn look_again(&self, at: i64) {
         if at > self.now.epoch() && self.next_change.get().is_none_or(|next| at < next) {
@@ -191,13 +192,13 @@ impl Cluster<'_> {
         }
     }
 
-    /// The role of a resource; a collective has the greatest of its members.
-    pub(crate) fn role_of(&self, rsc: RscIx, current: bool) -> Role {
+    /// The current role of a resource. A collective has the highest role of its members.
+    pub(crate) fn role_of(&self, rsc: RscIx) -> Role {
         let r = &self.rscs[rsc];
         if r.kind == Kind::Primitive {
-            return if current { r.role } else { r.next_role };
+            return r.role;
         }
-        r.children.iter().map(|c| self.role_of(*c, current)).max().unwrap_or_default()
+        r.children.iter().map(|c| self.role_of(*c)).max().unwrap_or_default()
     }
 
     /// Where a resource runs; a collective where any member runs.
@@ -215,5 +216,49 @@ impl Cluster<'_> {
             }
         }
         all
+    }
+
+    /// What a rule is asked about where no node, resource or operation is meant.
+    pub(crate) fn situation(&self) -> Situation<'_> {
+        Situation {
+            now: Some(self.now),
+            next_change: Some(&self.next_change),
+            ..Situation::default()
+        }
+    }
+
+    /// A node by its name.
+    pub(crate) fn find_node(&self, name: &str) -> Option<NodeIx> {
+        self.node_by_name
+            .get(name)
+            .copied()
+            .or_else(|| self.nodes.keys().find(|n| self.nodes[*n].name.eq_ignore_ascii_case(name)))
+    }
+
+    /// Whether nothing may begin, for want of anything to fence with.
+    pub(crate) fn start_disabled(&self) -> bool {
+        self.fencing() && !self.has_fencing
+    }
+
+    /// The same resource in all instances.
+    pub(crate) fn sibling_primitives(&self, clone: RscIx, rsc: RscIx) -> Vec<RscIx> {
+        let base = self.rscs[rsc].base;
+        self.rscs[clone]
+            .children
+            .iter()
+            .filter_map(|i| {
+                if self.rscs[*i].base == base {
+                    return Some(*i);
+                }
+                self.rscs[*i].children.iter().copied().find(|m| self.rscs[*m].base == base)
+            })
+            .collect()
+    }
+
+    /// All primitives in a resource, as a new list.
+    pub(crate) fn parts(&self, rsc: RscIx) -> Vec<RscIx> {
+        let mut parts = Vec::new();
+        self.primitives(rsc, &mut parts);
+        parts
     }
 }

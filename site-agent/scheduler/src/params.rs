@@ -11,21 +11,27 @@ use tierce_cib::rules::Situation;
 use tierce_cib::views::resources::sets;
 
 use crate::arena::{NodeIx, RscIx};
-use crate::cluster::Cluster;
+use crate::facts::Facts;
 
 /// Parameters by name.
 pub(crate) type Params = BTreeMap<String, String>;
 
-impl<'a> Cluster<'a> {
-    /// The parameters that an agent gets.
-    pub(crate) fn parameters(&self, rsc: RscIx, node: Option<NodeIx>) -> Params {
+impl<'a> Facts<'a> {
+    /// The parameters that an agent gets. `host` is the node that placement chose for the
+    /// container of the resource, if it has chosen one.
+    pub(crate) fn parameters(
+        &self,
+        rsc: RscIx,
+        node: Option<NodeIx>,
+        host: Option<NodeIx>,
+    ) -> Params {
         let mut all = owned(&self.parameter_pairs(rsc, node));
         if let Some(container) = self.rscs[rsc].container
             && all.get("addr").is_some_and(|a| a == "#uname")
         {
             // The connection to a container without an address goes to where that runs.
             let c = &self.rscs[container];
-            if let Some(host) = c.assigned.or(c.running_on.first().copied()) {
+            if let Some(host) = host.or(c.running_on.first().copied()) {
                 all.insert("addr".to_owned(), self.nodes[host].name.to_string());
             }
         }
@@ -60,15 +66,16 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// What the digest of an operation is made of.
+    /// What the digest of an operation is made of. `host` is as for `parameters`.
     pub(crate) fn digest_parameters(
         &self,
         rsc: RscIx,
         node: NodeIx,
         task: &str,
         interval: u64,
+        host: Option<NodeIx>,
     ) -> Params {
-        let mut all = self.parameters(rsc, Some(node));
+        let mut all = self.parameters(rsc, Some(node), host);
         all.extend(self.op_parameters(rsc, task, interval));
         all.retain(|name, _| visible(name));
         if interval > 0 {

@@ -1,0 +1,150 @@
+//! Every place where a stage revises the result of an earlier stage.
+//!
+//! Pacemaker's scheduler is not a pure pipeline, and our plans must equal its plans. An earlier
+//! result therefore reaches a later stage as `Sealed`: any module can read it, and only this module
+//! can write it. Each revision is a method of the one stage that may make it, so the compiler keeps
+//! this list complete. Keep it in step with "Feedback loops" in docs/scheduler.md.
+//!
+//! No revision makes a stage run again. A decision that was made before a revision stands, and the
+//! next plan sees the consequences.
+
+use std::ops::Deref;
+
+use tierce_cib::values::INFINITY;
+
+use crate::actions::Transition;
+use crate::arena::{Key as _, NodeIx, RscIx};
+use crate::assign::Placer;
+use crate::constraints::Constrainer;
+use crate::model::{Colocation, Role};
+
+/// The result of a finished stage.
+pub(crate) struct Sealed<T>(T);
+
+impl<T> Sealed<T> {
+    /// Seals a result. There is no way back.
+    pub(crate) fn new(result: T) -> Self {
+        Self(result)
+    }
+}
+
+impl<T> Deref for Sealed<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+/// Constraints revise the status. The other constraints, and all later stages, see the revision.
+impl Constrainer<'_, '_> {
+    /// `loss-policy="fence"`: a node runs a resource without its ticket.
+    pub(crate) fn fence_for_lost_ticket(&mut self, node: NodeIx) {
+        self.status.0.mark_for_fencing(self.facts, node, "deadman ticket was lost");
+    }
+
+    /// `loss-policy="freeze"`: the cluster leaves the resource alone.
+    pub(crate) fn freeze_without_ticket(&mut self, rsc: RscIx) {
+        let r = &mut self.status.0[rsc];
+        (r.managed, r.blocked) = (false, true);
+    }
+
+    /// Fencing is enabled without a device, so the cluster leaves the resource alone. This has to
+    /// wait for the constraints, because a resource that has lost its ticket still stops.
+    pub(crate) fn hold(&mut self, rsc: RscIx) {
+        let r = &mut self.status.0[rsc];
+        (r.managed, r.held) = (false, true);
+    }
+}
+
+/// Placement revises its own input. Resources that are placed afterwards see the revision.
+impl Placer<'_, '_> {
+    /// A remote or guest node follows its connection. It counts as online if the connection got a
+    /// node, and as shutting down if it did not.
+    pub(crate) fn connection_assigned(&mut self, rsc: RscIx) {
+        let Some(node) = self.rscs[rsc].remote_node else { return };
+        let (n, status) = (&self.facts.nodes[node], &mut self.status.0[node]);
+        let connection = &self.placement[rsc];
+        if connection.assigned.is_some() && connection.next_role != Role::Stopped {
+            status.online = true;
+            status.unclean &= !n.unseen;
+        } else {
+            // The instance in a bundle keeps its node. The orderings block its start later.
+            status.shutdown |= !n.bundled;
+        }
+    }
+
+    /// Changes which of a clone's unmanaged instances count as beyond `clone-max`. That depends on
+    /// their scores. A held instance may then stop, because the clone keeps enough others.
+    pub(crate) fn mark_surplus(&mut self, rsc: RscIx, surplus: bool) {
+        let r = &mut self.status.0[rsc];
+        r.removed = surplus;
+        r.managed |= surplus && r.held;
+        for child in &self.facts.rscs[rsc].children {
+            self.mark_surplus(*child, surplus);
+        }
+    }
+
+    /// A container of a bundle was placed on a remote node. Its connection must then run on the
+    /// member that holds the connection to that node.
+    pub(crate) fn colocate_connections(&mut self, inner: RscIx, outer: RscIx) {
+        self.constraints.0.add_colocation(Colocation {
+            id: "#replica-remote-with-host-remote".into(),
+            dependent: inner,
+            primary: outer,
+            dependent_role: None,
+            primary_role: None,
+            attribute: "#uname",
+            score: INFINITY,
+            influence: true,
+        });
+    }
+}
+
+/// Actions revise the status and the placement. Actions that are created or ordered afterwards see
+/// the revision, and so do the graph and the reports.
+impl Transition<'_> {
+    /// A remote or guest node needs an action, but its connection or container has failed for good.
+    pub(crate) fn mark_for_fencing(&mut self, node: NodeIx, reason: &str) {
+        self.status.0.mark_for_fencing(&self.facts, node, reason);
+    }
+
+    /// A resource has a stop on a node that is not reachable.
+    pub(crate) fn stop_by_fencing(&mut self, rsc: RscIx, node: NodeIx) {
+        self.status.0.stop_by_fencing(&self.facts, rsc, node);
+    }
+
+    /// A resource must stop and start instead of migrating. It is active on several nodes, or its
+    /// migration in progress does not fit the placement.
+    pub(crate) fn forbid_migration(&mut self, rsc: RscIx) {
+        let r = &mut self.status.0[rsc];
+        (r.allow_migrate, r.partial) = (false, None);
+    }
+
+    /// `resource-discovery="exclusive"` keeps a clone from being probed on a node. Its instances
+    /// drop that node from their scores, so they do not wait for its fencing or unfencing.
+    pub(crate) fn unlist_instances(&mut self, clone: RscIx, node: NodeIx) {
+        for instance in &self.facts.rscs[clone].children {
+            self.placement.0[*instance].allowed[node.position()].listed = false;
+        }
+    }
+
+    /// An instance of an interleaved clone has no partner on its node, so it loses that node.
+    /// Returns the primitives that had one.
+    ///
+    /// This is the only change of `assigned` and `next_role` after placement. It can only stop a
+    /// resource: it never starts, moves or promotes one.
+    pub(crate) fn withdraw(&mut self, instance: RscIx) -> Vec<RscIx> {
+        let mut parts = self.parts(instance);
+        let placement = &mut self.placement.0;
+        parts.retain(|part| placement[*part].assigned.is_some());
+        for part in &parts {
+            placement.unassign(&self.facts, *part);
+            placement[*part].provisional = false;
+            placement[*part].next_role = Role::Stopped;
+        }
+        placement[instance].assigned = None;
+        placement[instance].assigned_all.clear();
+        parts
+    }
+}

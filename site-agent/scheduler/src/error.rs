@@ -13,7 +13,8 @@ pub enum Error {
     NotACib(String),
     /// Something that this scheduler does not do yet.
     #[error(
-        "unsupported: {what} ({place}); take it out of the configuration or keep Pacemaker's own scheduler for this cluster"
+        "unsupported: {what} ({place}); take it out of the configuration or keep Pacemaker's own \
+         scheduler for this cluster"
     )]
     Unsupported {
         /// What it is.
@@ -23,8 +24,8 @@ pub enum Error {
     },
     /// Orderings contradict each other without end: a mistake of the scheduler.
     #[error(
-        "the orderings around {action} do not come to rest, so there is no plan and nothing is changed; this is a mistake in \
-         tierce: report it with this CIB"
+        "the orderings around {action} do not come to rest, so there is no plan and nothing is \
+         changed; this is a mistake in tierce: report it with this CIB"
     )]
     Unsettled {
         /// One of the actions.
@@ -32,8 +33,8 @@ pub enum Error {
     },
     /// A configuration of an old schema that does not mean the same by a newer one.
     #[error(
-        "schema {schema} is older than 3.0, and this configuration means something else by 3.0: {problem}; raise it with \
-         cibadmin --upgrade on a cluster of Pacemaker 2.1"
+        "schema {schema} is older than 3.0, and this configuration means something else by 3.0: \
+         {problem}; raise it with cibadmin --upgrade on a cluster of Pacemaker 2.1"
     )]
     TooOld {
         /// The schema that it declares.

@@ -63,7 +63,7 @@ pub(crate) struct Facts<'a> {
     pub unfencing: bool,
     /// Shutdown locks that are over.
     pub expired_locks: Vec<(RscIx, NodeIx)>,
-    /// Recurring operations in the history that are not configured any more.
+    /// Recurring operations that are running, according to the history.
     pub stale_recurring: Vec<StaleOp<'a>>,
     /// Fail counts that are to be cleared: resource, node, why.
     pub clear_failures: Vec<(RscIx, NodeIx, &'static str)>,
@@ -165,7 +165,7 @@ impl Facts<'_> {
         self.clone_above(rsc).is_some_and(|c| self.rscs[c].promotable)
     }
 
-    /// Notes a moment at which things may be seen otherwise.
+    /// Notes a moment at which the plan may change, in seconds since 1970.
     pub(crate) fn look_again(&self, at: i64) {
         if at > self.now.epoch() && self.next_change.get().is_none_or(|next| at < next) {
             self.next_change.set(Some(at));
@@ -218,7 +218,7 @@ impl Facts<'_> {
         all
     }
 
-    /// What a rule is asked about where no node, resource or operation is meant.
+    /// The context for a rule that concerns no node, resource or operation.
     pub(crate) fn situation(&self) -> Situation<'_> {
         Situation {
             now: Some(self.now),
@@ -235,7 +235,7 @@ impl Facts<'_> {
             .or_else(|| self.nodes.keys().find(|n| self.nodes[*n].name.eq_ignore_ascii_case(name)))
     }
 
-    /// Whether nothing may begin, for want of anything to fence with.
+    /// Whether fencing is enabled without a fence device. Nothing may start then.
     pub(crate) fn start_disabled(&self) -> bool {
         self.fencing() && !self.has_fencing
     }

@@ -1,40 +1,61 @@
-//! From a CIB to what is to be done: a pure function.
+//! The scheduler: a pure function from a CIB to a plan.
 //!
-//! `schedule` reads a document and a moment and gives a `Plan`: the transition graph, and for every
-//! decision the reason. It does no I/O and reads no clock, so the same document and moment give the
-//! same plan on every node, and a recorded CIB can be asked again later.
+//! [`schedule`] takes a document and a moment. It returns a [`Plan`]: the transition graph and the
+//! reason for every decision. It does no I/O and reads no clock. The same input therefore gives
+//! the same plan on every node, and a recorded CIB can be planned again later.
 //!
-//! What a configuration implies (the connection of a guest node, the parts of a bundle) is first
-//! written out in the document (`implied`). Then the data flows through stages, each a module that
-//! writes only its own fields:
-//! 1. `unpack`: options, nodes, resources, then status. Result: a typed `Cluster`,
-//!    everything by index.
-//! 2. `constraints`: locations, colocations, orderings, tickets.
-//! 3. `assign`: which resource goes to which node, which instances are promoted.
-//! 4. `actions`: what each resource and node needs, optional actions too.
-//! 5. `order`: orderings resolved to edges, and followed until nothing changes.
-//! 6. `graph`: what is left as synapses; as XML and dot.
+//! # Stages
 //!
-//! What a bundle does in these stages is in a room of its own, `bundle`.
+//! First `implied` writes into the document what the configuration only implies, such as the parts
+//! of a bundle. Then `plan.rs` runs four stages:
 //!
-//! `jobs` is the graph for whoever carries it out, `history` what he writes into the status.
+//! | stage | working type | result | decides |
+//! |---|---|---|---|
+//! | `unpack` | `Cluster` | `Facts`, `Status` | what is configured, and what runs where |
+//! | `constraints` | `Constrainer` | `Constraints` | scores, colocations, orderings, tickets |
+//! | `assign` | `Placer` | `Placement` | the node and next role of each resource |
+//! | `actions`, `order` | `Transition` | itself | which actions run, and in which order |
 //!
-//! `simulate` plays a graph against a copy of the document and renders what Pacemaker's
-//! `crm_simulate` shows.
+//! A stage can write only its own result, so an expression shows who decided:
+//! `rscs[rsc].requested_role` comes from the CIB, and `placement[rsc].next_role` from `assign`.
+//! Each working type dereferences to `Facts`. `bundle` holds the bundles' part of every stage.
 //!
-//! Where to begin: `plan.rs` has the stages in their order, `cluster.rs` what they hand on,
-//! `action.rs` the flags of orderings, and
-//! `order/update.rs` what these flags mean. `reasons.rs` tells why a resource is where it is.
+//! # Feedback loops
 //!
-//! Invariants:
-//! - the same document and moment give the same bytes, whatever the machine;
-//! - a graph has no loop: orders of comfort yield (`graph`),
-//!   the others can not contradict each other;
-//! - a stop on a node that is fenced stands after the fencing, and a start that needs it, too
-//!   (`actions/fencing.rs`);
-//! - nothing that the configuration or the status says makes a panic or an endless loop.
+//! The facts are frozen after unpacking. The other results are sealed: only `feedback.rs` can
+//! revise them, and it does so where Pacemaker's rules require it:
 //!
-//! What is not supported is refused by name ([`Error::Unsupported`]), never scheduled by guess.
+//! - Constraints revise the status. A lost ticket fences a node or freezes a resource, and a
+//!   cluster without a fence device holds its resources.
+//! - Placement revises the status. A remote node follows its connection, and scores decide which
+//!   instances are beyond `clone-max`.
+//! - Placement adds a colocation when it puts a container of a bundle on a remote node.
+//! - Actions revise the status. An action on an unreachable node makes it unclean, and a resource
+//!   that must stop does not migrate.
+//! - Actions revise the placement. An interleaved instance without a partner loses its node, and
+//!   exclusive discovery removes a node from the scores of a clone's instances.
+//!
+//! The last stage also begins before placement, because a changed definition can require a stop
+//! that makes a node unclean. "Feedback loops" in docs/scheduler.md has the details.
+//!
+//! # Reading a plan
+//!
+//! `graph` turns the actions into synapses and writes them as XML, dot and SVG. `jobs` is the
+//! graph for the controller, and [`history`] writes results into the status. `reasons` explains
+//! decisions. [`simulate`] plays a graph and prints what Pacemaker's `crm_simulate` prints.
+//!
+//! Start reading at `plan.rs`. `action.rs` lists the flags of orderings, and `order/update.rs`
+//! gives them their meaning.
+//!
+//! # Invariants
+//!
+//! - The same document and moment give the same bytes on every machine.
+//! - A graph has no cycle. Orderings that only spread load give way, and any other cycle is an
+//!   error.
+//! - A stop on a fenced node comes after the fencing. So does a start that requires fencing.
+//! - No configuration or status causes a panic or an endless loop.
+//! - An unsupported feature is refused by name ([`Error::Unsupported`]). The scheduler never
+//!   guesses.
 
 #![forbid(unsafe_code)]
 

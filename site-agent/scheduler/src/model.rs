@@ -130,15 +130,15 @@ pub(crate) struct Node<'a> {
     pub standby_on_fail: bool,
     /// Nothing there is managed.
     pub maintenance: bool,
-    /// It coordinates.
+    /// It is the DC.
     pub is_dc: bool,
-    /// Its health, and the sum of scores that follow.
+    /// The worst of its health attributes.
     pub health: Health,
     /// Whether probes may run there.
     pub discovery: bool,
     /// It is inside a replica of a bundle: only what belongs there may run there.
     pub bundled: bool,
-    /// It stands among the nodes of the configuration.
+    /// The `nodes` section lists it.
     pub configured: bool,
     /// Its connection is in the history, no longer in the configuration.
     pub removed: bool,
@@ -321,9 +321,9 @@ pub(crate) struct Resource<'a> {
     pub pending: Option<&'static str>,
     /// It is a container, and a failure inside requires a restart.
     pub failed_inside: bool,
-    /// It must stop where it should not be, only.
+    /// `multiple-active="stop_unexpected"`.
     pub stop_unexpected: bool,
-    /// It detects whether a reset is needed.
+    /// The default of `influence` in its colocations.
     pub critical: bool,
     /// Instances are distinct.
     pub unique: bool,
@@ -455,9 +455,9 @@ impl<'a> Location<'a> {
 pub(crate) struct Colocation<'a> {
     /// Its id.
     pub id: Cow<'a, str>,
-    /// Who goes along.
+    /// The resource that follows.
     pub dependent: RscIx,
-    /// With whom.
+    /// The resource that it follows.
     pub primary: RscIx,
     /// Role of the dependent.
     pub dependent_role: Option<Role>,
@@ -489,7 +489,7 @@ pub(crate) enum LossPolicy {
 pub(crate) struct Ticket {
     /// Whether this site has it.
     pub granted: bool,
-    /// Whether it is put aside.
+    /// Whether it is on standby.
     pub standby: bool,
 }
 

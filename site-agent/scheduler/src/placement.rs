@@ -157,13 +157,13 @@ impl PlacementView<'_, '_> {
         r.children.iter().map(|c| self.next_role_of(*c)).max().unwrap_or_default()
     }
 
-    /// Whether a node that a row lists can take something.
+    /// Whether a row allows a node, and the node can take resources.
     pub(crate) fn available(&self, row: &[Place], node: NodeIx) -> bool {
         let place = row[node.0 as usize];
         place.listed && place.score >= 0 && self.usable(node)
     }
 
-    /// Whether any node of a row can take something.
+    /// Whether any node of a row is available.
     pub(crate) fn any_available(&self, row: &[Place]) -> bool {
         self.nodes.keys().any(|n| self.available(row, n))
     }
@@ -176,7 +176,7 @@ impl PlacementView<'_, '_> {
         nodes
     }
 
-    /// Which of two nodes comes first, and what told.
+    /// Which of two nodes comes first, and by which criterion.
     pub(crate) fn compare_nodes(
         &self,
         row: &[Place],
@@ -190,7 +190,7 @@ impl PlacementView<'_, '_> {
             return (by_weight, Criterion::Score);
         }
         let by_name = (self.nodes[a].name.cmp(&self.nodes[b].name), Criterion::Name);
-        // On few nodes means on the same ones: not even where it runs counts.
+        // `minimal` packs resources onto the same nodes, wherever they run now.
         if self.options.placement == Strategy::Minimal {
             return by_name;
         }
@@ -211,7 +211,7 @@ impl PlacementView<'_, '_> {
         }
     }
 
-    /// Which node has more free: the one with more kinds in which it has more comes first.
+    /// Compares free capacity. The node that leads in more kinds of capacity comes first.
     pub(crate) fn compare_capacity(&self, a: NodeIx, b: NodeIx) -> Ordering {
         let (x, y) = (&self.placement[a].free, &self.placement[b].free);
         let mut result = 0_i32;

@@ -18,8 +18,8 @@ pub struct Plan<'a> {
     pub(crate) graph: Graph,
 }
 
-/// Schedules: what is to be done for a CIB at a moment, in whose local time dates without an offset
-/// are. What the configuration only implies is written into the document.
+/// Makes the plan for a CIB at a moment. Dates without an offset are in the local time of `now`.
+/// What the configuration only implies is written into the document.
 pub fn schedule(doc: &mut Document, now: Moment) -> Result<Plan<'_>, Error> {
     make_ready(doc)?;
     decide(unpack::unpack(doc, now)?)

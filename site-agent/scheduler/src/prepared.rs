@@ -1,11 +1,10 @@
-//! A cluster that was read once and is planned again whenever a ticket changes.
+//! A cluster that is read once and planned again whenever a ticket changes.
 //!
-//! Reading a CIB is most of a pass: its text, its resources, the history of each on each node.
-//! Nothing of that depends on tickets, which are the first thing that constraints ask for. So what
-//! was read is kept, and a change of a ticket begins there. The plan is the same, byte for byte, as
-//! of the CIB with that ticket changed.
+//! Reading the CIB takes most of the time of a pass, and its result does not depend on tickets.
+//! `Prepared` keeps that result and runs only the later stages. The plan is the same, byte for
+//! byte, as the plan for a CIB with that ticket changed.
 //!
-//! What was read holds for one moment: it is read anew when the CIB changes, and when
+//! The result holds for one moment. Read the CIB again when it changes, and when
 //! [`Plan::look_again`] says so.
 
 use std::borrow::Cow;
@@ -44,7 +43,7 @@ impl<'a> Prepared<'a> {
         Ok(Self { cluster: unpack::unpack(doc, now)? })
     }
 
-    /// Changes a ticket: whether this site has it, and whether it is put aside.
+    /// Changes a ticket: whether this site has it, and whether it is on standby.
     pub fn set_ticket(&mut self, name: &str, granted: bool, standby: bool) {
         self.cluster.tickets.insert(Cow::Owned(name.to_owned()), Ticket { granted, standby });
     }

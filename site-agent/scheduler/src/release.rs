@@ -1,9 +1,8 @@
-//! What the loss of a ticket comes to: the steps that end what it allowed,
-//! and what they leave running.
+//! The release of a ticket: the steps that stop its resources, and what these steps leave running.
 //!
-//! A ticket may be given back, or counts as lost without harm, only when nothing remains active
-//! under it. Whoever carries a plan out does these steps before all others and waits for nothing
-//! else meanwhile: docs/scheduler.md, "When a ticket is lost".
+//! A site may give a ticket back only when none of its resources is active. The controller runs
+//! these steps before all others and waits for nothing else: docs/scheduler.md, "When a ticket is
+//! lost".
 
 use std::collections::BTreeSet;
 

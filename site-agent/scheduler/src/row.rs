@@ -1,8 +1,7 @@
-//! What a resource thinks of each node, and why: a score per node, with all that it is the sum of.
+//! The scores of one resource: one for each node, with the parts that add up to it.
 //!
-//! Whoever changes scores says so at the end with [`Row::tell`]. What differs from what was told
-//! before is noted under that cause. A copy of a row has its notes with it, so that a row that is
-//! put back has the notes that were true of it.
+//! Code that changes scores calls [`Row::tell`] afterwards, which records the differences under
+//! one cause. The parts are in the row itself, so restoring a saved row restores them too.
 
 use std::ops::{Deref, DerefMut};
 

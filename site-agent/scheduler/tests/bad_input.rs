@@ -133,9 +133,11 @@ fn garbage_in_any_attribute_is_a_plan_or_an_error_never_a_panic() {
 /// A cluster of three nodes with as many primitives as asked for, and these constraints.
 fn cluster(primitives: usize, constraints: &str) -> String {
     let mut text = String::from(
-        r#"<cib have-quorum="1" validate-with="pacemaker-3.9"><configuration><crm_config><cluster_property_set id="o">
+        r#"<cib have-quorum="1" validate-with="pacemaker-3.9"><configuration><crm_config>
+<cluster_property_set id="o">
 <nvpair id="o-f" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>
-<nodes><node id="1" uname="n1"/><node id="2" uname="n2"/><node id="3" uname="n3"/></nodes><resources>"#,
+<nodes><node id="1" uname="n1"/><node id="2" uname="n2"/><node id="3" uname="n3"/></nodes>
+<resources>"#,
     );
     for i in 0..primitives {
         let _ =
@@ -148,7 +150,8 @@ fn cluster(primitives: usize, constraints: &str) -> String {
     for n in 1..=3 {
         let _ = write!(
             text,
-            r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member" expected="member"/>"#
+            r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member"
+expected="member"/>"#
         );
     }
     text + "</status></cib>"
@@ -171,7 +174,7 @@ fn orderings_that_wait_for_each_other_are_refused_with_their_lines() {
     {
         let error =
             soon("a ring", move || play(ring(n, more))).expect_err("it is refused").to_string();
-        assert!(error.contains("x0 (line 5)") && error.contains("x1 (line 6)"), "{error}");
+        assert!(error.contains("x0 (line 7)") && error.contains("x1 (line 8)"), "{error}");
     }
     // Those that must only not start at once do not wait for each other.
     assert!(play(ring(3, " kind=\"Serialize\"")).is_ok());
@@ -202,8 +205,10 @@ fn colocations_in_a_ring_are_planned() {
 fn references_to_nothing_change_nothing() {
     let text = cluster(
         2,
-        r#"<rsc_order id="x" first="none" then="r0"/><rsc_colocation id="c" rsc="r0" with-rsc="none" score="INFINITY"/>
-<rsc_location id="l" rsc="none" node="n1" score="1"/><rsc_location id="m" rsc="r0" node="none" score="1"/>
+        r#"<rsc_order id="x" first="none" then="r0"/>
+<rsc_colocation id="c" rsc="r0" with-rsc="none" score="INFINITY"/>
+<rsc_location id="l" rsc="none" node="n1" score="1"/>
+<rsc_location id="m" rsc="r0" node="none" score="1"/>
 <rsc_ticket id="t" rsc="none" ticket="T"/>"#,
     );
     let same = play(cluster(2, "")).expect("it is planned").graph;
@@ -229,7 +234,8 @@ fn a_hundred_megabytes_of_nesting_end_at_the_limit_of_depth() {
 
 #[test]
 fn groups_that_name_each_other_by_reference_end() {
-    let resources = r#"<tags><tag id="t"><obj_ref id="t"/><obj_ref id="u"/></tag><tag id="u"><obj_ref id="t"/></tag></tags>"#;
+    let resources = r#"<tags><tag id="t"><obj_ref id="t"/><obj_ref id="u"/></tag><tag id="u">
+<obj_ref id="t"/></tag></tags>"#;
     let text = cluster(1, r#"<rsc_location id="l" rsc="t" node="n1" score="1"/>"#)
         .replace("</constraints>", &format!("</constraints>{resources}"));
     assert!(soon("tags", move || play(text)).is_ok());

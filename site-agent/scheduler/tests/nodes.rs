@@ -61,20 +61,26 @@ impl Cluster {
                 if member.is_some() { ("true", "online") } else { ("false", "offline") };
             let (attributes, history) = member.clone().unwrap_or_default();
             status.extend([format!(
-                r#"<node_state id="{n}" uname="n{n}" in_ccm="{seen}" crmd="{process}" join="member" expected="member">
-<transient_attributes id="{n}"><instance_attributes id="s{n}">{attributes}</instance_attributes></transient_attributes>
+                r#"<node_state id="{n}"
+uname="n{n}" in_ccm="{seen}" crmd="{process}" join="member" expected="member">
+<transient_attributes id="{n}">
+<instance_attributes id="s{n}">{attributes}</instance_attributes></transient_attributes>
 <lrm id="{n}"><lrm_resources>{history}</lrm_resources></lrm></node_state>"#
             )]);
         }
         for (name, history) in &self.others {
             status.extend([format!(
-                r#"<node_state id="{name}" uname="{name}" remote_node="true" in_ccm="true"><lrm id="{name}"><lrm_resources>{history}</lrm_resources></lrm></node_state>"#
+                r#"<node_state id="{name}" uname="{name}" remote_node="true" in_ccm="true">
+<lrm id="{name}"><lrm_resources>{history}</lrm_resources></lrm></node_state>"#
             )]);
         }
         format!(
-            r#"<cib admin_epoch="0" epoch="1" num_updates="0" have-quorum="1" dc-uuid="1" validate-with="{}"><configuration><crm_config>
-<cluster_property_set id="o">{}</cluster_property_set></crm_config><nodes><node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>
-<resources>{}</resources><constraints>{}</constraints></configuration><status>{status}</status></cib>"#,
+            r#"<cib admin_epoch="0" epoch="1" num_updates="0" have-quorum="1" dc-uuid="1"
+validate-with="{}"><configuration><crm_config>
+<cluster_property_set id="o">{}</cluster_property_set></crm_config><nodes>
+<node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>
+<resources>{}</resources><constraints>{}</constraints></configuration>
+<status>{status}</status></cib>"#,
             self.schema, self.options, self.resources, self.constraints
         )
     }
@@ -143,8 +149,10 @@ fn meta(id: &str, name: &str, value: &str) -> String {
 fn op(id: &str, class: &str, agent: &str, task: &str, rc: i32, wanted: i32) -> String {
     let provider = if class == "ocf" { r#" provider="pacemaker""# } else { "" };
     format!(
-        r#"<lrm_resource id="{id}" class="{class}"{provider} type="{agent}"><lrm_rsc_op id="{id}_{task}_0" operation="{task}"
-interval="0" call-id="1" rc-code="{rc}" op-status="0" transition-key="1:1:{wanted}:x"/></lrm_resource>"#
+        r#"<lrm_resource id="{id}" class="{class}"{provider} type="{agent}">
+<lrm_rsc_op id="{id}_{task}_0" operation="{task}"
+interval="0" call-id="1" rc-code="{rc}" op-status="0"
+transition-key="1:1:{wanted}:x"/></lrm_resource>"#
     )
 }
 
@@ -238,7 +246,8 @@ fn a_guest_is_fenced_by_recovering_its_container() {
     let resources = resource("f", "stonith", "fence_x", "") + &guest();
     let failed = op("vm", "ocf", "Dummy", "start", 0, 0).replace(
         "</lrm_resource>",
-        r#"<lrm_rsc_op id="vm_last_failure_0" operation="monitor" interval="10000" call-id="2" rc-code="1" op-status="0"
+        r#"<lrm_rsc_op id="vm_last_failure_0" operation="monitor" interval="10000" call-id="2"
+rc-code="1" op-status="0"
 transition-key="1:1:0:x"/></lrm_resource>"#,
     );
     let mut cluster = known(Cluster::of(&resources), "f", "stonith", "fence_x")
@@ -273,7 +282,8 @@ fn what_is_in_a_container_follows_it() {
 
 fn bundle(more: &str) -> String {
     format!(
-        r#"<bundle id="b"><docker image="i" replicas="2" {more}/><network control-port="9"/>{}</bundle>"#,
+        r#"<bundle id="b"><docker image="i" replicas="2" {more}/>
+<network control-port="9"/>{}</bundle>"#,
         dummy("a", "")
     )
 }
@@ -423,12 +433,15 @@ fn an_old_schema_is_raised_or_refused_by_line() {
 
 #[test]
 fn an_old_failure_that_a_newer_one_keeps_alive_is_looked_at_again_when_that_expires() {
-    let resource = r#"<primitive id="a" class="ocf" provider="pacemaker" type="Dummy"><meta_attributes id="a-m">
+    let resource = r#"<primitive id="a" class="ocf" provider="pacemaker" type="Dummy">
+<meta_attributes id="a-m">
 <nvpair id="a-f" name="failure-timeout" value="10s"/></meta_attributes></primitive>"#;
     let (old, newer) = (NOW - 36, NOW - 4);
     let history = format!(
-        r#"<lrm_resource id="a" class="ocf" provider="pacemaker" type="Dummy"><lrm_rsc_op id="a_last_failure_0" operation_key="a_monitor_10000"
-operation="monitor" interval="10000" call-id="2" rc-code="7" op-status="4" last-rc-change="{old}" transition-key="1:1:0:x"/></lrm_resource>"#
+        r#"<lrm_resource id="a" class="ocf" provider="pacemaker" type="Dummy">
+<lrm_rsc_op id="a_last_failure_0" operation_key="a_monitor_10000"
+operation="monitor" interval="10000" call-id="2" rc-code="7" op-status="4" last-rc-change="{old}"
+transition-key="1:1:0:x"/></lrm_resource>"#
     );
     let cluster = Cluster::of(resource)
         .without_fencing()
@@ -479,7 +492,8 @@ fn what_is_no_more_configured_takes_its_fail_count_along() {
 #[test]
 fn a_failure_that_was_forgotten_is_not_found_again() {
     let found = r#"<lrm_rsc_op id="a_last_failure_0" operation_key="a_monitor_0" operation="monitor"
-interval="0" call-id="1" rc-code="0" op-status="0" transition-key="1:1:7:x" op-digest="old"/></lrm_resource>"#;
+interval="0" call-id="1" rc-code="0" op-status="0" transition-key="1:1:7:x"
+op-digest="old"/></lrm_resource>"#;
     let history = started("a").replace(r#"call-id="1""#, r#"call-id="2""#);
     let cluster = Cluster::of(&dummy("a", ""))
         .without_fencing()
@@ -507,7 +521,8 @@ fn behind_a_connection(connection: &str, told: &str) -> Cluster {
     cluster = known(cluster, "a", "ocf", "Dummy");
     let failed = started("a").replace(
         "</lrm_resource>",
-        r#"<lrm_rsc_op id="a_last_failure_0" operation="monitor" interval="10000" call-id="2" rc-code="1" op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#,
+        r#"<lrm_rsc_op id="a_last_failure_0" operation="monitor" interval="10000" call-id="2"
+rc-code="1" op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#,
     );
     cluster.others.push(("r", failed));
     cluster
@@ -545,7 +560,8 @@ fn nobody_is_promoted_while_a_node_out_of_reach_may_have_the_one_that_is() {
     let gone = meta("r", "target-role", "Stopped");
     let lost = op("r", "ocf", "remote", "start", 0, 0).replace(
         "</lrm_resource>",
-        r#"<lrm_rsc_op id="r_last_failure_0" operation="monitor" interval="10000" call-id="2" rc-code="1" op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#,
+        r#"<lrm_rsc_op id="r_last_failure_0" operation="monitor" interval="10000" call-id="2"
+rc-code="1" op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#,
     );
     let mut cluster = Cluster::of(&(resource("r", "ocf", "remote", &gone) + &clone))
         .without_fencing()

@@ -40,12 +40,15 @@ impl Story {
             );
             let _ = write!(
                 status,
-                r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member" expected="member"><lrm id="{n}"><lrm_resources>"#
+                r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member"
+expected="member"><lrm id="{n}"><lrm_resources>"#
             );
             for (rsc, _) in self.running.iter().filter(|(_, at)| *at == n) {
                 let _ = write!(
                     status,
-                    r#"<lrm_resource id="{rsc}" class="ocf" provider="pacemaker" type="Dummy"><lrm_rsc_op id="{rsc}_start_0" operation="start" interval="0" call-id="1" rc-code="0" op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#
+                    r#"<lrm_resource id="{rsc}" class="ocf" provider="pacemaker" type="Dummy">
+<lrm_rsc_op id="{rsc}_start_0" operation="start" interval="0" call-id="1" rc-code="0"
+op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#
                 );
             }
             status.push_str("</lrm_resources></lrm></node_state>");
@@ -54,9 +57,11 @@ impl Story {
             + &pair("o2", "placement-strategy", self.strategy)
             + &pair("o3", "enable-startup-probes", "false");
         format!(
-            r#"<cib have-quorum="1" dc-uuid="1" validate-with="pacemaker-3.9"><configuration><crm_config>
+            r#"<cib have-quorum="1" dc-uuid="1" validate-with="pacemaker-3.9"><configuration>
+<crm_config>
 <cluster_property_set id="o">{options}</cluster_property_set></crm_config><nodes>{nodes}</nodes>
-<resources>{}</resources><constraints>{}</constraints></configuration><status>{status}</status></cib>"#,
+<resources>{}</resources><constraints>{}</constraints></configuration>
+<status>{status}</status></cib>"#,
             self.resources, self.constraints
         )
     }
@@ -83,7 +88,9 @@ impl Story {
 
 fn primitive(id: &str, cpu: u32, meta: &str) -> String {
     format!(
-        r#"<primitive id="{id}" class="ocf" provider="pacemaker" type="Dummy"><meta_attributes id="{id}-m">{meta}</meta_attributes><utilization id="{id}-u"><nvpair id="{id}-cpu" name="cpu" value="{cpu}"/></utilization></primitive>"#
+        r#"<primitive id="{id}" class="ocf" provider="pacemaker" type="Dummy">
+<meta_attributes id="{id}-m">{meta}</meta_attributes><utilization id="{id}-u">
+<nvpair id="{id}-cpu" name="cpu" value="{cpu}"/></utilization></primitive>"#
     )
 }
 
@@ -141,7 +148,8 @@ fn a_clone_that_goes_along_needs_room_for_one_instance() {
 
 #[test]
 fn what_a_node_does_not_count_it_does_not_have() {
-    let memory = r#"<primitive id="m" class="ocf" provider="pacemaker" type="Dummy"><utilization id="m-u"><nvpair id="m-mem" name="memory" value="1"/></utilization></primitive>"#;
+    let memory = r#"<primitive id="m" class="ocf" provider="pacemaker" type="Dummy">
+<utilization id="m-u"><nvpair id="m-mem" name="memory" value="1"/></utilization></primitive>"#;
     assert!(story(&[4], &[memory.to_owned()], &[]).starts().is_empty());
 }
 
@@ -209,7 +217,8 @@ fn of_stopped_instances_the_one_that_wants_a_node_most_chooses_first() {
     };
     let scores = score(2, "a:0", "50") + &score(2, "a:1", "100");
     let told = format!(
-        r#"<transient_attributes id="2"><instance_attributes id="t2">{scores}</instance_attributes></transient_attributes><lrm id="2">"#
+        r#"<transient_attributes id="2">
+<instance_attributes id="t2">{scores}</instance_attributes></transient_attributes><lrm id="2">"#
     );
     let cib = it.cib().replace(r#"<lrm id="2">"#, &told);
     let request = Request::parse(["-x", "-", "-S"].map(str::to_owned)).expect("known");
@@ -241,12 +250,17 @@ fn of_too_many_instances_it_is_the_last_that_goes() {
 /// Two nodes, the second never heard of, and a device to fence it with.
 fn with_a_stranger(managed: &str, options: &str) -> String {
     let device = format!(
-        r#"<primitive id="f" class="stonith" type="fence_x"><meta_attributes id="f-m"><nvpair id="f-mm" name="is-managed" value="{managed}"/></meta_attributes></primitive>"#
+        r#"<primitive id="f" class="stonith" type="fence_x"><meta_attributes id="f-m">
+<nvpair id="f-mm" name="is-managed" value="{managed}"/></meta_attributes></primitive>"#
     );
     story(&[1, 1], &[device], &[])
         .cib()
         .replace(r#"name="stonith-enabled" value="false""#, options)
-        .replace(r#"<node_state id="2" uname="n2" in_ccm="true" crmd="online" join="member" expected="member"><lrm id="2"><lrm_resources></lrm_resources></lrm></node_state>"#, "")
+        .replace(
+            r#"<node_state id="2" uname="n2" in_ccm="true" crmd="online" join="member"
+expected="member"><lrm id="2"><lrm_resources></lrm_resources></lrm></node_state>"#,
+            "",
+        )
 }
 
 fn simulated(cib: String) -> String {
@@ -273,7 +287,8 @@ fn in_maintenance_nothing_is_watched() {
     );
     let mut it = story(&[9], &[watched], &[]);
     it.running = vec![("a", 1)];
-    let monitor = r#"<lrm_rsc_op id="a_monitor_10000" operation="monitor" interval="10000" call-id="2" rc-code="0" op-status="0" transition-key="2:1:0:x"/></lrm_resource>"#;
+    let monitor = r#"<lrm_rsc_op id="a_monitor_10000" operation="monitor" interval="10000"
+call-id="2" rc-code="0" op-status="0" transition-key="2:1:0:x"/></lrm_resource>"#;
     let text = simulated(it.cib().replace("</lrm_resource>", monitor));
     assert!(text.contains("cancel=10000 on n1"), "{text}");
     assert!(!text.contains("stop on"), "{text}");

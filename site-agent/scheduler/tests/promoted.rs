@@ -42,13 +42,16 @@ fn pair(name: &str, value: &str) -> String {
 /// A result of an operation: its interval, its exit code and the one that was expected.
 fn result(call: u32, task: &str, interval: u32, rc: i32, wanted: i32) -> String {
     format!(
-        r#"<lrm_rsc_op id="{task}-{call}" operation="{task}" interval="{interval}" call-id="{call}" rc-code="{rc}" op-status="0" last-rc-change="1600000000" transition-key="1:1:{wanted}:x"/>"#
+        r#"<lrm_rsc_op id="{task}-{call}" operation="{task}" interval="{interval}"
+call-id="{call}" rc-code="{rc}" op-status="0" last-rc-change="1600000000"
+transition-key="1:1:{wanted}:x"/>"#
     )
 }
 
 fn history(rsc: &str, agent: &str, results: &str) -> String {
     format!(
-        r#"<lrm_resource id="{rsc}" class="ocf" provider="pacemaker" type="{agent}">{results}</lrm_resource>"#
+        r#"<lrm_resource id="{rsc}" class="ocf" provider="pacemaker"
+type="{agent}">{results}</lrm_resource>"#
     )
 }
 
@@ -61,20 +64,26 @@ impl Database {
             let (n, wanted) = (i + 1, pair("master-db", self.wanted[i]));
             let history = history("db", "Stateful", results) + &self.histories[i];
             status.extend([format!(
-                r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member" expected="member">
-<transient_attributes id="{n}"><instance_attributes id="s{n}">{wanted}</instance_attributes></transient_attributes>
+                r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member"
+expected="member">
+<transient_attributes id="{n}">
+<instance_attributes id="s{n}">{wanted}</instance_attributes></transient_attributes>
 <lrm id="{n}"><lrm_resources>{history}</lrm_resources></lrm></node_state>"#
             )]);
         }
         let options = pair("stonith-enabled", "false") + &pair("enable-startup-probes", "false");
         let Self { node, clone, operations, resources, constraints, .. } = self;
         format!(
-            r#"<cib have-quorum="1" dc-uuid="1" validate-with="pacemaker-3.9"><configuration><crm_config>
+            r#"<cib have-quorum="1" dc-uuid="1" validate-with="pacemaker-3.9"><configuration>
+<crm_config>
 <cluster_property_set id="o">{options}</cluster_property_set></crm_config>
-<nodes><node id="1" uname="n1"><instance_attributes id="a1">{node}</instance_attributes></node><node id="2" uname="n2"/></nodes>
+<nodes><node id="1" uname="n1"><instance_attributes id="a1">{node}</instance_attributes></node>
+<node id="2" uname="n2"/></nodes>
 <resources><clone id="db-clone"><meta_attributes id="db-m">{promotable}{clone}</meta_attributes>
-<primitive id="db" class="ocf" provider="pacemaker" type="Stateful"><operations>{operations}</operations></primitive></clone>
-{resources}</resources><constraints>{constraints}</constraints></configuration><status>{status}</status></cib>"#,
+<primitive id="db" class="ocf" provider="pacemaker" type="Stateful">
+<operations>{operations}</operations></primitive></clone>
+{resources}</resources><constraints>{constraints}</constraints></configuration>
+<status>{status}</status></cib>"#,
             promotable = pair("promotable", "true"),
         )
     }
@@ -124,7 +133,8 @@ fn what_keeps_a_promoted_instance_where_it_is_leaves_its_place_taken() {
 
 #[test]
 fn a_wish_for_another_node_makes_no_second_one() {
-    let elsewhere = r#"<rsc_location id="l" rsc="db-clone" role="Promoted" node="n2" score="INFINITY"/><rsc_location id="k" rsc="db-clone" node="n1" score="-INFINITY"/>"#;
+    let elsewhere = r#"<rsc_location id="l" rsc="db-clone" role="Promoted" node="n2"
+score="INFINITY"/><rsc_location id="k" rsc="db-clone" node="n1" score="-INFINITY"/>"#;
     let kept = Database {
         node: pair("maintenance", "true"),
         constraints: elsewhere,
@@ -137,9 +147,12 @@ fn a_wish_for_another_node_makes_no_second_one() {
 fn an_address_that_could_not_start_moves_without_the_database() {
     let there = Database {
         wanted: ["150", "100"],
-        resources: r#"<primitive id="ip" class="ocf" provider="pacemaker" type="Dummy"/><primitive id="test" class="ocf" provider="pacemaker" type="Dummy"/>"#,
-        constraints: r#"<rsc_colocation id="c1" rsc="ip" with-rsc="db-clone" with-rsc-role="Promoted" score="2000"/>
-<rsc_colocation id="c2" rsc="test" with-rsc="ip" score="-INFINITY"/><rsc_location id="i" rsc="ip" node="n1" score="-INFINITY"/>
+        resources: r#"<primitive id="ip" class="ocf" provider="pacemaker" type="Dummy"/>
+<primitive id="test" class="ocf" provider="pacemaker" type="Dummy"/>"#,
+        constraints: r#"<rsc_colocation id="c1" rsc="ip" with-rsc="db-clone"
+with-rsc-role="Promoted" score="2000"/>
+<rsc_colocation id="c2" rsc="test" with-rsc="ip" score="-INFINITY"/>
+<rsc_location id="i" rsc="ip" node="n1" score="-INFINITY"/>
 <rsc_location id="t" rsc="test" node="n1" score="-INFINITY"/>"#,
         histories: [
             history("ip", "Dummy", &result(5, "start", 0, 1, 0)),

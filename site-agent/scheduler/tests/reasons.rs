@@ -80,17 +80,20 @@ fn the_parts_of_every_score_in_the_shared_cases_add_up_to_it() {
 fn cluster(resources: &str, constraints: &str, history: [&str; 2], tickets: &str) -> Document {
     let state = |n: usize, history: &str| {
         format!(
-            r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member" expected="member">
+            r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member"
+expected="member">
 <lrm id="{n}"><lrm_resources>{history}</lrm_resources></lrm></node_state>"#
         )
     };
     let (one, two) = (state(1, history[0]), state(2, history[1]));
     Document::parse(format!(
-        r#"<cib have-quorum="1" validate-with="pacemaker-3.9"><configuration><crm_config><cluster_property_set id="o">
+        r#"<cib have-quorum="1" validate-with="pacemaker-3.9"><configuration><crm_config>
+<cluster_property_set id="o">
 <nvpair id="o-f" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>
 <nodes><node id="1" uname="n1"/><node id="2" uname="n2"/></nodes><resources>{resources}</resources>
 <constraints>{constraints}</constraints>
-<rsc_defaults><meta_attributes id="d"><nvpair id="d-s" name="resource-stickiness" value="7"/></meta_attributes></rsc_defaults>
+<rsc_defaults><meta_attributes id="d"><nvpair id="d-s" name="resource-stickiness"
+value="7"/></meta_attributes></rsc_defaults>
 </configuration><status>{one}{two}<tickets>{tickets}</tickets></status></cib>"#
     ))
     .expect("it is XML")
@@ -102,8 +105,10 @@ fn primitive(id: &str) -> String {
 
 fn history(id: &str, task: &str, rc: i32) -> String {
     format!(
-        r#"<lrm_resource id="{id}" class="ocf" provider="pacemaker" type="Dummy"><lrm_rsc_op id="{id}_{task}_0"
-operation="{task}" interval="0" call-id="1" rc-code="{rc}" op-status="0" transition-key="1:1:{rc}:x"/></lrm_resource>"#
+        r#"<lrm_resource id="{id}" class="ocf" provider="pacemaker" type="Dummy">
+<lrm_rsc_op id="{id}_{task}_0"
+operation="{task}" interval="0" call-id="1" rc-code="{rc}" op-status="0"
+transition-key="1:1:{rc}:x"/></lrm_resource>"#
     )
 }
 
@@ -156,7 +161,8 @@ fn what_is_colocated_says_with_whom_and_by_which_constraint() {
 fn an_instance_says_why_it_is_not_promoted() {
     let clone = |constraints: &str| {
         let resources = format!(
-            r#"<clone id="c"><meta_attributes id="c-m"><nvpair id="c-p" name="promotable" value="true"/></meta_attributes>{}</clone>"#,
+            r#"<clone id="c"><meta_attributes id="c-m">
+<nvpair id="c-p" name="promotable" value="true"/></meta_attributes>{}</clone>"#,
             primitive("a")
         );
         cluster(
@@ -172,7 +178,8 @@ fn an_instance_says_why_it_is_not_promoted() {
         all.iter().filter_map(|e| e.promotion.map(|(_, why)| why)).collect::<Vec<_>>()
     };
     assert_eq!(why(clone("")), ["not promoted: its promotion score is below zero"; 2]);
-    let wish = r##"<rsc_location id="l" rsc="c"><rule id="r" role="Promoted" score="100"><expression id="e" attribute="#uname" operation="eq" value="n1"/></rule></rsc_location>"##;
+    let wish = r##"<rsc_location id="l" rsc="c"><rule id="r" role="Promoted" score="100">
+<expression id="e" attribute="#uname" operation="eq" value="n1"/></rule></rsc_location>"##;
     assert_eq!(
         why(clone(wish)),
         ["it is promoted", "not promoted: others come first, and they are enough"]

@@ -18,7 +18,8 @@ fn cluster(
     lost: &[&str],
 ) -> String {
     let mut text = format!(
-        r#"<cib have-quorum="1" dc-uuid="1" validate-with="pacemaker-3.9"><configuration><crm_config>
+        r#"<cib have-quorum="1" dc-uuid="1" validate-with="pacemaker-3.9"><configuration>
+<crm_config>
 <cluster_property_set id="o">{options}</cluster_property_set></crm_config>
 <nodes><node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>
 <resources>{resources}</resources><constraints>{constraints}</constraints></configuration><status>"#
@@ -28,7 +29,8 @@ fn cluster(
         let gone = lost.contains(&name.as_str());
         let (member, process) = if gone { ("false", "offline") } else { ("true", "online") };
         text.extend([format!(
-            r#"<node_state id="{}" uname="{name}" in_ccm="{member}" crmd="{process}" join="member" expected="member">
+            r#"<node_state id="{}" uname="{name}" in_ccm="{member}" crmd="{process}" join="member"
+expected="member">
 <lrm id="{}"><lrm_resources>{history}</lrm_resources></lrm></node_state>"#,
             i + 1,
             i + 1
@@ -52,7 +54,8 @@ fn history(id: &str, ops: &[(&str, i32, i32)]) -> String {
         format!(r#"<lrm_resource id="{id}" class="ocf" provider="pacemaker" type="Dummy">"#);
     for (call, (task, rc, wanted)) in ops.iter().enumerate() {
         text.extend([format!(
-            r#"<lrm_rsc_op id="{id}_{task}_0" operation="{task}" interval="0" call-id="{}" rc-code="{rc}" op-status="0"
+            r#"<lrm_rsc_op id="{id}_{task}_0" operation="{task}" interval="0" call-id="{}"
+rc-code="{rc}" op-status="0"
 transition-key="1:1:{wanted}:x"/>"#,
             call + 1
         )]);
@@ -226,7 +229,8 @@ fn with_meta(sets: &str) -> String {
 
 fn role(set: &str, rules: &str, role: &str) -> String {
     format!(
-        r#"<meta_attributes id="{set}">{rules}<nvpair id="{set}-r" name="target-role" value="{role}"/></meta_attributes>"#
+        r#"<meta_attributes id="{set}">{rules}<nvpair id="{set}-r" name="target-role"
+value="{role}"/></meta_attributes>"#
     )
 }
 
@@ -249,7 +253,8 @@ fn of_two_sets_that_weigh_the_same_the_last_counts() {
 fn of_several_rules_of_a_set_one_that_holds_is_enough() {
     let rule = |id: &str, start: &str| {
         format!(
-            r#"<rule id="{id}"><date_expression id="{id}-d" operation="gt" start="{start}"/></rule>"#
+            r#"<rule id="{id}"><date_expression id="{id}-d" operation="gt"
+start="{start}"/></rule>"#
         )
     };
     let (past, future) = (rule("p", "2001-01-01"), rule("f", "2101-01-01"));
@@ -260,7 +265,8 @@ fn of_several_rules_of_a_set_one_that_holds_is_enough() {
 #[test]
 fn a_date_without_an_offset_is_local_time() {
     // 22:13:20 of 14 November 2023 in UTC: in local time, an hour to the east, 23:13:20.
-    let rule = r#"<rule id="r"><date_expression id="d" operation="gt" start="2023-11-14 23:00:00"/></rule>"#;
+    let rule = r#"<rule id="r"><date_expression id="d" operation="gt"
+start="2023-11-14 23:00:00"/></rule>"#;
     let east = Moment::from_epoch(now().epoch(), 3600).expect("a moment");
     assert!(starts_with(&role("x", rule, "Stopped"), now()));
     assert!(!starts_with(&role("x", rule, "Stopped"), east));
@@ -340,7 +346,8 @@ fn a_failure_that_is_ignored_bans_from_nowhere() {
     let resource = with_meta(op);
     let failed = history("a", &[("start", 0, 0), ("stop", 1, 0)]);
     let count = r#"</lrm_resources></lrm><transient_attributes id="1"><instance_attributes id="i">
-<nvpair id="fc" name="fail-count-a#stop_0" value="INFINITY"/></instance_attributes></transient_attributes></node_state>"#;
+<nvpair id="fc" name="fail-count-a#stop_0" value="INFINITY"/></instance_attributes>
+</transient_attributes></node_state>"#;
     let cib = cluster(&no_fencing(), &resource, "", [&*failed, &*probed("a")], &[]);
     let cib = cib.replacen("</lrm_resources></lrm></node_state>", count, 1);
     assert_eq!(executed(&simulate(cib, &[])), ["Resource action: a start on n1"]);
@@ -368,7 +375,8 @@ fn what_fencing_ends_is_not_held_by_a_dependent_that_nobody_manages() {
     let order = r#"<rsc_order id="x" first="a" then="b"/>"#;
     let unmanaged = primitive("b").replace(
         "/>",
-        r#"><meta_attributes id="m"><nvpair id="m-1" name="is-managed" value="false"/></meta_attributes></primitive>"#,
+        r#"><meta_attributes id="m"><nvpair id="m-1" name="is-managed"
+value="false"/></meta_attributes></primitive>"#,
     );
     let status =
         [&*(runs("a") + &probed("b") + &no_device()), &*(probed("a") + &runs("b") + &no_device())];
@@ -383,7 +391,10 @@ fn what_fencing_ends_is_not_held_by_a_dependent_that_nobody_manages() {
 fn unmanaged(id: &str) -> String {
     primitive(id).replace(
         "/>",
-        &format!(r#"><meta_attributes id="{id}-m"><nvpair id="{id}-m1" name="is-managed" value="false"/></meta_attributes></primitive>"#),
+        &format!(
+            r#"><meta_attributes id="{id}-m">
+<nvpair id="{id}-m1" name="is-managed" value="false"/></meta_attributes></primitive>"#
+        ),
     )
 }
 
@@ -442,7 +453,8 @@ fn a_dependent_without_influence_has_a_say_only_where_the_primary_is_to_begin() 
 fn of_two_places_that_are_wanted_alike_a_resource_that_runs_in_both_keeps_the_first() {
     // Another resource makes the first node the fuller one.
     let constraints = r#"<rsc_location id="f" rsc="first" node="n1" score="INFINITY"/>
-<rsc_location id="l1" rsc="a" node="n1" score="5"/><rsc_location id="l2" rsc="a" node="n2" score="5"/>"#;
+<rsc_location id="l1" rsc="a" node="n1" score="5"/>
+<rsc_location id="l2" rsc="a" node="n2" score="5"/>"#;
     let resources = primitive("first") + &primitive("a");
     let status = [&*(runs("first") + &runs("a")), &*(probed("first") + &runs("a"))];
     let done =
@@ -476,7 +488,8 @@ fn of_several_stops_the_last_waits_for_the_fencing_of_where_it_runs_as_well() {
 fn a_constraint_counts_only_in_its_lifetime() {
     let starts_on = |condition: &str| {
         let constraint = format!(
-            r#"<rsc_location id="l" rsc="a" node="n2" score="100"><lifetime><rule id="r" score="0">{condition}</rule>
+            r#"<rsc_location id="l" rsc="a" node="n2" score="100"><lifetime>
+<rule id="r" score="0">{condition}</rule>
 </lifetime></rsc_location>"#
         );
         let cib = cluster(&no_fencing(), &primitive("a"), &constraint, ["", ""], &[]);
@@ -497,7 +510,8 @@ fn a_constraint_counts_only_in_its_lifetime() {
 
 #[test]
 fn what_a_live_migration_leaves_is_no_outage() {
-    let able = r#"><meta_attributes id="m"><nvpair id="m1" name="allow-migrate" value="true"/></meta_attributes></primitive>"#;
+    let able = r#"><meta_attributes id="m"><nvpair id="m1" name="allow-migrate"
+value="true"/></meta_attributes></primitive>"#;
     let resource = primitive("a").replace("/>", able);
     let away = r#"<rsc_location id="l" rsc="a" node="n2" score="INFINITY"/>"#;
     let cib = cluster(&no_fencing(), &resource, away, [&*runs("a"), &*probed("a")], &[]);

@@ -75,7 +75,8 @@ impl Site {
                 let call = if status == -1 { "-1".to_owned() } else { (call + 1).to_string() };
                 let _ = write!(
                     text,
-                    r#"<lrm_rsc_op id="{id}_{task}_0" operation="{task}" interval="0" call-id="{call}" rc-code="{rc}"
+                    r#"<lrm_rsc_op id="{id}_{task}_0" operation="{task}" interval="0"
+call-id="{call}" rc-code="{rc}"
 op-status="{status}" transition-key="1:1:{wanted}:x"/>"#
                 );
             }
@@ -92,7 +93,8 @@ op-status="{status}" transition-key="1:1:{wanted}:x"/>"#
         let primitive = |id: &str| {
             let kept = if self.maintained && id != "other" {
                 format!(
-                    r#"<meta_attributes id="{id}-m"><nvpair id="{id}-x" name="maintenance" value="true"/></meta_attributes>"#
+                    r#"<meta_attributes id="{id}-m">
+<nvpair id="{id}-x" name="maintenance" value="true"/></meta_attributes>"#
                 )
             } else {
                 String::new()
@@ -103,14 +105,18 @@ op-status="{status}" transition-key="1:1:{wanted}:x"/>"#
             if self.device { format!(r#"<primitive id="f" {DEVICE}/>"#) } else { String::new() };
         let (member, process) = if self.there { ("true", "online") } else { ("false", "offline") };
         format!(
-            r#"<cib have-quorum="{}" dc-uuid="2" validate-with="pacemaker-3.9" admin_epoch="0" epoch="1" num_updates="0"><configuration><crm_config>
+            r#"<cib have-quorum="{}" dc-uuid="2" validate-with="pacemaker-3.9" admin_epoch="0"
+epoch="1" num_updates="0"><configuration><crm_config>
 <cluster_property_set id="o">{options}</cluster_property_set></crm_config>
 <nodes><node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>
 <resources>{}{}{}{device}</resources><constraints>
-<rsc_ticket id="ta" rsc="a" ticket="T" loss-policy="{}"/><rsc_ticket id="tb" rsc="b" ticket="T" loss-policy="{}"/>
+<rsc_ticket id="ta" rsc="a" ticket="T" loss-policy="{}"/>
+<rsc_ticket id="tb" rsc="b" ticket="T" loss-policy="{}"/>
 <rsc_order id="x" first="a" then="b"/></constraints></configuration><status>
-<node_state id="1" uname="n1" in_ccm="{member}" crmd="{process}" join="member" expected="member"><lrm id="1"><lrm_resources>{}</lrm_resources></lrm></node_state>
-<node_state id="2" uname="n2" in_ccm="true" crmd="online" join="member" expected="member"><lrm id="2"><lrm_resources>{}</lrm_resources></lrm></node_state>
+<node_state id="1" uname="n1" in_ccm="{member}" crmd="{process}" join="member" expected="member">
+<lrm id="1"><lrm_resources>{}</lrm_resources></lrm></node_state>
+<node_state id="2" uname="n2" in_ccm="true" crmd="online" join="member" expected="member">
+<lrm id="2"><lrm_resources>{}</lrm_resources></lrm></node_state>
 <tickets><ticket_state id="T" granted="{granted}" last-granted="1"/></tickets></status></cib>"#,
             u8::from(self.quorum),
             primitive("a"),
@@ -260,11 +266,13 @@ fn what_is_in_maintenance_is_not_touched_and_is_named_as_what_remains() {
 
 #[test]
 fn what_an_unmanaged_member_of_its_group_stands_on_is_named_as_what_remains() {
-    let unmanaged = r#"<meta_attributes id="b-m"><nvpair id="b-x" name="is-managed" value="false"/></meta_attributes>"#;
+    let unmanaged = r#"<meta_attributes id="b-m">
+<nvpair id="b-x" name="is-managed" value="false"/></meta_attributes>"#;
     let (head, rest) = Site::new().text(false).split_once("<resources>").map(own).expect("both");
     let (_, tail) = rest.split_once("</constraints>").map(own).expect("constraints");
     let group = format!(
-        r#"<group id="g"><primitive id="a" {OCF}/><primitive id="b" {OCF}>{unmanaged}</primitive></group>"#
+        r#"<group id="g"><primitive id="a" {OCF}/>
+<primitive id="b" {OCF}>{unmanaged}</primitive></group>"#
     );
     let ticket = r#"<rsc_ticket id="tg" rsc="g" ticket="T" loss-policy="stop"/>"#;
     let text =

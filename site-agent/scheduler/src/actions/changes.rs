@@ -1,8 +1,7 @@
-//! Changes of the configuration: operations whose parameters are not those that they ran with.
+//! Changed definitions: the configured parameters differ from those in the history.
 //!
-//! A changed parameter restarts a resource, or reloads it if the agent said that it can. Recurring
-//! operations that are not configured any more are cancelled;
-//! those whose own definition changed are begun anew.
+//! A changed parameter restarts a resource, or reloads it if the agent supports that. A recurring
+//! operation is cancelled if it is no longer configured, and restarted if it has changed.
 
 use tierce_cib::xml::Element;
 
@@ -60,7 +59,7 @@ impl<'a> Transition<'a> {
         for (rsc, node, reason) in self.clear_failures.clone() {
             // What is to be fenced, or is away, begins anew by itself.
             let n = &self.nodes[node];
-            if self.status[node].online && !self.status[node].unclean
+            if self.status.sound(node)
                 || reason != OUTDATED && (self.status[node].online || n.is_remote())
             {
                 self.clear_failures_on(rsc, node, reason);

@@ -17,7 +17,7 @@ impl Transition<'_> {
                 self.mark_for_fencing(node, "the connection is unrecoverable");
             }
             let n = &self.nodes[node];
-            if !self.status[node].online || self.status[node].unclean || !n.discovery {
+            if !self.status.sound(node) || !n.discovery {
                 continue;
             }
             for rsc in &top {

@@ -86,7 +86,7 @@ impl<'a> Transition<'a> {
         let start = node.and_then(|n| self.find_action(rsc, Task::Start, Some(n)));
         let mon = self.op(rsc, Task::Monitor, op.interval, node, runs);
         if start.is_some_and(|s| !self.actions[s].runnable)
-            || node.is_none_or(|n| !self.status[n].online || self.status[n].unclean)
+            || node.is_none_or(|n| !self.status.sound(n))
         {
             self.actions[mon].runnable = false;
         }
@@ -139,7 +139,7 @@ impl<'a> Transition<'a> {
             let mut action = Self::blank(key, Task::Cancel);
             action.rsc = Some(rsc);
             action.node = Some(node);
-            action.runnable = self.status[node].online && !self.status[node].unclean;
+            action.runnable = self.status.sound(node);
             action.meta.push(("interval".into(), interval.to_string()));
             action.meta.push(("operation".into(), task.to_owned()));
             let ix = self.actions.push(action);
@@ -176,9 +176,7 @@ impl<'a> Transition<'a> {
             }
             let n = &self.nodes[node];
             let rests = n.maintenance && self.rscs[rsc].running_on.contains(&node);
-            if (!self.status[node].online || self.status[node].unclean || rests || n.pending)
-                && !self.running_op(rsc, node, op)
-            {
+            if (!self.status.sound(node) || rests || n.pending) && !self.running_op(rsc, node, op) {
                 continue;
             }
             let runs = self.running_op(rsc, node, op);
@@ -208,7 +206,7 @@ impl<'a> Transition<'a> {
                     self.order(End::Action(stop), End::Action(mon), firm);
                 }
             }
-            if !self.status[node].online || self.status[node].unclean {
+            if !self.status.sound(node) {
                 self.actions[mon].runnable = false;
             }
         }

@@ -270,9 +270,8 @@ impl Placer<'_, '_> {
         self.rscs[a].instance.cmp(&self.rscs[b].instance)
     }
 
-    /// More instances run than the clone may have, and nobody moves them: those that come last are
-    /// too many, whichever has the number that is too high. For want of something to fence with
-    /// they may stop, for that takes nothing away.
+    /// More unmanaged instances run than `clone-max` allows. Those that sort last are the surplus,
+    /// whatever their numbers are.
     fn let_surplus_go(&mut self, clone: RscIx) {
         let mut surplus = self.rscs[clone].children.clone();
         let stays = |i: &RscIx| self.parts(*i).iter().all(|part| !self.status[*part].managed);

@@ -1,5 +1,5 @@
-//! Assigning a bundle: its containers like instances of a clone, then all that goes with each, and
-//! last the roles of what runs inside.
+//! Assigning a bundle. The containers come first, like instances of a clone. Then come the address
+//! and connection of each, and last the roles of the instances inside.
 
 use crate::arena::RscIx;
 use crate::assign::Placer;

@@ -1,11 +1,11 @@
-//! Fencing is asked for and there is nothing to fence with: everything is held where it is.
+//! Fencing is enabled but there is no fence device, so every resource stays where it is.
 //!
-//! Nobody could prove that what is lost has ended, so nothing is started, promoted or moved; and
-//! nothing is stopped, for it could not come back. Pacemaker says "resource start-up disabled" of
-//! this. Probes and recurring monitors go on.
+//! The cluster could not prove that a lost resource has stopped, so it starts, promotes and moves
+//! nothing. It stops nothing either, because it could not start it again. Pacemaker calls this
+//! "resource start-up disabled". Probes and recurring monitors continue.
 //!
-//! One thing is let go: what runs without its ticket ends, for its right to run has ended, and with
-//! it ends what an ordering says must be down before. It does not begin anywhere else.
+//! A resource that has lost its ticket is the exception. It stops, and so does whatever an
+//! ordering stops before it. None of them starts elsewhere.
 
 use crate::action::{End, Task, flag};
 use crate::arena::RscIx;

@@ -1,5 +1,4 @@
-//! Shutdown locks: what ran on a node that was shut down in good order waits for it to come back,
-//! for a while.
+//! Shutdown locks: after a clean shutdown of a node, its resources wait for it to come back.
 
 use crate::arena::RscIx;
 use crate::constraints::Constrainer;

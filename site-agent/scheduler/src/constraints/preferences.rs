@@ -8,7 +8,7 @@ use crate::model::{Discover, Kind, Place, Row};
 use crate::row::Own;
 
 impl Constrainer<'_, '_> {
-    /// A row in which every node may be used, or none in a cluster that must be asked.
+    /// The initial scores. A symmetric cluster allows every node, and an opt-in cluster none.
     pub(super) fn empty_row(&self) -> Row {
         let mut row = Row::of(Place::new(self.options.symmetric), self.nodes.len());
         for node in self.nodes.keys().filter(|n| self.nodes[*n].removed) {
@@ -23,7 +23,7 @@ impl Constrainer<'_, '_> {
         row
     }
 
-    /// Gives each resource its own wishes: to stay, and not to be where it failed.
+    /// Applies locations, stickiness and `migration-threshold`.
     pub(crate) fn apply_node_criteria(&mut self) {
         self.apply_locations();
         for rsc in self.rscs.keys() {
@@ -36,7 +36,7 @@ impl Constrainer<'_, '_> {
         }
     }
 
-    /// Where some nodes are chosen exclusively, all others are out.
+    /// `resource-discovery="exclusive"` on some nodes bans the resource from all others.
     fn apply_exclusive_discovery(&mut self, rsc: RscIx) {
         if !self.constraints[rsc].exclusive_discover
             && !self.constraints[self.top_of(rsc)].exclusive_discover

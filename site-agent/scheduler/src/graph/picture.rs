@@ -172,7 +172,8 @@ fn draw(boxes: &[Drawn], before: &[Vec<usize>]) -> String {
     }
     let height = members.iter().map(Vec::len).max().unwrap_or(0) * ROW + 20;
     let mut out = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{x}\" height=\"{height}\" viewBox=\"0 0 {x} {height}\">\n\
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{x}\" height=\"{height}\" \
+         viewBox=\"0 0 {x} {height}\">\n\
          <style>{STYLE}</style>\n<rect width=\"100%\" height=\"100%\" stroke=\"none\"/>\n"
     );
     let top = |i: usize| 10 + row[i] * ROW;
@@ -195,7 +196,8 @@ fn draw(boxes: &[Drawn], before: &[Vec<usize>]) -> String {
         }
         let _ = writeln!(
             out,
-            "<rect x=\"{x}\" y=\"{y}\" width=\"{w}\" height=\"{HEIGHT}\" rx=\"4\"/><text x=\"{}\" y=\"{}\">{label}</text></g>",
+            "<rect x=\"{x}\" y=\"{y}\" width=\"{w}\" height=\"{HEIGHT}\" rx=\"4\"/><text x=\"{}\" \
+             y=\"{}\">{label}</text></g>",
             x + 6,
             y + 16
         );

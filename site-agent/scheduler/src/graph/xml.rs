@@ -24,8 +24,8 @@ impl<'a> Transition<'a> {
         let start = if self.options.start_failure_fatal { "INFINITY" } else { "1" };
         let _ = write!(
             out,
-            "<transition_graph cluster-delay=\"{}\" fencing-timeout=\"{}\" failed-stop-offset=\"INFINITY\" \
-             failed-start-offset=\"{start}\" transition_id=\"1\"",
+            "<transition_graph cluster-delay=\"{}\" fencing-timeout=\"{}\" \
+             failed-stop-offset=\"INFINITY\" failed-start-offset=\"{start}\" transition_id=\"1\"",
             escaped(delay),
             escaped(fencing)
         );

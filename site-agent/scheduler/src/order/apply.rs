@@ -16,7 +16,7 @@ impl Transition<'_> {
         self.origin = None;
         self.order_probes_as_stops(&orders);
         self.follow_orders()?;
-        self.take_back_promotions()?;
+        self.block_surplus_promotions()?;
         self.order_probes_before_restarts();
         Ok(())
     }

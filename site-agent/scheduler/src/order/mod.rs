@@ -1,8 +1,7 @@
-//! Orderings applied: first resolved to actions, then followed until nothing changes.
+//! The second half of the last stage: orderings become edges, and flags travel along the edges.
 //!
-//! Required-ness and un-runnability travel along the edges. Both only ever grow (but for gates that
-//! wait for enough of several), so a work list reaches the fix-point, and the order in which it is
-//! worked off does not matter.
+//! An edge can make an action required or unrunnable. A work list follows the edges until nothing
+//! changes. Flags move in one direction, except for gates and for reloads that a stop replaces.
 
 mod apply;
 mod blocked;

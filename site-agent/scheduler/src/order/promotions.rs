@@ -1,8 +1,8 @@
-//! The last word on promotions: never more than `promoted-max`, with all that stay promoted.
+//! The last check of `promoted-max`. It counts the instances that stay promoted.
 //!
-//! Who is promoted was chosen before anybody knew which demotions can be done. Two instances that
-//! write at once are lost data, and none that does is only time: so what would be one too many is
-//! not promoted.
+//! Placement chooses whom to promote before it is known which demotions can run. Two primaries
+//! lose data, while no primary only loses time. So this check blocks each promotion that would
+//! exceed the limit. It changes the action and leaves the placement as it is.
 
 use crate::Error;
 use crate::action::Task;
@@ -11,8 +11,8 @@ use crate::arena::{ActIx, NodeIx, RscIx};
 use crate::model::Role;
 
 impl Transition<'_> {
-    /// Takes back promotions for which there is no place, and follows what that means for others.
-    pub(super) fn take_back_promotions(&mut self) -> Result<(), Error> {
+    /// Blocks the promotions beyond `promoted-max`, and whatever depends on them.
+    pub(super) fn block_surplus_promotions(&mut self) -> Result<(), Error> {
         loop {
             let clones: Vec<RscIx> = self.promotable_clones().collect();
             let surplus: Vec<ActIx> =

@@ -82,7 +82,8 @@ pub enum Usage {
     Value(String),
     /// An option that this program does not do.
     #[error(
-        "{0} is not supported here; read the CIB from a file with --xml-file, or from standard input with --xml-pipe"
+        "{0} is not supported here; read the CIB from a file with --xml-file, or from standard \
+         input with --xml-pipe"
     )]
     Refused(&'static str),
     /// Nothing to read.

@@ -15,7 +15,8 @@ pub(crate) fn render(c: &Cluster<'_>, title: &str, request: &Request) -> String 
     if !title.starts_with('\n') && (disabled > 0 || blocked > 0) {
         let _ = writeln!(
             out,
-            "{disabled} of {total} resource instances DISABLED and {blocked} BLOCKED from further action due to failure\n"
+            "{disabled} of {total} resource instances DISABLED and {blocked} BLOCKED from further \
+             action due to failure\n"
         );
     }
     let _ = writeln!(out, "{title}\n  * Node List:");

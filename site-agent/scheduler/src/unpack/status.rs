@@ -204,7 +204,7 @@ impl<'a> Cluster<'a> {
             return;
         }
         for node in self.nodes.keys() {
-            if self.status[node].online && !self.status[node].unclean {
+            if self.status.sound(node) {
                 self.mark_for_fencing(node, "cluster does not have quorum");
             }
         }

@@ -9,8 +9,8 @@ use std::fmt::Write as _;
 use tierce_cib::xml::escaped;
 
 use crate::action::Task;
+use crate::actions::Transition;
 use crate::arena::ActIx;
-use crate::cluster::Cluster;
 
 /// How an action looks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ fn quoted(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"")
 }
 
-impl Cluster<'_> {
+impl Transition<'_> {
     /// An action and its node, as the graph names them.
     fn graph_name(&self, ix: ActIx) -> String {
         let a = &self.actions[ix];
@@ -62,7 +62,7 @@ impl Cluster<'_> {
             return Some(Look::Happens);
         }
         let managed =
-            a.rsc.is_none_or(|r| self.rscs[r].managed || !self.rscs[r].children.is_empty());
+            a.rsc.is_none_or(|r| self.status[r].managed || !self.rscs[r].children.is_empty());
         if !a.optional && managed {
             return Some(Look::Blocked);
         }
@@ -172,7 +172,8 @@ fn draw(boxes: &[Drawn], before: &[Vec<usize>]) -> String {
     }
     let height = members.iter().map(Vec::len).max().unwrap_or(0) * ROW + 20;
     let mut out = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{x}\" height=\"{height}\" viewBox=\"0 0 {x} {height}\">\n\
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{x}\" height=\"{height}\" \
+         viewBox=\"0 0 {x} {height}\">\n\
          <style>{STYLE}</style>\n<rect width=\"100%\" height=\"100%\" stroke=\"none\"/>\n"
     );
     let top = |i: usize| 10 + row[i] * ROW;
@@ -195,7 +196,8 @@ fn draw(boxes: &[Drawn], before: &[Vec<usize>]) -> String {
         }
         let _ = writeln!(
             out,
-            "<rect x=\"{x}\" y=\"{y}\" width=\"{w}\" height=\"{HEIGHT}\" rx=\"4\"/><text x=\"{}\" y=\"{}\">{label}</text></g>",
+            "<rect x=\"{x}\" y=\"{y}\" width=\"{w}\" height=\"{HEIGHT}\" rx=\"4\"/><text x=\"{}\" \
+             y=\"{}\">{label}</text></g>",
             x + 6,
             y + 16
         );

@@ -1,8 +1,8 @@
-//! What an agent says about itself, and the checks that follow from it.
+//! An agent's meta-data, and the checks that follow from it.
 //!
-//! One table per agent is the truth for three things: the meta-data that managers and people read,
-//! the defaults, and what `validate-all` refuses. A parameter that is not in the table is refused
-//! by name: a typing error that is silently ignored would be found at the first failover.
+//! Each agent has one table of parameters. The meta-data, the defaults and the checks of
+//! `validate-all` all come from it. An unknown parameter is refused, and the error names it.
+//! Otherwise a typing error would go unnoticed until the first failover.
 
 use std::fmt::Write as _;
 

@@ -1,8 +1,8 @@
-//! One call of an agent: what the cluster manager asks for, and the answers that it understands.
+//! One call of an agent: the cluster manager's request, and the replies that it understands.
 //!
-//! Everything comes in the environment (OCF resource agent API 1.1): parameters as
-//! `OCF_RESKEY_name`, what the manager adds as `OCF_RESKEY_CRM_meta_name`. Everything goes out as
-//! an exit code and one line of reason, which Pacemaker shows beside the failed action.
+//! The request comes in the environment (OCF resource agent API 1.1). Parameters are
+//! `OCF_RESKEY_name`, and the manager's own values are `OCF_RESKEY_CRM_meta_name`. The reply is an
+//! exit code and a one-line reason, which Pacemaker shows beside the failed action.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

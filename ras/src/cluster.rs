@@ -1,8 +1,7 @@
-//! What is asked of the cluster manager: whether a ticket is granted here, its term, and where a
-//! clone had best be promoted.
+//! Talks to the cluster manager: whether a ticket is granted here, its term, and promotion scores.
 //!
-//! Asked with the commands that every Pacemaker has: no library of the cluster is linked, so the
-//! same program works beside any version, and without a cluster at all.
+//! It uses the commands that every Pacemaker has, and links no cluster library. So the same program
+//! works with any version, and also without a cluster.
 
 use std::io::ErrorKind;
 use std::process::{Output, Stdio};

@@ -1,4 +1,4 @@
-//! Files under the folder for agents: locks that are free when their process is gone.
+//! Files in the agents' state folder, and locks that are released when their process ends.
 
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;

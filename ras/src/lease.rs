@@ -1,9 +1,9 @@
-//! An endpoint that closes by itself: who extends it, and when nobody does.
+//! Leases, which make an endpoint close by itself unless somebody extends them.
 //!
-//! Under a plain cluster manager nobody renews what the kernel keeps for a time. So the recurring
-//! monitor does: it comes only while the manager lives, runs and wants the resource. It is the one
-//! write that a monitor makes (docs/decisions/0010-a-monitor-may-extend-a-lease.md). A probe never
-//! extends, and nothing that has closed is opened by a monitor.
+//! Under a plain cluster manager, no daemon renews the kernel's timeouts. So the recurring monitor
+//! does it: it runs only while the manager is alive and wants the resource. This is the only change
+//! that a monitor makes (docs/decisions/0010-a-monitor-may-extend-a-lease.md). A probe never
+//! extends a lease, and a monitor never reopens a closed endpoint.
 
 use std::time::Duration;
 

@@ -1,18 +1,18 @@
-//! Resource agents of Tierce: `ocf:tierce:gate`, `vip`, `bgp`, `ospf`, `dns` and `drain`.
+//! Tierce's resource agents: `ocf:tierce:gate`, `vip`, `bgp`, `ospf`, `dns` and `drain`.
 //!
-//! One program, installed as `/usr/lib/ocf/resource.d/tierce/NAME` by links; the name of the link,
-//! or the first word, says which agent it is. They need no daemon of Tierce: any manager of OCF
-//! resources can use them, and a ticket's constraint is what decides where they run.
+//! They are one program, linked as `/usr/lib/ocf/resource.d/tierce/NAME`. The name of the link, or
+//! the first argument, selects the agent. They need no Tierce daemon. Any OCF cluster manager can
+//! use them, and a ticket constraint decides where they run.
 //!
-//! What they have in common: a service that has moved must not answer at its former site, whatever
-//! stale routes and caches say. So endpoints close by themselves (`lease.rs`), every word to the
-//! outside carries the term of the grant (`cluster.rs`) so that a newer one overrules it, and
-//! nothing is ever withdrawn for safety's sake, because who is cut off cannot withdraw.
+//! They share one goal: after a service has moved, it must not answer at its old site, whatever
+//! stale routes and caches say. So endpoints close by themselves (`lease.rs`). Every route and name
+//! carries the term of the grant (`cluster.rs`), and a newer term overrules it. Safety never
+//! depends on a withdrawal, because a site that is cut off cannot withdraw anything.
 //!
-//! Reading order: `call` (question and answer) → `about` (description and checks) → `agents`.
+//! Reading order: `call` (request and reply) → `about` (meta-data and checks) → `agents`.
 //!
-//! Invariants: a stop that says *done* has proved it; no action waits past its timeout; a probe
-//! writes nothing.
+//! Invariants: a stop reports success only after it has verified the stop; no action outlasts its
+//! timeout; a probe changes nothing.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Processes that an action leaves behind: of this same program, in a session of their own.
+//! Background processes that an action starts: copies of this program, each in its own session.
 
 use std::process::Stdio;
 

@@ -1,9 +1,9 @@
-//! How far a store has come, noted outside of it where a reboot forgets and no backup reaches (R5).
+//! The boot marker: a store's age, noted on a tmpfs that no backup contains (R5).
 //!
-//! A store cannot tell from inside whether it is an older copy of itself. The others can, but one
-//! of them may be down when a process is started again, and waiting for it would cost a lease. So
-//! each write that is known to be durable is also noted here, on a tmpfs; as long as the machine is
-//! up, the note proves that nothing is missing, or that something is.
+//! A store cannot tell by itself whether it is an older copy. Other members can, but one of them
+//! may be down when this process restarts, and waiting for it would cost a lease. So each durable
+//! write is also noted here. Until the machine reboots, the marker shows whether any write is
+//! missing.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};

@@ -1,4 +1,4 @@
-//! The system's clocks, read through libc so that a test may put another clock beneath.
+//! The system's clocks. They are read through libc, so that a test can replace them.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

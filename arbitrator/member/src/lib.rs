@@ -1,16 +1,19 @@
-//! Runs members of the ticket protocol on store, link and the system's clocks.
+//! Runs members of the ticket protocol with a store, a link and the system's clocks.
 //!
-//! The protocol core (`tierce-ticket`) decides, this crate carries out. One [`Host`] is one
-//! process: one socket, one journal thread, any number of members (an arbitrator has one for each
-//! tenant). Each member is one task that owns its core; everybody else talks to it through a
-//! [`MemberHandle`] and hears of it through [`MemberEvent`]s.
+//! The protocol core (`tierce-ticket`) decides, and this crate carries the decisions out. A
+//! [`Host`] is one process, with one socket, one journal thread, and any number of members. An
+//! arbitrator has one member for each tenant. Each member is a task that owns its core. Other code
+//! talks to it through a [`MemberHandle`], and gets [`MemberEvent`]s from it.
 //!
-//! Duties of the driver, asserted here: writes are carried out in order; no message leaves before
-//! the write that it rests on is durable; a failed write ends the member for good (R6); the clocks
-//! are read anew for every step, so a timer only wakes.
+//! The driver asserts these duties:
+//! - Writes are carried out in order.
+//! - No message leaves before the write that it depends on is durable.
+//! - A failed write ends the member for good (R6).
+//! - The clocks are read again for every step. A timer only wakes the task.
 //!
-//! Nothing here decides about tickets, and nothing waits: a full queue drops what may be lost
-//! (messages), and ends the member where nothing may be lost (orders, writes).
+//! This crate decides nothing about tickets, and never waits. If a queue is full, it drops
+//! messages, which may be lost. It ends the member if the queue holds orders or writes, which may
+//! not.
 
 mod boot_marker;
 mod clocks;

@@ -1,4 +1,4 @@
-//! One member's task: owns the core, feeds it, carries out what it asks.
+//! One member's task. It owns the core, passes inputs to it, and carries out its effects.
 
 pub(crate) mod authority;
 pub(crate) mod links;

@@ -1,12 +1,11 @@
-//! What the daemons tell a scraper: the list of all metrics ([`agent`], [`arbitrator`], [`node`]),
-//! and the [`Page`] that is made of them for each scrape, and [`http`],
-//! the listener that serves it.
+//! The daemons' metrics: the lists ([`agent`], [`arbitrator`], [`node`]), the [`Page`] that is
+//! built from them for each scrape, and the listener that serves it ([`http`]).
 //!
-//! `docs/metrics.md` is written from the list, and the alert rules and the board in `deploy/` may
-//! name nothing that is not in it: tests of this crate see to both.
+//! `docs/metrics.md` is generated from the lists. The alert rules and the dashboard in `deploy/`
+//! may use only listed metrics. Tests of this crate check both.
 //!
-//! The text is Prometheus' own format, version 0.0.4, which every scraper reads and `promtool check
-//! metrics` judges.
+//! The page uses Prometheus' text format, version 0.0.4. Every scraper reads it, and
+//! `promtool check metrics` validates it.
 
 #![forbid(unsafe_code)]
 

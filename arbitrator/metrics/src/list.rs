@@ -1,6 +1,6 @@
-//! All metrics, by the daemon that tells them. The names are those of the field: `tierce_` for what
-//! only Tierce has, `ha_cluster_` where a metric means what `ha_cluster_exporter`'s of that name
-//! does, so that boards made for it go on.
+//! All metrics, by daemon. A name begins with `ha_cluster_` if the metric means the same as the one
+//! of `ha_cluster_exporter`, so that existing dashboards keep working. All other names begin with
+//! `tierce_`.
 
 use crate::{Kind, Metric};
 

@@ -1,13 +1,13 @@
-//! Control files: whose store this is, where recovery begins, how often it was opened.
+//! The control files: who owns the store, where recovery begins, and how often it was opened.
 //!
-//! Two files of one sector each are written in place, one after the other, each with its own
-//! sync, and which one comes first alternates. So at rest both say the same, and at every moment
-//! at least one of them is whole and says either the last acknowledged state or the next. The
-//! newest whole one wins; if neither is whole the store is damaged. Because both are written,
-//! losing one to a bad sector later costs nothing: the other is not older.
+//! There are two files of one sector each. They are written in place, one after the other, each
+//! with its own sync. Which one goes first alternates. So at rest both are equal. At any moment at
+//! least one is intact, and has either the last acknowledged state or the next. The newest intact
+//! file wins. If neither is intact, the store is damaged. A bad sector in one file later on does no
+//! harm, because the other is just as new.
 //!
-//! The seal, the magic and the version keep their place in every format to come, so that another
-//! version is recognised as such and not as damage.
+//! The checksum, the magic number and the version keep their positions in all future formats. So
+//! another version is recognized as such, and not mistaken for damage.
 
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -1,4 +1,4 @@
-//! The few system steps that every file of a store needs, each with its error in words.
+//! The file operations that a store needs, each with a readable error.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! The names of things: who owns a store, which store, which segment, which record.
+//! Ids of owners, stores, segments and records.
 
 use std::fmt;
 

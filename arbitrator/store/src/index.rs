@@ -1,16 +1,16 @@
-//! The index: a sled database for questions, rebuildable from the journals.
+//! The index: a sled database for queries, which can be rebuilt from the journals.
 //!
-//! One index serves all tenants of a process. It answers history newest first, attributes and
-//! status. Nothing safety depends on reads from it. Each tenant has a mark: how far in its ledger
-//! the index has got; mark and rows change in one transaction, so after a killed process the mark
-//! says exactly what is there, and the caller continues from it.
+//! One index serves all tenants of a process. It holds the history (newest first), attributes and
+//! status. Safety never depends on it. Each tenant has a *mark*: the position in its ledger that
+//! the index has reached. The mark and the rows change in one transaction. So after the process is
+//! killed, the mark says exactly what is there, and the caller continues from it.
 //!
-//! After a power cut, or when there is damage, `needs_rebuild` is set and all marks are at zero.
-//! The rows of status and attributes are gone then; rows of history that are still readable stay,
-//! because the journals may not reach back as far. Writing them again is harmless: same key, same
-//! value. A damaged database is renamed to `index.damaged-N` for a look.
+//! After a power cut or damage, `needs_rebuild` is set and all marks are zero. Status and
+//! attributes are then gone. History rows that are still readable stay, because the journals may
+//! not reach back as far. Writing them again is harmless, because keys and values are the same. A
+//! damaged database is renamed to `index.damaged-N` for inspection.
 //!
-//! Layout of `dir`: `index/` (sled), `session` (see there), `index.damaged-N/`.
+//! Layout of `dir`: `index/` (sled), `session` (see that module), `index.damaged-N/`.
 
 use std::fs::File;
 use std::io::{self, Read};

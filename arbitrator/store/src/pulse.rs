@@ -1,12 +1,11 @@
-//! The pulse file: lock of the store, proof that the disk still writes, newest known floor.
+//! The pulse file: the store's lock, a test of the disk, and the newest known acknowledgement.
 //!
-//! A holder renews only while its disk takes durable writes (R15), so there must be a write that
-//! proves it and changes nothing: two preallocated blocks are written in turn and synced; the file
-//! never grows. Since something has to be written anyway, it is the number of the newest
-//! acknowledged record. Recovery must reach it: that catches a live segment that lost its end,
-//! which looks like a clean one.
+//! A holder renews only while its disk takes durable writes (R15). So we need a write that tests
+//! the disk and changes nothing. Two preallocated blocks are written alternately and synced. The
+//! file never grows, and one of the two blocks is always intact.
 //!
-//! One of the two blocks is always whole, because they are written in turn.
+//! The block contains the number of the newest acknowledged record, and recovery must reach that
+//! record. This detects a live segment that has lost its end, which would otherwise look clean.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;

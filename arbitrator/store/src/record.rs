@@ -1,8 +1,8 @@
-//! Records and batches: what a caller stores, as bytes.
+//! The encoding of records and batches.
 //!
-//! Header, 24 bytes, little-endian: magic (4), CRC32C (4) over the rest of the header and the
-//! payload, length (4), sequence number (8), kind (1), flags (1), zero (2). The last record of a
-//! batch carries the commit mark; a batch without it never happened.
+//! The header has 24 bytes, little-endian: magic (4), CRC32C (4) over the rest of the header and
+//! the payload, length (4), sequence number (8), kind (1), flags (1), zero (2). The last record of
+//! a batch carries the commit mark. A batch without it counts as never written.
 
 use crate::error::StoreError;
 use crate::ids::Seq;

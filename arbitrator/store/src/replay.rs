@@ -1,7 +1,7 @@
-//! All retained records, oldest first: to rebuild the index and for audit.
+//! Reads all retained records, oldest first, to rebuild the index or for an audit.
 //!
-//! Older segments are not read when a store is opened (recovery begins at the checkpoint), so this
-//! is where damage in them is found. It is reported as damage and the replay ends.
+//! Opening a store does not read older segments, because recovery begins at the checkpoint. So
+//! damage in them is found only here. The replay reports it and ends.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

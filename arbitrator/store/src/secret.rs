@@ -1,4 +1,4 @@
-//! Files that are for their owner alone: keys, join strings, locks.
+//! Files that only their owner may read: keys, join strings and locks.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};

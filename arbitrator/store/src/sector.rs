@@ -1,16 +1,19 @@
-//! Sectors: the unit in which a disk tears.
+//! Sectors: the unit in which a write can be torn.
 //!
-//! A power cut in the middle of a write leaves each sector either as it was or as it should be,
-//! in any mixture. To tell that from damage, each sector that we write carries its own checksum
-//! and the number of the batch that it belongs to. Space is zeroed before it is used. So there are
-//! exactly three findings: zero (never written), sealed (written whole), bad (no crash of a sound
-//! disk does this). Without the seal a flipped bit in the last acknowledged batch would look like
-//! the torn end of an unacknowledged one, and recovery would cut it away.
+//! After a power cut during a write, each sector has either its old or its new content, in any
+//! combination. Recovery must tell that from damage. So each sector has its own checksum (the
+//! *seal*) and the number of its batch, and space is zeroed before use. A sector is then in one of
+//! three states:
 //!
-//! The checksum also covers store, segment and position, so that a sector that strayed from
-//! another store, segment or place is bad here.
+//! - zero: it was never written.
+//! - sealed: it was written completely.
+//! - bad: no crash of a healthy disk causes this.
 //!
-//! Layout: 500 bytes data, 8 bytes tag, 4 bytes CRC32C, little-endian. The tag is never 0, hence a
+//! Without the seal, a flipped bit in the last acknowledged batch would look like the torn end of
+//! an unacknowledged one, and recovery would truncate it. The checksum also covers the store, the
+//! segment and the position, so a misplaced sector counts as bad.
+//!
+//! Layout: 500 bytes data, 8 bytes tag, 4 bytes CRC32C, little-endian. The tag is never 0, so a
 //! sealed sector is never all zero.
 
 use crate::ids::StoreId;

@@ -1,12 +1,13 @@
 //! Segments: a header block, then batches, then zeros.
 //!
-//! Reading one is where damage and a torn end are told apart. Batches follow each other block by
-//! block, tagged with the number of their first record. After the last whole batch there may be:
-//! - only zeros: a clean end;
-//! - zeros and whole sectors with the tag of the *next* batch: what a power cut leaves of the one
-//!   batch in flight. It was never acknowledged and is cut, but only in the live segment;
-//! - anything else: a bad sector, another tag (a later batch, so this one was acknowledged), an
-//!   impossible file size. That is damage and the whole store is refused.
+//! The reader distinguishes damage from a torn end. Batches follow each other on block boundaries,
+//! and each is tagged with the number of its first record. After the last complete batch, there is
+//! one of these:
+//! - Only zeros. This is a clean end.
+//! - Zeros and intact sectors with the tag of the *next* batch. A power cut has interrupted that
+//!   batch. It was never acknowledged, so it is truncated, but only in the live segment.
+//! - Anything else: a bad sector, an impossible file size, or the tag of a later batch, which means
+//!   that this one was acknowledged. That is damage, and the whole store is refused.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{BufReader, Read};

@@ -1,10 +1,12 @@
-//! The session file of the index: what became of it last time.
+//! The index's session file, which records how the last run ended.
 //!
-//! sled never asks the disk to keep what it writes, so after a power cut its contents are a guess
-//! even when it opens; after a killed process they are not, for the kernel lives on. The boot id
-//! tells the two apart. And a damaged sled may panic while it opens, which ends the process: so the
-//! attempt is noted first, and an index on which attempts died is set aside instead of killing the
-//! process forever.
+//! sled never syncs. So after a power cut its contents are unreliable, even if it opens. If only
+//! the process was killed, they are fine, because the kernel still has them. The boot id tells the
+//! two cases apart.
+//!
+//! A damaged sled database may also panic when it is opened, which ends the process. So each
+//! attempt is recorded first. An index on which attempts have died is set aside, or it would crash
+//! the process for ever.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read};

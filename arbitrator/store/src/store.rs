@@ -1,14 +1,14 @@
-//! The store: one directory, one voter, one truth.
+//! The store: one directory with the durable state of one voter.
 //!
-//! Order of everything that changes the disk, and why a crash at any step is safe:
-//! - *create*: `creating`, pulse, segment 1, control files, then `creating` is removed. While it is
-//!   there the store does not exist and may be begun again.
-//! - *append*: space first (durable zeros), then the batch, then `fdatasync`, then the answer.
-//! - *checkpoint*: the new segment completely, then the control files name it (this is the step
-//!   that counts), then older segments are deleted, oldest first. A segment beyond the named one
-//!   was never acknowledged and is removed at the next opening.
-//! - *open*: what is dirty is synced and read back from the disk, a torn end is zeroed, and only
-//!   then the incarnation is counted, in the control files and in the pulse.
+//! Each operation changes the disk in an order that makes a crash safe at any step:
+//! - *create*: write `creating`, the pulse, segment 1 and the control files, then remove
+//!   `creating`. While that file exists, the store does not, and may be created again.
+//! - *append*: reserve space (durable zeros), write the batch, `fdatasync`, then answer.
+//! - *checkpoint*: write the whole new segment. Name it in the control files, which commits it.
+//!   Then delete older segments, oldest first. A segment after the named one was never
+//!   acknowledged, and the next opening removes it.
+//! - *open*: sync dirty data and read it back from the disk, and zero a torn end. Only then count
+//!   the incarnation, in the control files and in the pulse.
 
 use std::collections::VecDeque;
 use std::fs::File;

@@ -1,6 +1,6 @@
-//! What the writer and its callers meet at, from one place: std's in every program; in the unit
-//! tests of this crate shuttle's, which tries the orders in which they can (`writer/orders.rs`).
-//! The tests under `tests/` see what programs see.
+//! The synchronization primitives of the writer and its callers. Programs and the tests under
+//! `tests/` use std's. This crate's unit tests use shuttle's, which try many thread interleavings
+//! (`writer/orders.rs`).
 
 #[cfg(not(test))]
 pub(crate) use std::sync::{

@@ -1,14 +1,15 @@
 //! One thread that owns many stores and commits in groups.
 //!
-//! A sync costs a fraction of a millisecond and an arbitrator has a thousand tenants, so whoever
-//! waits for one must not hold up the others' protocol, and batches that arrive during a sync share
-//! the next one. The protocol side submits without blocking; what became of it comes back through
-//! a callback on this thread.
+//! A sync takes a fraction of a millisecond, and an arbitrator can have a thousand tenants. So a
+//! tenant that waits for a sync must not block the others. Callers submit batches without blocking,
+//! and get the result through a callback on this thread. Batches that arrive during a sync share
+//! the next one.
 //!
-//! Rules: batches of one store complete in the order of submission. Batches that were submitted in
-//! a row to one store are one write and one sync; since none of them is acknowledged before, they
-//! may succeed or fail together. A full queue is an error that the caller sees, with its records.
-//! A failed store fails all its batches from then on (R6) and leaves the others alone.
+//! - The batches of one store complete in the order of submission.
+//! - Consecutive batches for one store share one write and one sync. None of them is acknowledged
+//!   earlier, so they may succeed or fail together.
+//! - If the queue is full, the caller gets an error with its records.
+//! - Once a store has failed, all its batches fail (R6). Other stores are not affected.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;

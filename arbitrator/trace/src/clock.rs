@@ -1,6 +1,6 @@
-//! The two clocks of a record: time since boot, which never steps, and the wall clock.
+//! The two clocks of a record: the time since boot, which never jumps, and the wall clock.
 //!
-//! Both are read through libc, so that tools which shift a process's time work on them.
+//! Both are read through libc, so that tools which fake a process's time affect them.
 
 use nix::time::{ClockId, clock_gettime};
 

@@ -1,8 +1,8 @@
-//! Copies of a recording that outlive the ring: few, named by reason, never a flood.
+//! Dumps: saved copies of a recording, named after their reason.
 //!
-//! An alarm that repeats must not fill a disk or keep a daemon busy writing, so dumps are
-//! limited in number (the oldest goes) and in rate. Panics and safety violations are not limited
-//! in rate: they end the process.
+//! A repeating alarm must not fill a disk or keep a daemon busy. So dumps have a rate limit, and
+//! the oldest is deleted when there are too many. Panics and safety violations are exempt from the
+//! rate limit, because they end the process.
 
 use std::fs;
 use std::io::Write as _;

@@ -1,10 +1,11 @@
-//! Fields to bytes and back: key, type, value; nothing outside the bytes is needed to read them.
+//! Encodes and decodes fields. Each has a key, a type and a value, so reading needs no schema.
 //!
-//! Encoding goes into a buffer of fixed size and never fails: what does not fit is cut and the
-//! record is marked. Decoding takes any bytes whatsoever and yields what is whole.
+//! Encoding writes into a fixed buffer and never fails. What does not fit is truncated, and the
+//! record is marked. Decoding accepts any bytes, and returns the fields that are complete.
 //!
-//! A field is `key length (1) · key · type (1) · value`; integers are LEB128 (signed ones
-//! zig-zag), floats 8 bytes, texts and bytes have a two-byte length in front. All little-endian.
+//! A field is `key length (1) · key · type (1) · value`. Integers are LEB128, with zig-zag for
+//! signed ones. Floats have 8 bytes. Texts and bytes have a two-byte length prefix. Everything is
+//! little-endian.
 
 use std::fmt::{self, Write as _};
 

@@ -1,15 +1,16 @@
-//! The hybrid logical clock: wall time where it suffices, a counter where it does not.
+//! The hybrid logical clock: 48 bits of wall-clock milliseconds and a 16-bit counter.
 //!
-//! 48 bits of wall milliseconds and 16 bits of counter. A stamp taken is greater than all stamps
-//! taken or received before it, so comparing stamps orders cause before effect. It prevents the
-//! merged recording in which an answer precedes its question because two clocks differ by 3 ms.
+//! Each new stamp is greater than all stamps that were taken or received before it. So stamps order
+//! a cause before its effect. Without this, a merged recording could show an answer before its
+//! request, just because two clocks differ by 3 ms.
 //!
-//! A received stamp far ahead of the local wall clock is *not* taken over: one member with a wild
-//! clock would drag all others into the future for good. The order is not lost, because the
-//! recorder then notes the message itself and `merge` follows that note.
+//! A received stamp that is far ahead of the local wall clock is *not* adopted. Otherwise one
+//! member with a wrong clock would drag all others into the future for good. The order is still
+//! kept: the recorder notes the message itself, and `merge` uses that note.
 //!
-//! Invariants: stamps of one clock strictly increase; no received stamp moves the clock more than
-//! `HLC_MAX_LEAD` ahead of the wall.
+//! Invariants:
+//! - The stamps of one clock strictly increase.
+//! - No received stamp moves the clock more than `HLC_MAX_LEAD` ahead of the wall clock.
 
 use std::fmt;
 use std::sync::atomic::Ordering;

@@ -1,7 +1,7 @@
 //! The bridge from `tracing` to the recorder.
 //!
-//! It takes every event of debug level and above of our own crates, whatever the log's filter
-//! says: the log shows what somebody wanted to see, the recorder keeps what happened.
+//! It records every event of our own crates at debug level and above. The log's filter does not
+//! apply, because nobody knows in advance which events an incident will need.
 
 use tracing::field::{Field as TracingField, Visit};
 use tracing::span::{Attributes, Id, Record};

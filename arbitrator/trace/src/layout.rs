@@ -1,10 +1,11 @@
-//! Where what lies in a recording: one page of header, then slots of 64 bytes.
+//! The layout of a recording: one header page, then slots of 64 bytes.
 //!
-//! A record begins at a slot's start and never wraps at the ring's end, so a reader that lost its
-//! way finds the next record by looking at slot starts only. The checksum of a record is seeded
-//! with a number drawn at each start: bytes that came from a peer and happen to lie at a slot's
-//! start cannot pose as a record, and records of an earlier run cannot either. The header is there
-//! twice, since without that number nothing else can be read.
+//! A record begins at the start of a slot, and never wraps around the end of the ring. So after
+//! damage, a reader finds the next record by checking only the starts of slots.
+//!
+//! Checksums are seeded with a random number that is drawn at each start. So neither a peer's bytes
+//! at the start of a slot nor the records of an earlier run can pass as a record. The header is
+//! stored twice, because nothing can be read without that number.
 
 use crc32c::{crc32c, crc32c_append};
 

@@ -1,26 +1,27 @@
 //! Structured logs and the flight recorder.
 //!
-//! When a service moved, or should have and did not, the question is always the same: what did
-//! each member know, and in which order? Logs answer badly: they are filtered to what somebody
-//! thought interesting beforehand, they end where the process was killed, and their clocks
-//! disagree. So every process of Tierce keeps, beside its log, a *flight recorder*: a ring in a
-//! file on tmpfs that takes every event of debug level and above at a price low enough to be
-//! always on. The failures it prevents are an incident without a cause, and a cause that is
-//! guessed from two logs whose clocks were an hour apart.
+//! When a service has moved, or has failed to move, you need to know what each member knew, and in
+//! which order. Logs are poor at that. They have only what somebody chose in advance, they end when
+//! the process is killed, and their clocks disagree.
+//!
+//! So every Tierce process also keeps a *flight recorder*: a ring buffer in a file on tmpfs. It
+//! records every event at debug level and above, and is cheap enough to be always on. With it, you
+//! do not have to guess the cause of an incident from two logs whose clocks are an hour apart.
 //!
 //! Invariants:
-//! * *Survival.* A record is in the page cache once `record` returned. SIGKILL loses at most the
-//!   record being written; a reader tells by its CRC and takes all the others.
-//! * *Self-description.* A recording is read without the program that wrote it.
-//! * *Causality.* Messages carry a hybrid logical clock ([`hlc_now`], [`hlc_observe_from`]);
+//! * *Survival.* A record is in the page cache once `record` has returned. SIGKILL loses at most
+//!   the record that is being written. A reader detects that by its CRC, and reads all others.
+//! * *Self-description.* A recording can be read without the program that wrote it.
+//! * *Causality.* Messages carry a hybrid logical clock ([`hlc_now`], [`hlc_observe_from`]).
 //!   [`merge`] never puts an effect before its cause, whatever the wall clocks say.
-//! * *Bounds.* Everything has a size limit ([`limits`]); recording neither allocates nor waits.
+//! * *Bounds.* Everything has a size limit ([`limits`]). Recording neither allocates nor waits.
 //!
-//! Data flow: [`init`] sets up log and recorder → `tracing` events and [`record`] are encoded
-//! (`encode`), stamped and stored (`ring`) → [`dump`] keeps a copy → [`Recording::read`] finds
-//! records again (`reading`) → [`Parcel`] takes those of many machines along, without
-//! what [`Redactor`] finds secret → [`merge`] orders those of many processes → [`Entry`] prints
-//! itself.
+//! Data flow:
+//! 1. [`init`] sets up the log and the recorder.
+//! 2. `tracing` events and [`record`] calls are encoded (`encode`), stamped and stored (`ring`).
+//! 3. [`dump`] saves a copy, and [`Recording::read`] reads the records back (`reading`).
+//! 4. A [`Parcel`] bundles the recordings of many machines. [`Redactor`] removes their secrets.
+//! 5. [`merge`] orders the records of many processes, and [`Entry`] prints one.
 
 pub mod limits;
 

@@ -1,14 +1,17 @@
 //! Merges the recordings of many processes into one causal order.
 //!
-//! Within a run the sequence number is the order. Between runs every record that followed a
-//! received message names sender and stamp of it, and may not come before what that sender had
-//! recorded up to the stamp. What no message orders is ordered by hybrid logical time, which is
-//! also what orders messages of unnamed senders as long as the clocks agree within a minute.
-//! Without the notes, a member whose clock is an hour slow would seem to act an hour before it was
-//! told to.
+//! Within a run, the sequence number gives the order. Between runs, messages do. A record that
+//! follows a received message names the sender and the message's stamp. It must come after
+//! everything that the sender had recorded up to that stamp. Without these notes, a member whose
+//! clock is an hour slow would seem to act an hour before it was told to.
 //!
-//! Invariants: the result holds every entry once; a run's entries keep their order; what followed
-//! a message's receipt follows all that its sender recorded before sending.
+//! All other records are ordered by hybrid logical time. That also orders messages from unnamed
+//! senders, as long as the clocks agree within a minute.
+//!
+//! Invariants:
+//! - The result has every entry once.
+//! - The entries of a run keep their order.
+//! - Whatever follows the receipt of a message comes after all that its sender recorded before it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

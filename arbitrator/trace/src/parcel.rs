@@ -1,7 +1,7 @@
-//! Files with names, packed as one: what a process gives away for a report, and the report itself.
+//! Parcels: archives of named files. A process sends one for a report, and the report is one too.
 //!
-//! The form is a compressed tar, which opens everywhere. A parcel may come from another machine:
-//! what would lead out of its folder, is no plain file or swells beyond the bound is refused.
+//! The format is a compressed tar, which opens everywhere. A parcel may come from another machine.
+//! So an entry is refused if it would escape its folder, is not a plain file, or is too large.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -1,4 +1,4 @@
-//! Where recordings live: on tmpfs, in a directory that is ours alone.
+//! Where recordings are stored: on tmpfs, in a private directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};

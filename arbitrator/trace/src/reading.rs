@@ -1,8 +1,8 @@
 //! Reads a recording, whatever state it is in.
 //!
-//! The file may be from a process that was killed while writing, from one that still writes, cut
-//! short by a copy, or damaged. Every slot's start is looked at; a record whose checksum holds is
-//! taken, everything else is stepped over. Nothing in the file is believed beyond its checksum.
+//! Its process may have been killed while writing, or may still be writing. The file may be
+//! truncated or damaged. So the reader checks the start of every slot. It takes each record with a
+//! valid checksum, and skips everything else.
 
 use std::fs::File;
 use std::io::Read as _;

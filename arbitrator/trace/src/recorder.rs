@@ -1,11 +1,12 @@
-//! The recorder of a process: encodes, stamps, stores, keeps copies.
+//! The recorder of a process. It encodes, stamps and stores records, and saves dumps.
 //!
-//! A record costs one encoding into a buffer of the thread, then one short critical section: two
-//! clock readings, a checksum and a copy. Taking the stamps inside it makes sequence, hybrid time
-//! and place in the ring agree. Nothing is allocated and no other lock is taken.
+//! A record is first encoded into a thread-local buffer. One short critical section follows, with
+//! two clock readings, a checksum and a copy. The stamps are taken inside it, so the sequence
+//! number, the hybrid time and the position in the ring agree. It allocates nothing and takes no
+//! other lock.
 //!
-//! A start never overwrites what the last run left behind: its ring is renamed to
-//! `NAME.previous.tfr` first, because the run that crashed is the interesting one.
+//! A start never overwrites the recording of the previous run, which may have crashed. That file is
+//! first renamed to `NAME.previous.tfr`.
 
 use std::cell::RefCell;
 use std::fs::{self, File, OpenOptions};

@@ -1,10 +1,10 @@
-//! Takes secrets out of what is given away.
+//! Removes secrets from data that leaves the machine.
 //!
-//! No list of names finds a secret: operators write them into addresses, command lines, notes and
-//! parameters called `config`. So a text shows what is known to be harmless: plain words, numbers,
-//! times, addresses and names of the cluster. Anything else becomes `[removed 3]`, with the same
-//! number wherever the same value stood. What was removed once is then looked for everywhere, in
-//! the forms in which programs quote it.
+//! A list of parameter names cannot find all secrets. Operators put them into URLs, command lines,
+//! notes and parameters called `config`. So we keep only what is known to be harmless: plain words,
+//! numbers, times, addresses and the cluster's names. Anything else becomes `[removed 3]`, with the
+//! same number for the same value. A removed value is then also removed everywhere else, including
+//! its quoted forms.
 
 mod keywords;
 

@@ -1,10 +1,12 @@
-//! The ring itself: a mapped file and the place of the next record.
+//! The ring buffer: a mapped file, and the position of the next record.
 //!
-//! The file is allocated in full before it is mapped: a full tmpfs is then an error at start, not
-//! a SIGBUS in the middle of a failover. All pages are touched at start for the same reason.
+//! The whole file is allocated before it is mapped, and all its pages are touched. So a full tmpfs
+//! causes an error at the start, and not a SIGBUS in the middle of a failover.
 //!
-//! Invariants: the next record's place is a slot's start; a record lies whole between it and the
-//! ring's end; slots left over at the end hold no record that a reader could take for a recent one.
+//! Invariants:
+//! - The next record begins at the start of a slot.
+//! - A record never wraps around the end of the ring.
+//! - Unused slots at the end hold no record that a reader could mistake for a recent one.
 
 use std::ffi::c_void;
 use std::fs::File;

@@ -1,8 +1,8 @@
-//! What threads meet at, from one place: std's in every program; in the unit tests of this crate
-//! shuttle's, which tries the orders in which threads can get there (`recorder/orders.rs`).
+//! The synchronization primitives of this crate. Programs and the tests under `tests/` use std's.
+//! The unit tests use shuttle's, which try many thread interleavings (`recorder/orders.rs`).
 //!
-//! A unit test that touches a lock or an atomic of this crate therefore runs in `tried::orders` or
-//! `tried::alone`. The tests under `tests/` see what programs see.
+//! So a unit test that touches a lock or an atomic of this crate must run in `tried::orders` or
+//! `tried::alone`.
 
 #[cfg(not(test))]
 pub(crate) use real::{AtomicU64, Mutex, MutexGuard, between, thread_local, yield_now};

@@ -1,7 +1,7 @@
-//! The end of a process that can no longer be trusted, and of one that panicked.
+//! Ends a process after a broken invariant or a panic.
 //!
-//! A dead voter is safe, a confused one is not: a broken invariant ends the process at once, but
-//! not before the evidence is kept.
+//! A dead voter is safe, but a confused one is not. So the process saves the evidence and then ends
+//! at once.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};

@@ -1,4 +1,4 @@
-//! A session's settings, and the bound that follows from them.
+//! A session's settings, and the detection time that follows from them.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,14 +1,15 @@
 //! A session's sockets and its task.
 //!
-//! All sessions of a host listen on one port, and the peer's source port is not known beforehand.
-//! So each session has a listening socket of its own that is connected to the peer's address and
-//! port 0: the kernel then gives it what this peer sends from any port, and nothing else. No table
-//! and no task is shared between sessions, and a routing daemon on this host that allows it
-//! (`SO_REUSEADDR`, as BIRD does) may speak BFD with other peers beside us.
+//! All sessions of a host listen on the same port, and the peer's source port is not known in
+//! advance. So each session has its own listening socket, connected to the peer's address and
+//! port 0. The kernel then delivers this peer's packets from any port, and no others. Sessions
+//! share no table and no task. A routing daemon on this host can speak BFD with other peers at the
+//! same time, if it sets `SO_REUSEADDR`, as BIRD does.
 //!
-//! What the kernel would allow is a second session with the same peer, which takes the packets of
-//! the first: a test of the settings beside a running agent would end the service's route. A name
-//! that only one socket of the host can have (`claim`) rules it out among our own.
+//! The kernel would allow a second session with the same peer, and that one would take the packets
+//! of the first. So testing the settings beside a running agent would take the service's route
+//! down. To prevent this among Tierce's processes, each session binds a name that only one socket
+//! on the host can have (`claim`).
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind, IoSliceMut};

@@ -1,4 +1,4 @@
-//! What callers can be refused, and what an operator should know about the other side.
+//! Errors, and findings about the peer that an operator should see.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

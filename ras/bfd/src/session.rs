@@ -1,4 +1,4 @@
-//! One session's states and timers (RFC 5880 section 6.8), without I/O and clock.
+//! One session's states and timers (RFC 5880 section 6.8), without I/O or a clock.
 //!
 //! ```text
 //!          hears Down             hears Init or Up
@@ -6,13 +6,13 @@
 //!    ▲ └──────────── hears Init ────────────────────▲│
 //!    └──── silence, hears Down, `PathDown` ──────────┘
 //! ```
-//! Until both sides are up they send about once a second; then the first Poll carries the
-//! configured interval, and its answer confirms it. A change of state is told at once and not with
-//! the next periodic packet.
+//! Until both sides are up, they send about once a second. Then the first Poll carries the
+//! configured interval, and its answer confirms it. A change of state is sent at once, without
+//! waiting for the next periodic packet.
 //!
-//! The owner may hold the session down ([`Input::PathDown`]): the peer is told that the path is
-//! not to be used, and goes on being told until [`Input::PathUp`]. If all these packets are lost,
-//! the peer still finds out after its detection time, because the fast ones have ended.
+//! The owner can hold the session down ([`Input::PathDown`]). The session then keeps telling the
+//! peer not to use the path, until [`Input::PathUp`]. Even if all these packets are lost, the peer
+//! notices after its detection time, because the fast packets have stopped.
 
 use std::time::{Duration, Instant};
 

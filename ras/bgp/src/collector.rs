@@ -1,8 +1,8 @@
-//! An embedded route collector: a passive peer for several speakers, with the best route to see.
+//! An embedded route collector: a passive peer for several speakers, which shows the best route.
 //!
-//! For the demo and for tests, where a router would be one more thing to install. It does what a
-//! client sees of a router: it keeps what each peer announced, picks the best, and drops a peer's
-//! routes the moment its session falls. It forwards nothing.
+//! The demo and the tests use it, so that they need no router. It keeps the routes of each peer and
+//! picks the best one. It drops a peer's routes as soon as that session goes down. It forwards no
+//! traffic.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

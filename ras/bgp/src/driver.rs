@@ -1,9 +1,8 @@
-//! A speaker's task: one socket, one clock, no policy.
+//! A speaker's task. It has the socket and the clock, and decides nothing.
 //!
-//! The connection belongs to the process. When the process dies, however it dies, the kernel
-//! closes the connection and the router drops the route at once; nothing here tries to outlive it.
-//! BFD, where configured, runs beside it in the same process and ends with it too: it is for the
-//! deaths that no kernel tells of.
+//! The connection belongs to the process. If the process dies for any reason, the kernel closes the
+//! connection and the router drops the route at once. BFD, if configured, runs in the same process
+//! and ends with it. It covers the failures in which the kernel cannot close the connection.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! What callers of this crate can be refused, and why.
+//! The errors of this crate.
 
 use std::net::{IpAddr, SocketAddr};
 

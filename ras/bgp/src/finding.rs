@@ -1,6 +1,6 @@
-//! What an operator should know about a peer or a request: what is, its effect, the next step.
+//! Findings about a peer or a request. Each says what is wrong, its effect, and the next step.
 //!
-//! Running speakers collect findings in their status; [`crate::preflight()`] gives them for a
+//! A running speaker lists its findings in its status. [`crate::preflight()`] collects them for a
 //! prefix before a ticket depends on it.
 
 use std::fmt;

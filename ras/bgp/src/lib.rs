@@ -1,25 +1,29 @@
-//! BGP switch-over: the holder of a ticket announces the service's route, and the newest wins.
+//! BGP switch-over: the holder of a ticket announces the service's route, and the newest term wins.
 //!
-//! Waiting for a dead site's route to be withdrawn takes a hold time, and a site that was cut off
-//! cannot withdraw at all. So nothing here waits: every announcement carries the ticket's term as
-//! its MED ([`med`]), a newer term is always the better route, and a stale one is overruled by the
-//! routers themselves within milliseconds. The session is without graceful restart, always: with
-//! it, a router keeps a dead site's route alive for seconds, on purpose.
+//! A dead site's route disappears only after the hold time, and a site that is cut off cannot
+//! withdraw its route at all. So the new holder does not wait. Every announcement carries the
+//! ticket's term as its MED ([`med`]), and a newer term is always the better route. The routers
+//! themselves overrule a stale route within milliseconds. Sessions never use graceful restart,
+//! because it makes a router keep a dead site's route for seconds.
 //!
-//! - [`med`] (core): terms, and the mapping to MED that refuses to wrap.
-//! - [`wire`] (core): framing, OPEN, UPDATE, NOTIFICATION over the netgauze codec.
-//! - [`session`] (core): one TCP connection's life, from OPEN to its end, for either side.
-//! - [`offer`] (core): holder, draining, standby, and what makes routers prefer the right one.
-//! - [`config`], [`speaker`] (core): the announce-only speaker; [`driver`] gives it a socket, a
-//!   clock and, where configured, BFD.
-//! - [`speakers`]: one to eight peers as one thing.
-//! - [`protect`]: signed segments and TTL security. [`finding`], [`preflight()`]: what an operator
-//!   should know, also before a ticket depends on it.
+//! - [`med`] (core): maps terms to MEDs, and refuses to wrap around.
+//! - [`wire`] (core): framing, OPEN, UPDATE and NOTIFICATION, on top of the netgauze codec.
+//! - [`session`] (core): one TCP connection from OPEN to its end, for either side.
+//! - [`offer`] (core): the roles holder, draining and standby, and their route attributes.
+//! - [`config`], [`speaker`] (core): the announce-only speaker. [`driver`] gives it a socket, a
+//!   clock and, if configured, BFD.
+//! - [`speakers`]: one to eight peers behind one handle.
+//! - [`protect`]: signed segments and TTL security.
+//! - [`finding`], [`preflight()`]: what an operator should know, even before a ticket depends on
+//!   it.
 //! - [`rib`] (core) and [`collector`]: a passive peer that keeps routes and picks the best.
 //!
-//! Invariants: our OPEN never offers graceful restart; a term outside the configured range is an
-//! error and never a wrapped number; a prefix is never announced with an older term than before;
-//! no route outlives its session; nothing a peer sends can make this crate panic.
+//! Invariants:
+//! - Our OPEN never offers graceful restart.
+//! - A term outside the configured range is an error. It never wraps around.
+//! - A prefix is never announced with an older term than before.
+//! - No route outlives its session.
+//! - Nothing that a peer sends can make this crate panic.
 
 #![deny(unsafe_code)]
 

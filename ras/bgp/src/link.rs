@@ -1,5 +1,5 @@
-//! A TCP connection under a session: bounded buffers, and a limit on how long a peer may refuse
-//! to take data (RFC 9687: a session whose peer reads nothing must not live on its keepalives).
+//! The TCP connection of a session, with bounded buffers and a limit on how long a peer may refuse
+//! data. If a peer reads nothing, its keepalives must not keep the session alive (RFC 9687).
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Terms as metrics: MED = MAX − (term − base), so that the newer term is the better route.
 //!
-//! A term has 64 bits and MED 32. The base is configured once per ticket, below its first term;
-//! from there four billion grants fit. What does not fit is an error: a wrapped metric would make
-//! the oldest term the best route, which is the one thing that must not happen.
+//! A term has 64 bits and a MED has 32. The base is configured once for each ticket, below its
+//! first term. That leaves room for four billion grants. A term that does not fit is an error,
+//! because a wrapped metric would make the oldest term the best route.
 
 use std::fmt;
 

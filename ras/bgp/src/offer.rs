@@ -1,4 +1,4 @@
-//! In which role a site announces a prefix, and what makes routers prefer the right one.
+//! The roles in which a site announces a prefix, and the attributes that rank them.
 //!
 //! | role | MED | community | path | local preference (same AS) |
 //! |---|---|---|---|---|
@@ -6,8 +6,9 @@
 //! | draining | from the term | GRACEFUL_SHUTDOWN | as configured | 0 |
 //! | standby | the worst | GRACEFUL_SHUTDOWN | one longer | 0 |
 //!
-//! A standby's gate is shut, so its route must lose against any other: also where routers do not
-//! compare the MEDs of different neighbours, and also against a holder that is being drained.
+//! A standby's gate is closed, so its route must lose against every other route. That must hold
+//! even if routers do not compare the MEDs of different neighbours, and even against a holder that
+//! is draining.
 
 use std::fmt;
 

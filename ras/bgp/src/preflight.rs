@@ -1,8 +1,8 @@
-//! What would go wrong with a prefix, found before a ticket depends on it.
+//! Finds problems with a prefix before a ticket depends on it.
 //!
-//! The test is the thing itself: a speaker with the real settings connects, both OPENs are looked
-//! at, BFD comes up. Nothing is announced. A speaker that runs already should be asked instead: a
-//! second session from the same host is refused by the router, and tells nothing but that.
+//! The test connects a speaker with the real settings, compares both OPENs, and brings BFD up. It
+//! announces nothing. If a speaker is already running, ask that one instead: the router would
+//! refuse a second session from the same host, and the test would learn nothing else.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};

@@ -1,13 +1,13 @@
-//! What protects the TCP connection under a session: signed segments and TTL security.
+//! Protects the TCP connection of a session with signed segments and TTL security.
 //!
-//! - TCP MD5 (RFC 2385): what every router has. Weak by today's measure, and enough against a
-//!   stranger who resets connections.
-//! - TCP-AO (RFC 5925): its successor, in Linux from 6.7 on where the kernel was built with it.
-//! - GTSM (RFC 5082): packets leave with TTL 255, and what has passed more routers than allowed is
-//!   dropped by the kernel.
+//! - TCP MD5 (RFC 2385): every router has it. It is weak by today's standards, but keeps a stranger
+//!   from resetting connections.
+//! - TCP-AO (RFC 5925): its successor. Linux has it since 6.7, if the kernel was built with it.
+//! - GTSM (RFC 5082): packets leave with TTL 255. The kernel drops those that have passed too many
+//!   routers.
 //!
-//! All of them are options of the socket, set before it connects. A side that does not agree hears
-//! nothing at all: the kernel drops the other's segments without an answer.
+//! All three are socket options that are set before connecting. If the two sides disagree, there is
+//! no error message: the kernel silently drops the other side's segments.
 
 use std::fmt;
 use std::io::{self, ErrorKind};

@@ -1,8 +1,8 @@
-//! Routes by peer (Adj-RIB-In) and the best of them.
+//! Routes by peer (Adj-RIB-In), and the best of them.
 //!
-//! The choice is deliberately small: lowest MED, whatever the neighbouring AS
-//! (`always-compare-med` in routers' words), then lowest peer identifier. It is what the routers
-//! of a ticket's path are to be configured for, and nothing else can make a stale route win.
+//! The selection is simple on purpose. The lowest MED wins, whatever the neighbouring AS (routers
+//! call this `always-compare-med`). The lowest peer identifier breaks a tie. Real routers on a
+//! ticket's path must be configured the same way. No other attribute can make a stale route win.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,14 +1,15 @@
-//! One TCP connection's life as a BGP session, for the speaker and the collector alike.
+//! A BGP session on one TCP connection. The speaker and the collector both use it.
 //!
 //! ```text
 //! connected ─ our OPEN ─► OpenSent ─ their OPEN, our KEEPALIVE ─► OpenConfirm ─ KEEPALIVE ─►
 //! Established ─ hold time without a message, error, NOTIFICATION, close ─► Closed
 //! ```
-//! No I/O, no clock: octets and time go in, [`Event`]s come out. A session that closed stays
-//! closed; connecting again is the owner's business, with a new session.
+//! It has no I/O and no clock: octets and the time go in, and [`Event`]s come out. A closed session
+//! stays closed. To reconnect, the owner makes a new one.
 //!
-//! Invariants: every wait has a deadline ([`Session::deadline`] is `Some` until closed); exactly
-//! one [`Event::Down`] ends a session; nothing follows it but [`Event::Close`].
+//! Invariants:
+//! - Every wait has a deadline: [`Session::deadline`] is `Some` until the session is closed.
+//! - Exactly one [`Event::Down`] ends a session, and only [`Event::Close`] follows it.
 
 use std::collections::VecDeque;
 use std::fmt;

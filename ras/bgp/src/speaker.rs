@@ -1,17 +1,17 @@
-//! The announce-only speaker: what to announce, kept apart from whether a session is up.
+//! The announce-only speaker. It remembers what to announce, whether or not a session is up.
 //!
-//! The owner says what is to be announced and with which term; the speaker brings the peer to
-//! that state and keeps it there across lost connections. It takes no routes, so a router gone
-//! mad cannot reach the host through it.
+//! The owner says what to announce, and with which term. The speaker brings the peer to that state,
+//! and restores it after a lost connection. It accepts no routes, so a faulty router cannot harm
+//! the host through it.
 //!
 //! ```text
 //! Idle ─ start or pause over ─► Connect ─ TCP up ─► OpenSent ─► OpenConfirm ─► Established
 //!   ▲                              │ failed             │            │             │
 //!   └── pause, doubled up to 5 s ──┴────────────────────┴────────────┴─────────────┘
 //! ```
-//! Vocabulary: [`Speaker::step`], [`Speaker::poll_effect`], [`Speaker::poll_deadline`]. A prefix
-//! keeps its newest term even after it was withdrawn, so that a late command of an older grant
-//! can never announce it again.
+//! Drive it with [`Speaker::step`], [`Speaker::poll_effect`] and [`Speaker::poll_deadline`]. A
+//! prefix keeps its newest term even after it is withdrawn. So a late command from an older grant
+//! cannot announce it again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

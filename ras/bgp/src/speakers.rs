@@ -1,7 +1,7 @@
-//! One to eight peers as one thing: a site's prefix goes to all of its edge routers.
+//! One to eight peers behind one handle, so that a site's prefix goes to all of its edge routers.
 //!
-//! Each peer has a speaker of its own, and none waits for another. A request is checked against
-//! all of them before the first is told, so that it is refused as a whole or given to everybody.
+//! Each peer has its own speaker, and none waits for another. A request is checked against all
+//! speakers first, so either all of them get it or none does.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;

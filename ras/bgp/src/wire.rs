@@ -1,8 +1,8 @@
-//! Between octets and messages: framing, and the few messages that this crate writes and reads.
+//! Framing, and the few messages that this crate reads and writes.
 //!
-//! The netgauze codec encodes and decodes OPEN and UPDATE. Header, KEEPALIVE and NOTIFICATION are
-//! handled here: a header error must become the NOTIFICATION that RFC 4271 section 6.1 names, and
-//! what a speaker does not need to understand (a peer's UPDATEs) it does not decode at all.
+//! The netgauze codec encodes and decodes OPEN and UPDATE. This module handles the header,
+//! KEEPALIVE and NOTIFICATION, because a header error must produce the NOTIFICATION that RFC 4271
+//! section 6.1 names. A speaker does not need a peer's UPDATEs, so it does not decode them.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};

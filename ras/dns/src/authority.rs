@@ -1,11 +1,11 @@
-//! The embedded authority: UDP and TCP on one port around [`Server`].
+//! The embedded name server: a [`Server`] behind UDP and TCP on one port.
 //!
-//! For the demo and for tests, where a real primary would be one more thing to install. It keeps
-//! its zone in memory, forgets it at the end and is no replacement for BIND or Knot. What it does
-//! share with them is the property that the fence rests on: prerequisites and change are one step.
+//! The demo and the tests use it, so that they need no real primary. It keeps its zone in memory
+//! only, and is no replacement for BIND or Knot. Like them, it checks the prerequisites and applies
+//! the change in one atomic step. The fence record relies on that.
 //!
-//! Unsigned updates are accepted from the same host only: without a key, [`Authority::bind`]
-//! refuses any address that is not loopback.
+//! It accepts unsigned updates only from the same host: without a key, [`Authority::bind`] refuses
+//! any address but loopback.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! One write from nothing, for callers that hold no connection: agents that run once, and tests.
+//! A complete update in one call, for callers without a connection: one-shot agents, and tests.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! What can go wrong with a fenced update, told apart by what the caller has to do next.
+//! The errors of a fenced update, grouped by what the caller has to do next.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,14 +1,16 @@
-//! The fence record: who wrote the name last, and with which term.
+//! The fence record: which site wrote the name last, and with which term.
 //!
-//! It lives as one TXT record at `_ticket.<name>` and reads
-//! `v=1 term=42 site=berlin nonce=0123456789abcdef0123456789abcdef`. The term orders writers, the
-//! nonce tells one attempt from another, so that a writer whose answer was lost can see whether
-//! its own message arrived. Without the nonce, a reader could not tell its own success from that
-//! of a twin with the same term and site.
+//! It is one TXT record at `_ticket.<name>`, such as
+//! `v=1 term=42 site=berlin nonce=0123456789abcdef0123456789abcdef`. The term orders the writers.
+//! The nonce identifies one write, so a writer whose answer was lost can check whether its update
+//! arrived. Without the nonce, it could not tell its own update from another one with the same term
+//! and site.
 //!
-//! Invariants: parsing is total and accepts exactly what printing produces (one text per record,
-//! so a comparison of bytes is a comparison of values); [`decide`] never lets an older term
-//! replace a newer one, nor one site replace another within a term.
+//! Invariants:
+//! - The parser never panics, and accepts exactly what the printer produces. Each record has one
+//!   spelling, so comparing bytes compares values.
+//! - [`decide`] never lets an older term replace a newer one, or one site replace another within
+//!   the same term.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! TSIG keys (RFC 8945), hmac-sha256 only: what every primary in use speaks.
+//! TSIG keys (RFC 8945). Only hmac-sha256 is supported, which every common primary has.
 
 use std::fmt;
 

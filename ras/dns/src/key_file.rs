@@ -1,8 +1,8 @@
 //! Key files in BIND's format, as `tsig-keygen` writes them and `nsupdate -k` reads them:
-//! `key "site." { algorithm hmac-sha256; secret "…"; };` with comments of three kinds.
+//! `key "site." { algorithm hmac-sha256; secret "…"; };`. All three comment styles are allowed.
 //!
-//! Who reads the file can move the service, so a file that others than its owner may read is
-//! refused.
+//! Anybody who can read the file can move the service. So a file is refused if anybody but its
+//! owner can read it.
 
 use std::fs::File;
 use std::io::Read as _;

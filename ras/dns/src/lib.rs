@@ -1,24 +1,28 @@
 //! DNS switch-over: the holder of a ticket writes its addresses under a name, and only it can.
 //!
-//! Agents that set a DNS record after a failover share one fault: nothing in the record says who
-//! wrote it, so a site that was cut off, paused or merely slow writes its old address over the new
-//! holder's. Here every write carries the ticket's term in a *fence record* beside the name, and
-//! the name server itself compares it: one RFC 2136 message holds the expected fence as a
-//! prerequisite and fence plus addresses as the change, so a stale write is refused by the
-//! authority and not by the good will of the writer.
+//! Other agents that set a DNS record after a failover share a flaw: the record does not say who
+//! wrote it. So a site that was cut off, paused or just slow can overwrite the new holder's address
+//! with its old one.
 //!
-//! - [`fence`] (core): the fence record's text and the one rule, *the newer term wins*.
-//! - [`prepared`]: [`Prepared`], read, decide, compare-and-set, read back when in doubt; all but
-//!   the last round trip before the grant. [`client`]: the same in one call.
-//! - [`propagation`]: what each authority serves after a write, and when clients follow.
-//! - [`mod@preflight`]: whether all of that will work, before it has to.
+//! Here every update puts the ticket's term into a *fence record* beside the name, and the name
+//! server itself checks that record. One RFC 2136 message has the expected fence record as its
+//! prerequisite, and the new fence record and addresses as its change. So the server refuses a
+//! stale update, whatever the writer believes.
+//!
+//! - [`fence`] (core): the text of the fence record, and the rule that the newer term wins.
+//! - [`prepared`]: [`Prepared`] reads, decides, does a compare-and-set, and reads back if in doubt.
+//!   Only the last round trip happens after the grant. [`client`] does the same in one call.
+//! - [`propagation`]: what each name server serves after an update, and when clients follow.
+//! - [`mod@preflight`]: tests all of this before a failover needs it.
 //! - [`key`], [`key_file`]: TSIG keys.
-//! - [`probe`]: one question with checks against forged answers, for probes and pre-flight.
-//! - [`zone`], [`server`] (core): a small zone whose check and change are one step.
-//! - [`authority`]: the sockets around it, for demo and tests.
+//! - [`probe`]: one query, with checks against forged answers. Probes and the preflight use it.
+//! - [`zone`], [`server`] (core): a small zone with atomic updates.
+//! - [`authority`]: the sockets around it, for the demo and tests.
 //!
-//! Invariants: a name is never emptied (there is no call that deletes one); a fence is never
-//! replaced by an older term; an answer that did not arrive is never taken for a refusal.
+//! Invariants:
+//! - A name is never left empty: there is no call that deletes one.
+//! - An older term never replaces a fence record.
+//! - A lost answer is never treated as a refusal.
 
 #![forbid(unsafe_code)]
 

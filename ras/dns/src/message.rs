@@ -1,4 +1,4 @@
-//! The messages of a fenced update, and what its answers say.
+//! The messages of a fenced update, and the meaning of the answers.
 
 use std::net::IpAddr;
 

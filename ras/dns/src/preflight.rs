@@ -1,11 +1,12 @@
-//! Whether a failover will be able to write its name, found out before one is due.
+//! Checks in advance that a failover will be able to write its name.
 //!
-//! A name that cannot be written is noticed at the worst moment: when the service has moved and its
-//! clients have not. So every part of the way is tried, the write itself included: a
-//! compare-and-set over the sets as they are, which puts each record in place of itself. It goes
-//! through the server's key check, policy and prerequisites like the real one, and changes nothing.
+//! Otherwise you find out at the worst moment: the service has moved, and its clients have not. So
+//! the preflight tries every step, including the update itself. It sends a compare-and-set that
+//! replaces each record with itself. That passes through the server's key check, policy and
+//! prerequisites like a real update, but changes nothing.
 //!
-//! A check that fails ends those that build on it; the further authorities are asked in any case.
+//! If a check fails, the checks that depend on it are skipped. The other name servers are always
+//! queried.
 
 use std::fmt;
 

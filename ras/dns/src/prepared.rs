@@ -1,4 +1,4 @@
-//! The fenced write: read the fence, decide, compare-and-set, read back when in doubt.
+//! The fenced update: read the fence record, decide, compare-and-set, and read back if in doubt.
 //!
 //! ```text
 //! read fence ──► newer term?  ──► Superseded / TermTaken
@@ -9,16 +9,17 @@
 //!      ├── race lost (NXRRSET, YXRRSET)       NOERROR ──► Applied
 //!      └── answer lost
 //! ```
-//! Connecting, reading and putting the message together need no term, so they are done before the
-//! grant ([`Prepared::connect`]). On the grant the term is filled in, the message is signed, and
-//! one round trip is left. If the fence has changed in between, the prerequisite does not hold, and
-//! the write goes on with what is there now: being prepared makes it faster, never less safe.
+//! Connecting, reading and building the message need no term, so they happen before the grant
+//! ([`Prepared::connect`]). After the grant, the term is filled in, the message is signed, and one
+//! round trip remains. If the fence record has changed in between, the prerequisite fails and the
+//! update continues with the current record. So preparing makes it faster and no less safe.
 //!
-//! All attempts of one write carry one nonce, so a message that was delayed on the way and lands
-//! late is our own success and nothing else. A message delayed for longer than that finds another
-//! fence and is refused by the server: exact fence values never come back. (The first creation is
-//! guarded by "does not exist", which would come back if somebody deleted the fence by hand.
-//! Nothing in this crate deletes one.)
+//! All attempts of one update carry the same nonce. So if a delayed attempt arrives late, it simply
+//! counts as our success. If it arrives after a later update, the server refuses it, because the
+//! value of a fence record never repeats.
+//!
+//! There is one exception. The first update has the prerequisite "does not exist", which would hold
+//! again if somebody deleted the fence record by hand. This crate never deletes one.
 
 use std::time::Duration;
 

@@ -1,9 +1,12 @@
-//! One question to one name server, as a client of the service would ask it.
+//! One query to one name server, as a client of the service would send it.
 //!
-//! Probes decide whether a drill passed, so an answer must really come from the server asked:
-//! the socket is connected (the kernel drops other senders), the id is random, the case of the
-//! name's letters is random and must come back as sent (draft-vixie-dnsext-dns0x20), and the
-//! question must be repeated. What does not match is skipped, up to a bound.
+//! Probes decide whether a drill passes, so the answer must really come from that server:
+//! - The socket is connected, so the kernel drops packets from other senders.
+//! - The id is random.
+//! - The name has random letter case, and must come back unchanged (draft-vixie-dnsext-dns0x20).
+//! - The answer must repeat the question.
+//!
+//! Answers that do not match are skipped, up to a limit.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;

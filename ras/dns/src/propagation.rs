@@ -1,9 +1,9 @@
-//! How far a write has come: what each authority serves, and how late clients may follow.
+//! How far an update has spread: what each name server serves, and how late clients may follow.
 //!
-//! The primary's answer says that a name is written there. Clients ask other authorities too, which
-//! learn it by NOTIFY and transfer (milliseconds to seconds, by the servers' settings), and they
-//! ask through caches, which keep the old address for its TTL or for a floor of their own. The
-//! operator is told the bound that is real, not the TTL alone.
+//! The primary's answer only says that the primary has the name. Clients also ask secondaries,
+//! which learn it by NOTIFY and a zone transfer. That takes milliseconds to seconds, depending on
+//! their settings. Clients also go through caches, which keep the old address for its TTL or for
+//! their own minimum. So the operator is shown the real bound, not just the TTL.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! Why a name server refused an update: no such zone, not the primary, or no permission.
+//! Finds out why a name server refused an update: no such zone, not the primary, or no permission.
 //!
-//! The codes alone do not say it. For "this key may not write this name" BIND and PowerDNS answer
-//! REFUSED and Knot NOTAUTH with BADKEY; a BIND secondary says REFUSED as well, and for an unknown
-//! zone all of them say NOTAUTH. So the server is asked a little more over the same connection: the
-//! zone's SOA tells whether it is there, and whom it names as the primary.
+//! The response code alone does not tell. If the key may not write the name, BIND and PowerDNS
+//! answer REFUSED, and Knot answers NOTAUTH with BADKEY. A BIND secondary also answers REFUSED. For
+//! an unknown zone, all of them answer NOTAUTH. So we query the zone's SOA over the same
+//! connection. It shows whether the zone exists, and which server is its primary.
 
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::SOA;

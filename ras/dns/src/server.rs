@@ -1,8 +1,8 @@
-//! From a request's bytes to an answer's bytes: the authority without its sockets.
+//! The embedded name server without its sockets: a request's bytes go in, and an answer comes out.
 //!
-//! Everything here is a function of the bytes, the clock reading passed in and the zone, so that
-//! a test can throw millions of hostile packets at it without a socket. The zone is behind one
-//! lock, taken once per request; an update holds it from its first check to its last change.
+//! The answer depends only on the bytes, the time that is passed in, and the zone. So a test can
+//! try millions of hostile packets without a socket. One lock protects the zone, and each request
+//! takes it once. An update holds it from its first check to its last change.
 
 use std::sync::{Mutex, PoisonError};
 

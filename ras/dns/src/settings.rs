@@ -1,4 +1,4 @@
-//! What a site writes under a name, whatever the term: all that is known before a grant.
+//! What a site writes under a name, apart from the term. All of it is known before a grant.
 
 use std::net::{IpAddr, SocketAddr};
 

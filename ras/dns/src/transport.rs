@@ -1,7 +1,8 @@
-//! One TCP connection to a name server: framed exchanges with a deadline, signed where a key is.
+//! One TCP connection to a name server. Each exchange has a deadline, and is signed if there is a
+//! key.
 //!
-//! What matters here is the difference between *was not sent* and *was sent, and the answer was
-//! lost*: only the first lets a caller say that nothing was written.
+//! Errors distinguish *not sent* from *sent, but the answer was lost*. Only in the first case can a
+//! caller be sure that nothing was written.
 
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,12 +1,12 @@
-//! One zone in memory: answers, and updates whose check and change are one step.
+//! One zone in memory, with queries and atomic updates.
 //!
-//! The point of this file is [`Zone::update`]. A name server that checks an update's
-//! prerequisites, lets go of its lock and then applies the change lets two racing writers both
-//! pass the check; the fence would then protect nothing. Here check and change happen inside one
-//! `&mut self` call with no way out between them, and everything that can refuse the change is
-//! decided before the first record is touched: an update is applied whole or not at all.
+//! The important part is [`Zone::update`]. Suppose that a name server released its lock between
+//! checking the prerequisites and applying the change. Two racing writers could then both pass the
+//! check, and the fence record would protect nothing. Here the check and the change happen in one
+//! `&mut self` call. All reasons to refuse are checked before the first record changes, so an
+//! update applies completely or not at all.
 //!
-//! The order of checks is that of RFC 2136 section 3; each cited step has its place below.
+//! The checks follow the order of RFC 2136 section 3. The code cites each step.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Deadlines by `CLOCK_BOOTTIME`, and the jump that a sleep leaves between the clocks.
+//! Deadlines on `CLOCK_BOOTTIME`, and the jump between the clocks that a suspend causes.
 
 use crate::limits::CLOCK_JUMP;
 use nix::time::{ClockId, clock_gettime};

@@ -1,10 +1,11 @@
-//! What connection tracking remembers of an address, and how it forgets.
+//! Deletes the connection tracking entries of an address.
 //!
-//! An entry outlives the tenancy in which it was made. When the ticket comes back, a client that
-//! takes the same port again would be translated to a backend that is gone, or be taken for the
-//! middle of an old connection. So the entries go when the address is shut: while it is, no new
-//! ones are made, for the gate is before connection tracking. Attribute numbers are those of
-//! `linux/netfilter/nfnetlink_conntrack.h`.
+//! An entry can outlive the grant under which it was made. Suppose that the ticket comes back and a
+//! client reuses its port. Its packets would be translated to a backend that is gone, or be treated
+//! as part of an old connection. So the entries are deleted when the gate closes. No new ones
+//! appear while it is closed, because the gate comes before connection tracking.
+//!
+//! Attribute numbers are those of `linux/netfilter/nfnetlink_conntrack.h`.
 
 use crate::gate::GateError;
 use crate::limits::MAX_ELEMENTS;

@@ -1,24 +1,24 @@
 //! The kernel gate: an nftables set element whose timeout is the lease (layer L1).
 //!
-//! Routes, caches and neighbour tables may point at a former holder for a long time. What decides
-//! is the holder's own data plane: traffic to and from a service address passes only while the
-//! address is in a set of the kernel, and the kernel itself takes it out when the lease ends. So
-//! the gate shuts when the agent is killed, frozen or starved, without anybody doing anything.
+//! Routes, caches and neighbour tables can point to a former holder for a long time. So the
+//! holder's own kernel has the last word. Traffic to and from a service address passes only while
+//! the address is in an nftables set, and the kernel removes it when the lease ends. The gate
+//! therefore closes by itself if the agent is killed, frozen or starved.
 //!
-//! - [`Gate`]: protect, renew, shut, state. One system call out and one in per renewal, no fork.
-//! - [`forget_flows`]: connection tracking forgets the connections of an address that was shut.
-//! - [`vip`]: the service address on an interface, with a lifetime in the kernel, and the
-//!   announcements (gratuitous ARP, unsolicited neighbour advertisement) that follow a move.
-//! - [`nl`]: the few netlink messages that are needed, encoded by hand.
+//! - [`Gate`]: protect, renew, shut and query. A renewal takes two system calls and no fork.
+//! - [`forget_flows`]: deletes the tracked connections of an address whose gate has closed.
+//! - [`vip`]: puts the service address on an interface, with a lifetime in the kernel. It also
+//!   announces a move (gratuitous ARP, unsolicited neighbour advertisement).
+//! - [`nl`]: the few netlink messages that we need, encoded by hand.
 //!
 //! Invariants:
-//! - `fail-shut`: a protected address that nobody renews is shut; the table outlives the process.
-//! - `never-longer`: an element's timeout is what is left of the lease, rounded down; a timeout of
-//!   zero, which the kernel would read as "for ever", is never sent.
-//! - `jump-shuts`: when `CLOCK_BOOTTIME` has jumped against `CLOCK_MONOTONIC` (the machine slept),
-//!   everything is shut before anything is renewed, because the kernel's timeouts slept too.
+//! - `fail-shut`: a protected address is shut unless it is renewed. The table outlives the process.
+//! - `never-longer`: an element's timeout is the rest of the lease, rounded down. A timeout of zero
+//!   is never sent, because the kernel would read it as "for ever".
+//! - `jump-shuts`: if `CLOCK_BOOTTIME` has jumped against `CLOCK_MONOTONIC`, the machine was
+//!   suspended, and so were the kernel's timeouts. Everything is then shut before any renewal.
 //!
-//! What it does not stop: another tool that deletes the table (`nft flush ruleset`). The next
+//! The gate cannot keep another tool from deleting the table (`nft flush ruleset`). The next
 //! renewal then fails with [`GateError::TableGone`], within one renewal period.
 
 #[forbid(unsafe_code)]

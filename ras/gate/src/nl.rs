@@ -1,9 +1,9 @@
-//! Netlink, as little as is needed: a message builder, a reader of attributes, a socket.
+//! Minimal netlink: a message builder, an attribute reader and a socket.
 //!
-//! A message is a 16-byte head (length, type, flags, sequence, port, native order), a short
-//! protocol head, then attributes: length u16, type u16, payload, padded to four bytes. nf_tables
-//! writes its numbers in network order inside attributes; rtnetlink in native order. Reading is
-//! total: what does not parse is skipped or ends the walk.
+//! A message has a 16-byte header in native byte order (length, type, flags, sequence, port), a
+//! short protocol header, and attributes. An attribute has a length (u16), a type (u16) and a
+//! payload, padded to four bytes. Inside attributes, nf_tables uses network byte order and
+//! rtnetlink native order. The reader never panics: it skips what it cannot parse, or stops there.
 
 use crate::limits::{ANSWER, MAX_PIECES, RECEIVE};
 use nix::errno::Errno;

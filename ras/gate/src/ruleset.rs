@@ -1,4 +1,4 @@
-//! What stands in the kernel: two tables, their sets, chains and rules, as nf_tables messages.
+//! The ruleset in the kernel, as nf_tables messages: two tables with their sets, chains and rules.
 //!
 //! ```text
 //! table inet tierce {                        table arp tierce {
@@ -8,11 +8,12 @@
 //!   chain ... { A @guarded A != @open drop }   chain output { likewise }
 //! }                                          }
 //! ```
-//! A is the destination where packets come in and the source where they go out. Before each drop
-//! stand two rules for the addresses in `refused`: the client of a shut one is told (a TCP reset,
-//! an ICMP error), and that word, which has the shut address as its source, is let out. The first
-//! hook is before connection tracking and address translation, the last one behind them, so
-//! translated flows are gated by the address that is on the wire. Attribute numbers are those of
+//! A is the destination of incoming packets and the source of outgoing ones. Two rules before each
+//! drop handle the addresses in `refused`. One sends the client a TCP reset or an ICMP error. The
+//! other lets that reply out, although its source address is shut.
+//!
+//! The first hook comes before connection tracking and address translation, and the last hook after
+//! them. So a translated flow is gated by the address on the wire. Attribute numbers are those of
 //! `linux/netfilter/nf_tables.h`.
 
 use crate::gate::Scope;

@@ -1,11 +1,11 @@
-//! The service address on an interface, and telling the neighbours that it moved.
+//! Puts the service address on an interface, and tells the neighbours that it has moved.
 //!
-//! The address gets a lifetime in the kernel, so it goes away by itself when the agent does. That
-//! lifetime counts in whole seconds and ends late (IPv4 by up to a third of a second), so it is
-//! rounded up and the gate leads: the address may linger, its traffic does not pass.
+//! The address has a lifetime in the kernel, so it disappears if the agent dies. That lifetime
+//! counts in whole seconds and ends late, for IPv4 by up to a third of a second. So it is rounded
+//! up, and safety relies on the gate: the address may linger, but its traffic does not pass.
 //!
-//! Announcements are sent by the caller at [`ANNOUNCE_AT`] after opening; nothing here waits. They
-//! go through a packet socket, past the gate: announce only while the gate is open.
+//! The caller sends the announcements at [`ANNOUNCE_AT`] after opening; nothing here waits. They go
+//! through a packet socket and bypass the gate, so send them only while the gate is open.
 
 use crate::nl::{ACK, CREATE, Family, REPLACE, REQUEST, Socket, attr};
 use nix::errno::Errno;

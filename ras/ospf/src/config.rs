@@ -1,4 +1,4 @@
-//! A speaker's settings, and what can be refused before a router refuses it.
+//! A speaker's settings, and the checks that find a mistake before a router does.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

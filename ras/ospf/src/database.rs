@@ -1,25 +1,25 @@
-//! Our own LSAs: what the area should hear of us, and what it has heard.
+//! Our own LSAs: what the area should know about us, and what it knows now.
 //!
-//! Each entry knows what it is *wanted* to say and which *instance* is in the area. A difference is
-//! closed as soon as the intervals of RFC 2328 allow, by a new instance or by a flush. So a second
-//! change that comes too early is neither lost nor sent too early: it waits in `wanted`, and a
-//! third one takes its place.
+//! Each entry has the *wanted* content, and the *instance* that is in the area. If they differ, a
+//! new instance or a flush follows as soon as the intervals of RFC 2328 allow. So a change that
+//! comes too early is neither lost nor sent early. It waits in `wanted`, where a later change can
+//! replace it.
 //!
 //! ```text
 //! wanted, none in the area, or another  ─ intervals over ─► new instance, next number
 //! not wanted, in the area               ─ intervals over ─► flush: the same at MaxAge
 //! flushed, acknowledged by all          ─► gone; its number is remembered
 //! ```
-//! An instance of ours that we do not know (RFC 2328 section 13.4) was left by an earlier life, or
-//! comes from another router with our id. It is taken over as `foreign`, which is never what is
-//! wanted, and so the same rule replaces or flushes it.
+//! We may receive an instance with our id that we do not know (RFC 2328 section 13.4). It is left
+//! from an earlier run, or comes from another router with our id. It is recorded as `foreign`,
+//! which never equals the wanted content. So the same rule replaces or flushes it.
 //!
-//! A new life cannot know the numbers of the earlier ones, and routers remember them for a while
-//! even after a flush (FRR for a minute): whoever begins at the first number is told off, and
-//! routers further away are told seconds later. So a life begins at a number made from its time of
-//! birth. Should the clock have been set back, the rule above still holds.
+//! After a restart, the speaker does not know its earlier sequence numbers. Routers remember them
+//! for a while, even after a flush (FRR for a minute). They would reject the initial number, and
+//! distant routers would get the LSA seconds late. So the speaker derives its first number from its
+//! start time. If the clock was set back, the rule above still applies.
 //!
-//! Invariant: a number is never used for two contents within one life.
+//! Invariant: within one run, a sequence number is never used for two different contents.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

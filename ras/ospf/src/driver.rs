@@ -1,8 +1,7 @@
-//! A speaker's task: one raw socket, one clock, no policy.
+//! A speaker's task. It has the raw socket and the clock, and decides nothing.
 //!
-//! The hellos belong to the process. When it dies, however it dies, the routers drop its routes
-//! after the dead interval; nothing here tries to outlive it.
-//! A newer term elsewhere does not wait for that.
+//! This process sends the hellos. If it dies for any reason, the routers drop its routes after the
+//! dead interval. A newer term at another site does not have to wait for that.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,8 +1,8 @@
-//! What keeps a neighbour from becoming one, and other things that an operator should know.
+//! Why a router does not become a neighbour, and other findings for an operator.
 //!
-//! OSPF routers that disagree about a setting ignore each other in silence. So every reason to drop
-//! a packet has a name here, with both sides' values. A finding goes away when the same sender
-//! passes the check, or the same prefix is announced.
+//! OSPF routers silently ignore each other if they disagree about a setting. So every reason to
+//! drop a packet has a finding here, with the values of both sides. A finding is cleared when the
+//! same sender passes the check, or when the same prefix is announced.
 
 use std::fmt;
 use std::mem::discriminant;

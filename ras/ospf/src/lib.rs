@@ -1,34 +1,39 @@
-//! OSPF switch-over: the holder of a ticket announces the service's route, and the newest wins.
+//! OSPF switch-over: the holder of a ticket announces the service's route, and the newest term
+//! wins.
 //!
-//! A host of the site joins its area as one that is never on the way: priority 0, so that it never
-//! becomes the designated router; the H-bit (RFC 8770) and the highest link costs, so that nobody
-//! looks for a way through it. It announces the service's prefixes as external routes whose metric
-//! is made from the ticket's term ([`metric`]). A newer term is always the better route, and a
-//! stale one, of a site that was cut off and can take nothing back,
-//! is overruled by the routers themselves.
+//! A host of the site joins its area, but never carries transit traffic. It has priority 0, so it
+//! never becomes the designated router. It sets the H-bit (RFC 8770) and the highest link costs, so
+//! no path leads through it.
 //!
-//! What it keeps of the area is its own: the LSAs that it originated, and those that an earlier
-//! life of it left behind. LSAs of others are acknowledged and forgotten. A router may do so when
-//! it has one link, passes nothing on and computes no routes; and nobody can fill the memory of one
-//! who does. It does not help anybody through a graceful restart (RFC 3623), nor asks for such
-//! help: that would keep a dead site's route alive, on purpose.
+//! It announces the service's prefixes as external routes, with a metric made from the ticket's
+//! term ([`metric`]). A newer term is always the better route. So the routers themselves overrule
+//! the stale route of a site that is cut off and cannot withdraw it.
 //!
-//! RFC 8770 would have a host announce external routes at the worst metric alone, to keep transit
-//! away. These routes end at the host, and which one is followed rests on their metrics.
+//! It stores only its own LSAs, including those that an earlier run left behind. It acknowledges
+//! the LSAs of others and discards them. That is safe for a router that has one link, floods
+//! nothing and computes no routes. It also means that nobody can fill its memory. It takes no part
+//! in graceful restart (RFC 3623), in either role, because that would keep a dead site's route
+//! alive.
 //!
-//! A router notices a dead host after the dead interval, or within a fraction of a second with a
-//! BFD session beside this (`ras/bfd`; FRR: `ip ospf bfd`). A newer term waits for neither.
+//! RFC 8770 wants a host to announce external routes only with the worst metric, to avoid transit
+//! traffic. We deviate from that: these routes end at the host, and their metrics select the
+//! holder.
 //!
-//! - [`metric`] (core): terms, and the mapping to metrics that refuses to wrap.
-//! - [`wire`] (core): packets, LSAs, checksums, authentication.
-//! - `database` (core): our own LSAs, their numbers, intervals and acknowledgements.
+//! A router notices a dead host after the dead interval. With a BFD session, it notices within a
+//! fraction of a second (`ras/bfd`; in FRR: `ip ospf bfd`). A newer term waits for neither.
+//!
+//! - [`metric`] (core): maps terms to metrics, and refuses to wrap around.
+//! - [`wire`] (core): packets, LSAs, checksums and authentication.
+//! - `database` (core): our own LSAs, with their numbers, intervals and acknowledgements.
 //! - `neighbour` (core): one neighbour, from its first hello to Full.
-//! - [`config`], [`speaker`] (core): the speaker; [`driver`] gives it a raw socket and a clock.
-//! - [`finding`]: why a router on the link is no neighbour, by name.
+//! - [`config`], [`speaker`] (core): the speaker. [`driver`] gives it a raw socket and a clock.
+//! - [`finding`]: why a router on the link is not a neighbour.
 //!
-//! Invariants: a term outside the configured range is an error and never a wrapped number; a prefix
-//! is never announced with an older term than before; a change of an LSA that comes too early for
-//! the routers waits and is not lost; nothing a neighbour sends can make this crate panic or grow.
+//! Invariants:
+//! - A term outside the configured range is an error. It never wraps around.
+//! - A prefix is never announced with an older term than before.
+//! - If an LSA changes too early for the routers, the change waits and is not lost.
+//! - Nothing that a neighbour sends can make this crate panic or use unbounded memory.
 
 #![forbid(unsafe_code)]
 

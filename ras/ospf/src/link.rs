@@ -1,7 +1,7 @@
-//! The raw socket on one interface: IP protocol 89, one hop, to the link's groups.
+//! The raw socket on one interface: IP protocol 89, one hop, to the link's multicast groups.
 //!
-//! The socket is tied to the interface, so that nothing of another link comes in and nothing goes
-//! out by a route. A full queue loses a packet, as any link may: the protocol repeats itself.
+//! The socket is bound to the interface. So it receives nothing from other links, and its packets
+//! are never routed. A full queue drops a packet, as any link may. The protocol retransmits it.
 
 use std::io;
 use std::net::Ipv4Addr;

@@ -1,8 +1,8 @@
 //! Terms as metrics: worst − (term − base) × step, so that the newer term is the better route.
 //!
-//! A term has 64 bits, the metric of an external route 24 and that of a stub link 16. The base is
-//! configured once per ticket, below its first term. What does not fit is an error: a wrapped
-//! metric would make the oldest term the best route, which is the one thing that must not happen.
+//! A term has 64 bits. The metric of an external route has 24, and that of a stub link 16. The base
+//! is configured once for each ticket, below its first term. A term that does not fit is an error,
+//! because a wrapped metric would make the oldest term the best route.
 
 use std::fmt;
 

@@ -1,12 +1,12 @@
-//! One neighbour: from its first hello to a compared database (RFC 2328 section 10).
+//! One neighbour, from its first hello to a synchronized database (RFC 2328 section 10).
 //!
 //! ```text
 //! Init ─ it hears us ─► TwoWay ─ worth an adjacency ─► ExStart ─ who leads ─► Exchange ─►
 //! (Loading ─ LSAs of an earlier life of ours arrive ─►) Full
 //! ```
-//! We never want what others originate, so we ask only for LSAs that carry our own name: those an
-//! earlier life of ours left behind, to replace or flush them. To the neighbour this looks like a
-//! router that has everything already, and it is Full after one exchange of descriptions.
+//! We do not need the LSAs of other routers. We request only those with our own id, which an
+//! earlier run left behind, so that we can replace or flush them. To the neighbour, we look like a
+//! router that has everything already. It is Full after one exchange of database descriptions.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;

@@ -1,5 +1,4 @@
-//! Which daemon runs at a site, and how to reach it: settings, and the lines its own
-//! configuration needs.
+//! Which daemon runs at a site and how to reach it, and the lines that its configuration needs.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! What can go wrong between us and a routing daemon, told apart by what the caller has to do next.
+//! Errors in talking to a routing daemon, grouped by what the caller has to do next.
 
 use ipnet::IpNet;
 

@@ -1,15 +1,13 @@
-//! Routing daemons that run already: BIRD, FRR, GoBGP and ExaBGP, driven over their own sockets.
+//! Announces routes through a site's own routing daemon: BIRD, FRR, GoBGP or ExaBGP.
 //!
-//! Where a site has a routing daemon, the service's route goes out through it. Scripts around such
-//! daemons start a program for each command (30 to 250 ms under load), edit files and reload them,
-//! and believe that what was typed was announced. Here a connection is open and checked long before
-//! a grant, announcing is a few messages on it, and [`Router::proof`] tells what each neighbour has
-//! really been told.
+//! The usual scripts start a program for each command (30 to 250 ms under load), edit files and
+//! reload them. They also assume that a command has had its effect. This crate opens and checks a
+//! connection long before a grant, so an announcement is just a few messages. [`Router::proof`]
+//! shows what each neighbour has really been sent.
 //!
-//! Every route carries the ticket's term as its metric, so that a newer one overrules a stale one
-//! by itself. A term changes while the route is up; so for each daemon the way was chosen by which
-//! a new metric reaches an announced route in place,
-//! without a reload and without touching a session:
+//! Every route carries the ticket's term as its metric, so a newer route overrules a stale one. The
+//! term can change while the route is up. So for each daemon we use a method that changes the
+//! metric in place, without a reload and without disturbing a session:
 //!
 //! | daemon | how | call | until the neighbour has it |
 //! |---|---|---|---|
@@ -20,17 +18,19 @@
 //! | GoBGP | `AddPath` over gRPC | 0.32 ms | 0.42 ms |
 //! | ExaBGP | `announce route` over its pipes | 0.38 ms | 0.86 ms |
 //!
-//! (Medians of 20 newer terms by `tests/daemons`, two cores under a load of 18, BIRD as the
-//! neighbour; for OSPF until the LSA is in its database.)
+//! These are medians of 20 term changes, measured by `tests/daemons` on two cores under a load of
+//! 18, with BIRD as the neighbour. For OSPF, the time ends when the LSA is in BIRD's database.
 //!
-//! What a daemon announces outlives the agent that told it to. So a route is never what keeps two
-//! sites apart: that is the gate, and the newer term. With FRR the kernel's lifetime of the address
-//! takes the route along as well.
+//! A daemon keeps announcing a route after the agent has died. So routes never keep two sites
+//! apart: the gate and the newer term do. With FRR, the route also ends with the lifetime of the
+//! address.
 //!
-//! Invariants: *in place*: a newer metric replaces the older one, the prefix is never withdrawn in
-//! between; *repeatable*: every call says how things shall be and may be repeated after any error;
-//! *bounded*: nothing waits past the caller's deadline; *own answers*: a connection on which an
-//! answer is missing is not used again; nothing that a daemon sends can make this crate panic.
+//! Invariants:
+//! - *in place*: a newer metric replaces the older one. The prefix is never withdrawn in between.
+//! - *repeatable*: every call is idempotent, and may be repeated after any error.
+//! - *bounded*: nothing waits past the caller's deadline.
+//! - *own answers*: a connection that has missed an answer is not used again.
+//! - Nothing that a daemon sends can make this crate panic.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,7 @@
-//! A Unix socket over which one command gets one answer.
+//! A Unix socket over which each command gets one answer.
 //!
-//! Answers carry no number, so a late one would be taken for that of the next command. Therefore a
-//! link on which an answer is missing (deadline passed, caller gone) is never used again.
+//! Answers have no id, so a late one would be mistaken for the answer to the next command. So a
+//! link is never used again once it has missed an answer, by a timeout or a cancelled call.
 
 use std::io::ErrorKind;
 use std::path::Path;

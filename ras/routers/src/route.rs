@@ -1,4 +1,4 @@
-//! What every daemon is told and asked, in one form.
+//! Routes and queries, in one form for all daemons.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};

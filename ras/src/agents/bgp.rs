@@ -1,4 +1,4 @@
-//! `ocf:tierce:bgp`: routers know the way to the service's site, and prefer the newest grant.
+//! `ocf:tierce:bgp`: announces the service's route by BGP. Routers prefer the newest grant.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;

@@ -1,11 +1,12 @@
-//! Routes through the routing daemon that a node runs already: what `bgp` and `ospf` have in common
-//! there.
+//! What `bgp` and `ospf` share when they announce through a routing daemon on the node.
 //!
-//! A daemon goes on announcing when whoever told it to is dead. So more is looked at than with
-//! sessions of our own: a keeper that is gone is a failure and not a clean end, and a stop takes
-//! the route back by itself and has it proved. Where the daemon is gone too, the route is gone with
-//! it only if its neighbours keep nothing for a graceful restart; that was looked at when it
-//! started, and if it was not so, the stop fails and the node has to be fenced.
+//! A daemon keeps announcing a route after its client has died. So these agents check more than
+//! they do with their own sessions. A missing keeper counts as a failure, not as a clean stop. A
+//! stop withdraws the route itself and verifies that it is gone.
+//!
+//! If the daemon is gone too, its neighbours drop the route only if they do not keep it for a
+//! graceful restart. The start checks that. If they would keep it, the stop fails and the node has
+//! to be fenced.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! `ocf:tierce:dns`: the service's name points to this site, and only the newest grant can say so.
+//! `ocf:tierce:dns`: points the service's name to this site. Only the newest grant can change it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `ocf:tierce:drain`: a planned move is announced to routers before it happens.
+//! `ocf:tierce:drain`: warns routers of a planned move before it happens.
 
 use super::Agent;
 use crate::about::{About, Parameter, action, monitor};

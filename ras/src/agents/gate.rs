@@ -1,4 +1,4 @@
-//! `ocf:tierce:gate`: traffic of the service's addresses passes here, and only while it runs.
+//! `ocf:tierce:gate`: lets traffic of the service's addresses pass only while the resource runs.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! The agents: each a description, parameters that were checked, and what its actions do.
+//! The agents. Each has meta-data, validated parameters, and its actions.
 //!
-//! `start` and `stop` bring about a state and are right when it is there already. `monitor` says
-//! what it found and changes nothing, but for a lease (`lease.rs`). What an agent cannot do, it
-//! does not advise in its description, and says so when it is asked.
+//! `start` and `stop` are idempotent. `monitor` reports the state and changes nothing, except that
+//! it extends a lease (`lease.rs`). An agent does not advertise an action that it does not support,
+//! and says so if it is called with one.
 
 pub(crate) mod bgp;
 mod daemon;

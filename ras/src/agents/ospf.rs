@@ -1,4 +1,4 @@
-//! `ocf:tierce:ospf`: this node's OSPF area knows the way to the service, by the newest grant.
+//! `ocf:tierce:ospf`: announces the service's route by OSPF. Routers prefer the newest grant.
 
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `ocf:tierce:vip`: the service's address on an interface, and neighbours that know it.
+//! `ocf:tierce:vip`: adds the service's address to an interface, and tells the neighbours.
 
 use std::net::IpAddr;
 use std::time::Duration;

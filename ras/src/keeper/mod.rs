@@ -1,16 +1,16 @@
-//! A keeper: the process that holds routing sessions for one resource.
+//! The keeper: a process that holds the routing sessions of one resource.
 //!
-//! A BGP or OSPF session needs somebody who keeps it, and an action of an agent ends within
-//! seconds. So `start` leaves a process of this program behind (`AGENT keep`, see `serve`), and all
-//! later actions are questions on its socket. The route rests on that process alone: when it dies,
-//! however it dies, its sessions end and the routers drop the route at once.
+//! A BGP or OSPF session needs a long-lived process, but an agent's action ends within seconds. So
+//! `start` leaves a copy of this program running (`AGENT keep`, see `serve`). All later actions are
+//! requests on its socket. The route depends on that process alone. If it dies for any reason, its
+//! sessions end and the routers drop the route at once.
 //!
 //! ```text
 //! start ─► keeper ─► Idle ─ Serve ─► Serving, Promoted ◄─► Standby
 //!                     End, SIGTERM, lease over ─► sessions closed with a word, process gone
 //! ```
-//! Whether it lives is told by a lock that it holds, not by a number in a file: the kernel frees a
-//! lock with its process, and gives numbers away again.
+//! A lock shows whether the keeper is alive. A pid file would not do: the kernel releases a lock
+//! when its process ends, but it reuses pids.
 
 mod resource;
 mod serve;

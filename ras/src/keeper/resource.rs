@@ -1,4 +1,4 @@
-//! What the agents with routing sessions have in common: bringing a role about, and judging it.
+//! What the agents with routing sessions share: changing to a role, and monitoring it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The keeper's own side: sessions, a socket for questions, and the ends that it can come to.
+//! The keeper process itself: its sessions, its control socket, and the ways in which it ends.
 
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;

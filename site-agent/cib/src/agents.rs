@@ -1,8 +1,7 @@
-//! Whether resources fit the agents that they name: their names, and those of their parameters.
+//! Checks the names of resources' agents and parameters against the installed agents.
 //!
-//! Only the agents know, and which of them there are only the machine that asks: what they say of
-//! themselves is an argument ([`Installed`]). An agent that is not there is named, and nothing is
-//! said of its parameters.
+//! Only the caller's machine knows which agents it has, so their meta-data is an argument
+//! ([`Installed`]). A missing agent is reported, and its parameters are not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 

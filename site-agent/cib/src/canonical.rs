@@ -1,10 +1,14 @@
-//! The one spelling of a document that digests are made of, and the digests.
+//! The canonical form of a document, and the digests that are computed from it.
 //!
-//! Without line breaks or indentation, attributes in their order, comments kept, character data
-//! left out. Pacemaker has two digests of a CIB: the one beside the file on disk is of this text
-//! between a blank and a line break; the one in a patch is of the text itself without the
-//! attributes that say who wrote it when. The digest of an operation's parameters is of the first
-//! shape, with the attributes sorted.
+//! The canonical form has no line breaks, indentation or character data. It keeps comments and the
+//! order of attributes. Pacemaker has two digests of a CIB:
+//!
+//! - The digest beside the file on disk covers this text, with a blank before it and a line break
+//!   after it.
+//! - The digest in a patch covers the text alone, without the attributes that say who wrote it
+//!   when.
+//!
+//! The digest of an operation's parameters has the first form, with sorted attributes.
 
 use crate::xml::{Element, Node};
 use md5::{Digest, Md5};

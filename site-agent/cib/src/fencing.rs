@@ -1,7 +1,7 @@
-//! Fencing that is asked for, and nothing that could do it.
+//! Finds configurations that require fencing but have no way to fence.
 //!
-//! Then nothing is ever started, and each single answer about such a configuration looks sound: no
-//! wish is wrong, nothing is to be done. So this is to be said before anything else.
+//! Such a cluster never starts anything. Yet everything else looks fine: no constraint is wrong,
+//! and the plan is empty. So this is reported first.
 
 use crate::ids::Ids;
 use crate::rules::Situation;

@@ -1,7 +1,7 @@
-//! Elements of a configuration by their id, and what an `id-ref` stands for.
+//! Finds the elements of a configuration by id, and resolves `id-ref`.
 //!
-//! A set, a rule or a pair may be given by reference to another one of the same kind anywhere in
-//! the configuration. The status is left out: it is large, and nothing refers into it.
+//! A set, a rule or a pair can refer to another one of the same kind, anywhere in the
+//! configuration. The status is not indexed, because it is large and nothing refers into it.
 
 use crate::xml::{Document, Element};
 use std::cell::OnceCell;

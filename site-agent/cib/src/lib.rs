@@ -1,36 +1,35 @@
-//! The Cluster Information Base as Pacemaker knows it: document, rules, versions, patches.
+//! Pacemaker's Cluster Information Base: the document, its rules, versions and patches.
 //!
-//! A site's configuration moves over unchanged: what Pacemaker's tools write is read, checked,
-//! changed and written back so that they read it again, and what nobody edited stays byte for byte.
-//! All of it is pure: text in, text or answers out; the moment, the node and all else that an
-//! answer depends on are arguments. What is stored where is the agent's matter
-//! (`site-agent/site/src/store.rs`).
+//! A site can keep its configuration unchanged. This crate reads, checks and edits what Pacemaker's
+//! tools write, and writes it back so that they can read it. Unedited parts stay the same, byte for
+//! byte. All functions are pure: the time, the node and everything else that a result depends on
+//! are arguments. Storage is the job of `site-agent/site/src/store.rs`.
 //!
-//! Where Pacemaker is silent (a constraint on a resource that does not exist, a misspelt option, a
-//! date that is none), this crate has words, each with line and nearest name. What is compared with
-//! the real tools, and where we differ on purpose, is in docs/evidence/cib.md.
+//! Pacemaker silently ignores some mistakes, such as a constraint on a missing resource, a misspelt
+//! option or an invalid date. This crate reports each with its line and the most similar name.
+//! docs/evidence/cib.md says what is compared with the real tools, and where we differ on purpose.
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`xml`] | documents: read, edited in place, written back byte for byte |
-//! | [`values`] | scores, booleans, durations as they are written in attributes |
-//! | [`time`] | dates, calendar spans, the calendar fields of a moment |
-//! | [`ids`] | elements by their id, and what an id-ref stands for |
+//! | [`xml`] | reads documents, edits them in place, and writes them back byte for byte |
+//! | [`values`] | parses scores, booleans and durations |
+//! | [`time`] | dates, calendar spans, and the calendar fields of a moment |
+//! | [`ids`] | finds elements by id, and resolves an id-ref |
 //! | [`version`] | `admin_epoch.epoch.num_updates` |
-//! | [`patch`] | patchsets: made, applied |
-//! | [`canonical`] | the digests of Pacemaker |
-//! | [`schema`] | whether a document is what its schema says, with all that is wrong |
-//! | [`upgrade`] | configurations of older schemas, translated |
-//! | [`refs`] | whether what a configuration refers to is there |
+//! | [`patch`] | makes and applies patchsets |
+//! | [`canonical`] | computes Pacemaker's digests |
+//! | [`schema`] | validates a document, and lists all errors |
+//! | [`upgrade`] | translates configurations of older schemas |
+//! | [`refs`] | checks that references lead somewhere |
 //! | [`xpath`] | queries |
-//! | [`rings`] | orderings that wait for each other |
-//! | [`lint`] | values that will not do what was meant |
-//! | [`agents`] | whether resources fit what their agents say of themselves |
-//! | [`fencing`] | whether there is anything to fence with |
-//! | [`verify`] | all checks together |
-//! | [`views`] | options, resources, constraints, tags by what they mean |
-//! | [`rules`] | whether a `rule` holds at a moment, on a node, for a resource |
-//! | [`nvset`] | attribute sets: which value of a name counts |
+//! | [`rings`] | finds cycles of orderings |
+//! | [`lint`] | finds values that will not do what was meant |
+//! | [`agents`] | checks resources against the meta-data of their agents |
+//! | [`fencing`] | checks that there is a way to fence |
+//! | [`verify`] | runs all checks |
+//! | [`views`] | typed views of options, resources, constraints and tags |
+//! | [`rules`] | evaluates a `rule` for a moment, a node and a resource |
+//! | [`nvset`] | finds the value of a name in attribute sets |
 
 #![forbid(unsafe_code)]
 

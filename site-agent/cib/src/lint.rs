@@ -1,7 +1,7 @@
-//! Values that a schema takes as any text, and that will not do what was meant.
+//! Finds values that the schema accepts as text, but that will not do what was meant.
 //!
-//! A date that is none makes its condition false for ever, and a timeout that is no duration is the
-//! default. Pacemaker takes them, so they are warnings.
+//! An invalid date makes its condition false for ever. An invalid timeout falls back to the
+//! default. Pacemaker accepts both, so they are only warnings.
 
 use crate::pairs;
 use crate::rules;

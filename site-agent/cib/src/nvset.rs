@@ -1,11 +1,15 @@
-//! Attribute sets: which value of a name counts.
+//! Finds the value of a name in attribute sets.
 //!
 //! An element may have several sets of one kind (`instance_attributes`, `meta_attributes`,
-//! `utilization`, `cluster_property_set`). A set counts if it has no rule or one of its rules
-//! holds. Of those that count, the one with the highest `score` has the first word on a name; of
-//! sets with the same score the *last* in the document; within one set the first pair. The set
-//! `cib-bootstrap-options` comes before all others, whatever its score. A pair without a value, and
-//! one with the value `#default`, is as if it was not there.
+//! `utilization`, `cluster_property_set`). A set applies if it has no rule, or if one of its rules
+//! holds. Among those, precedence is as follows:
+//!
+//! - The set `cib-bootstrap-options` comes first, whatever its score.
+//! - Otherwise the set with the highest `score` wins.
+//! - Among sets with the same score, the *last* in the document wins.
+//! - Within a set, the first pair wins.
+//!
+//! A pair without a value, or with the value `#default`, is ignored.
 
 use crate::ids::Ids;
 use crate::rules::Situation;

@@ -1,7 +1,7 @@
-//! Options and meta-attributes whose name nobody reads, or whose value means nothing.
+//! Finds options and meta-attributes with an unknown name or an invalid value.
 //!
-//! The default counts instead, which can be the opposite of what was meant. What is an error for
-//! Pacemaker's `crm_verify` is one here.
+//! The default applies instead, which can be the opposite of what was meant. Whatever Pacemaker's
+//! `crm_verify` treats as an error is an error here too.
 
 use crate::format;
 use crate::schema::{Problem, Severity};

@@ -1,9 +1,9 @@
-//! Whether what a configuration refers to is there, and is what may stand there.
+//! Checks that each reference in a configuration leads to an element of the right kind.
 //!
-//! Pacemaker is silent about much of this: a constraint on a resource that does not exist is left
-//! out, and a location on a misspelt node waits for a node that never comes. Here each is told with
-//! its line and the nearest name. What may well be meant, because nodes come and go (a location
-//! that names a node which is not listed), is a warning; the rest are errors.
+//! Pacemaker reports few of these mistakes. It ignores a constraint on a missing resource, and a
+//! location with a misspelt node waits for a node that never comes. Here each is reported with its
+//! line and the most similar name. A location that names an unlisted node is only a warning,
+//! because nodes come and go. The rest are errors.
 
 use crate::format;
 use crate::ids::Ids;

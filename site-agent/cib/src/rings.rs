@@ -1,10 +1,11 @@
-//! Orderings that wait for each other in a ring: what they name can never be done together.
+//! Finds cycles of orderings. The actions in a cycle can never all be done.
 //!
-//! Pacemaker takes such a configuration, and its transition ends when it comes to the ring; the
-//! scheduler here refuses the plan then. So it is a warning, before anything is to be done. Every
-//! kind of ordering but `Serialize` counts: an optional one is heeded when both are to be done.
-//! What a group, clone or bundle does begins before what is in it, and ends after it; a symmetrical
-//! ordering goes backwards for what undoes it.
+//! Pacemaker accepts such a configuration, and its transition ends when it reaches the cycle. Our
+//! scheduler refuses the plan at that point. So this check warns in advance.
+//!
+//! All kinds of ordering count except `Serialize`, because even an optional one applies when both
+//! actions are scheduled. An action of a group, clone or bundle begins before those of its members,
+//! and ends after them. A symmetrical ordering applies in reverse to the opposite actions.
 
 use std::collections::HashMap;
 

@@ -1,14 +1,16 @@
-//! Whether a `rule` holds: at a moment, on a node, for a resource, for an operation.
+//! Evaluates a `rule` for a moment, a node, a resource and an operation.
 //!
-//! Everything that a rule may ask about is in a [`Situation`]; what is not in it can not hold: a
-//! condition on node attributes is false where no node is meant (cluster options), even "ne". The
-//! same goes for conditions that are malformed, because a rule must not come into effect by
-//! mistake; the checks name them ([`crate::lint`]).
+//! A [`Situation`] has everything that a rule can test. A condition on anything else is false. For
+//! example, cluster options have no node, so a condition on node attributes is false there, even
+//! with "ne". A malformed condition is false too, because a rule must not take effect by mistake.
+//! [`crate::lint`] reports those.
 //!
-//! Comparison: without a `type`, eq and ne compare strings, the others integers, or numbers if
-//! one of the values has a decimal point. Strings are compared without regard to case. If a value
-//! is no integer, number or version, both are compared as strings. If one side is missing, only
-//! "ne" holds; if both are, "eq" does.
+//! Comparisons work like this:
+//! - Without a `type`, eq and ne compare strings. The other operations compare integers, or numbers
+//!   if one of the values has a decimal point.
+//! - Strings are compared without regard to case.
+//! - If a value is not a valid integer, number or version, both are compared as strings.
+//! - If one side is missing, only "ne" holds. If both are missing, "eq" holds.
 
 use crate::ids::Ids;
 use crate::time::{Fields, Moment, Span};

@@ -1,11 +1,12 @@
 //! Moments, calendar spans and calendar fields, as rules use them.
 //!
-//! Nothing here reads a clock: "now" is an argument, with the offset of the cluster's local time,
-//! because a date without an offset and the fields of a `date_spec` are in local time. Dates are
-//! ISO 8601 in the forms that Pacemaker's own `iso8601` takes: calendar ("2019-09-24"), ordinal
-//! ("2005-020"), week ("2009-W53-7"), each alone or with a time and an offset after a blank or T.
-//! What is left over after a date is refused, where Pacemaker 2.1 reads over it. An offset right
-//! behind the time ("12:30:00+02:00") counts, as ISO 8601 says; 2.1 takes it only after a blank.
+//! Nothing here reads a clock. "Now" is an argument, and includes the cluster's UTC offset. That is
+//! needed because dates without an offset, and the fields of a `date_spec`, are in local time.
+//!
+//! Dates are ISO 8601, in the forms that Pacemaker's `iso8601` accepts: calendar ("2019-09-24"),
+//! ordinal ("2005-020") and week ("2009-W53-7"). A time and an offset may follow, after a blank or
+//! T. We differ from Pacemaker 2.1 in two points. We refuse text after a date, which it ignores. We
+//! accept an offset directly after the time ("12:30:00+02:00"), where it needs a blank.
 
 use ::time::{Date, Duration, Month, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset, Weekday};
 

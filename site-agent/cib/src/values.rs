@@ -1,7 +1,7 @@
-//! Values as Pacemaker reads them in attributes: scores, booleans, durations.
+//! Parses scores, booleans and durations as Pacemaker does.
 //!
-//! Each function says `None` for what is no such value; what then counts (a default, an error) is
-//! for the caller to say, because it differs from place to place.
+//! Each function returns `None` for an invalid value. The caller decides whether that means a
+//! default or an error, because this differs from place to place.
 
 use crate::time::Span;
 

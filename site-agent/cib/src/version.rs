@@ -1,8 +1,8 @@
 //! The version of a CIB: `admin_epoch.epoch.num_updates`.
 //!
-//! Compared number by number from the left; of two CIBs that meet the higher wins as a whole. A
-//! change of the configuration raises `epoch` and sets `num_updates` to 0, a change of the status
-//! raises `num_updates`; `admin_epoch` is for people only.
+//! Versions are compared number by number, from the left. When two CIBs meet, the one with the
+//! higher version replaces the other. A change of the configuration raises `epoch` and resets
+//! `num_updates` to 0. A change of the status raises `num_updates`. Only people set `admin_epoch`.
 
 use crate::xml::{Document, Element};
 use std::fmt;

@@ -1,9 +1,9 @@
-//! Queries as users of `cibadmin --xpath` write them.
+//! The subset of XPath that people use with `cibadmin --xpath`.
 //!
-//! The part of XPath that configurations are asked with: `/cib/status`, `//primitive`, `*`,
-//! `[@id='a']`, `[@id='a' and @type!='b']`, `[not(@id)]`, `[2]`, `[nvpair/@name='x']`, and a last
-//! step `/@name` for the values of an attribute; several queries are joined by `|`. Anything else
-//! is refused by name, never read as something similar.
+//! It supports `/cib/status`, `//primitive`, `*`, `[@id='a']`, `[@id='a' and @type!='b']`,
+//! `[not(@id)]`, `[2]` and `[nvpair/@name='x']`. A last step `/@name` selects the values of an
+//! attribute, and `|` joins several queries. Anything else is refused with an error that names it.
+//! It is never read as something similar.
 
 use crate::xml::Element;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! One transition after the other, and the releases of lost tickets beside them.
+//! Runs one transition after another, and the releases of lost tickets in parallel to them.
 
 mod release;
 mod slow;

@@ -1,15 +1,13 @@
-//! Carries a transition graph out, without I/O.
+//! Carries out a transition graph, without I/O.
 //!
-//! The scheduler says what is to be done and what waits for what; somebody has to do it while the
-//! world changes. This core is that somebody: it tells nodes what to do as soon as all that it
-//! waits for is done, keeps within the limits of how much may go on at a time, and begins anew when
-//! a step fails or something else has changed. Its driver carries the orders to the nodes and back,
-//! and plans when it is asked to.
+//! The scheduler says what has to be done, and in which order. This core does it while the cluster
+//! keeps changing. It sends a job to a node as soon as the job's prerequisites are done, within the
+//! limits on parallel jobs. It asks for a new plan when a step fails or something else changes. Its
+//! driver carries orders and results between the nodes, and runs the scheduler on request.
 //!
-//! One thing does not wait its turn: the end of what a lost ticket allowed. Pacemaker acts on a
-//! lost ticket when every operation in flight has ended, be it of a resource that has nothing to do
-//! with it; here the ticket's *release* begins at once, beside whatever is under way
-//! (docs/scheduler.md, "When a ticket is lost").
+//! Stopping the resources of a lost ticket never waits. Pacemaker acts on a lost ticket only when
+//! all running operations have ended, even unrelated ones. Here the ticket's *release* starts at
+//! once, in parallel to whatever is running (docs/scheduler.md, "When a ticket is lost").
 //!
 //! | module | what it does |
 //! |---|---|
@@ -20,11 +18,11 @@
 //! | `limits` | every bound |
 //!
 //! Invariants:
-//! - `in-order`: a job begins only when all that it waits for has succeeded;
-//! - `one-at-a-time`: no two operations of one resource are under way on one node;
-//! - `no-stale-step`: after a failure or a change nothing begins that was planned before it;
-//! - `told-when-true`: a ticket is told as released only when every step of its release has
-//!   succeeded and nothing remains.
+//! - `in-order`: a job starts only when all its prerequisites have succeeded.
+//! - `one-at-a-time`: a node never runs two operations of the same resource at once.
+//! - `no-stale-step`: after a failure or a change, no step of the old plan starts.
+//! - `told-when-true`: a ticket is reported as released only when every step of its release has
+//!   succeeded and nothing remains active.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,7 @@
-//! Which program an action is, and in which environment it runs.
+//! The program and the environment of an action.
 //!
-//! The environment is made from nothing: an agent behaves the same whether our process was
-//! started by an init system, a shell or a test. Names are those of the OCF resource agent API.
+//! The environment is built from scratch. So an agent behaves the same whether an init system, a
+//! shell or a test started our process. The names are those of the OCF resource agent API.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;

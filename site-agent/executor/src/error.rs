@@ -1,4 +1,4 @@
-//! What is refused before anything runs.
+//! Errors that are found before anything runs.
 
 use std::path::PathBuf;
 

@@ -1,8 +1,9 @@
-//! Turns and limits: which action runs when.
+//! Decides which action runs when.
 //!
-//! Per resource one at a time, in the order of asking. Over all resources at most
-//! `max_parallel`, except for stops: a site that must be down by a deadline may not wait behind
-//! the monitors of others. For the same reason a stop interrupts what only asks about its resource.
+//! Each resource runs one action at a time, in the order of the requests. At most `max_parallel`
+//! actions run in total. Stops are exempt, because a site that must be down by a deadline cannot
+//! wait for the monitors of other resources. For the same reason, a stop interrupts an action that
+//! only queries its resource.
 
 use std::collections::HashMap;
 use std::pin::Pin;

@@ -1,26 +1,25 @@
 //! Runs resource actions: OCF, LSB, systemd, service.
 //!
-//! A resource agent is a program written by somebody else. It may hang, flood its output, leave
-//! children behind, start a daemon that holds its pipes, or not exist. Whatever it does, the
-//! caller gets one [`Outcome`] within a bound, because a site that must stop before its lease
-//! ends cannot wait for a script. The failures prevented are the stop that waits for ever on a
-//! pipe, the killed script whose children go on running the service, and the action that is still
-//! under way when the next one for the same resource begins.
+//! A resource agent is somebody else's program. It may hang, flood its output, leave children
+//! behind, start a daemon that holds its pipes, or not exist. Whatever it does, the caller gets one
+//! [`Outcome`] in bounded time. A site that must stop before its lease ends cannot wait for a
+//! script. This prevents three failures: a stop that waits for ever on a pipe, a killed script
+//! whose children keep the service running, and two actions of one resource that overlap.
 //!
 //! Invariants:
-//! * One action at a time per resource; the next begins only after the last one's process group
-//!   is gone or was reported as unkillable.
-//! * An action ends at its timeout: TERM, then after a grace KILL, to the whole process group.
-//! * No process is left a zombie, whichever way an action ends, dropping its future included.
-//! * The agent's environment is made, not inherited.
+//! * A resource runs one action at a time. The next starts only when the previous one's process
+//!   group is gone, or has been reported as unkillable.
+//! * An action ends at its timeout. Its whole process group gets TERM, and KILL after a grace time.
+//! * No zombie is left, however an action ends. That includes dropping its future.
+//! * The agent's environment is built, not inherited.
 //! * A stop never waits for a monitor or for other resources.
-//! * A probe says "not installed" only of what has not run since the node booted.
+//! * A probe says "not installed" only if the resource has not run since the node booted.
 //!
-//! Actions under way when this process dies run on (they may be in the middle of a stop): the next
-//! process lets them end before it does anything with their resources ([`Executor::resume`]).
+//! If this process dies, its actions keep running, because one may be in the middle of a stop. The
+//! next process waits for them before it touches their resources ([`Executor::resume`]).
 //!
-//! Data flow: [`ResourceSpec`] → [`Executor::run`] (turns, limits) → `command` (which program,
-//! which environment) → `process` (run, watch, kill, capture) or `systemd` (D-Bus) → [`Outcome`].
+//! Data flow: [`ResourceSpec`] → [`Executor::run`] (queues, limits) → `command` (program and
+//! environment) → `process` (run, watch, kill, capture) or `systemd` (D-Bus) → [`Outcome`].
 
 pub mod limits;
 pub mod tag;

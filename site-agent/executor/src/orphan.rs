@@ -1,12 +1,12 @@
-//! Actions that outlive the process that began them.
+//! Actions that outlive the process that started them.
 //!
-//! When that process is killed in the middle of a start, the agent runs on. Whoever comes next and
-//! asks at once where the service runs is told "nowhere", and it is started on another node as
-//! well. So an action that changes something has a mark while it runs, and the next process lets it
-//! end before it believes anything of that resource.
+//! If that process is killed during a start, the resource agent keeps running. A probe by the next
+//! process would then find the service nowhere, and it would be started on a second node. So an
+//! action that changes something has a marker file while it runs. The next process waits for that
+//! action before it trusts any result for the resource.
 //!
-//! The child completes its mark itself, between fork and exec: there is no moment at which an agent
-//! runs without one. A mark names the process and when it began, for numbers are used again.
+//! The child completes its marker between fork and exec, so an agent never runs without one. The
+//! marker has the pid and the start time of the process, because pids are reused.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

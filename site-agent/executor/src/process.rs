@@ -1,13 +1,16 @@
 //! Runs one program to its end, whatever it does.
 //!
-//! Ends are: it exits; its time is up or it is cancelled, then TERM, and after a grace KILL, to
-//! its whole process group; it survives KILL (stuck in the kernel), then it is reported and left
-//! to a thread that waits for it. Its output is read all the while, so that it never blocks on a
-//! full pipe, but once the program itself ended nobody waits for the end of the output: a daemon
-//! that it started may hold the pipe for years.
+//! It can end in three ways:
+//! - It exits.
+//! - It times out or is cancelled. Its process group gets TERM, and KILL after a grace time.
+//! - It survives KILL, because it is stuck in the kernel. We report that, and a thread waits for
+//!   it.
 //!
-//! The program is not reaped before its group was signalled: as long as it is a zombie, its number
-//! cannot belong to anybody else.
+//! Its output is read all the time, so it never blocks on a full pipe. Once the program has ended,
+//! we do not wait for the end of its output: a daemon that it started may hold the pipe for years.
+//!
+//! The program is reaped only after its group has been signalled. While it is a zombie, no other
+//! process can get its pid.
 
 use std::future::Future;
 use std::io;

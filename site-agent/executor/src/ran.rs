@@ -1,14 +1,14 @@
-//! What has run since this node booted.
+//! Records which resources have run since this node booted.
 //!
-//! "Not installed" is as good as "not running" for something that never ran here. Of something that
-//! did it says only that nobody can be asked any more: a mount, an address or a daemon outlives the
-//! program that has brought it up. So there is a mark from before the first start, or from the
-//! first time that something is seen running, until it is seen not to. It lies where the next
-//! process finds it, and whoever stops things for a process that hangs.
+//! If a resource never ran here, "not installed" is as good as "not running". If it did run, "not
+//! installed" only means that we cannot ask any more. A mount, an address or a daemon outlives the
+//! program that created it. So a marker exists from just before the first start, or from when the
+//! resource is first seen running, until it is seen stopped. The next process can find the marker,
+//! and so can the guard when it stops resources for a process that hangs.
 //!
-//! The mark has the agent and the parameters of the start. A stop gets these: the configuration may
-//! have others by then, or not have the resource at all, and with others an agent would look for
-//! another address, another mount, another process.
+//! The marker has the agent and the parameters of the start, and a stop uses these. By then the
+//! configuration may have other parameters, or may lack the resource. With other parameters, the
+//! agent would look for another address, mount or process.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! What is to be run: the agent, its parameters, the action.
+//! What to run: the agent, its parameters and the action.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! One at a time, across processes.
+//! A lock that lets one process at a time act on a resource.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};

@@ -1,9 +1,9 @@
-//! What an agent says about itself.
+//! An agent's meta-data.
 //!
-//! The FenceAgentAPI has no word for the one thing that matters here: whether "done" means that the
-//! agent has *looked*. So an agent that looks declares a parameter `status_after`; when it is set,
-//! a successful `off` also prints `Status: OFF`, as `status` does, for the power as it was read
-//! after the order. Without that line, or without the parameter, a look of our own follows.
+//! The FenceAgentAPI cannot express whether "done" means that the agent has *checked* the power. So
+//! an agent that checks declares a parameter `status_after`. When it is set, a successful `off`
+//! also prints `Status: OFF`, as `status` does. That line must show the power state that was read
+//! after the command. Without the line or the parameter, we do our own status check.
 
 use std::collections::BTreeSet;
 

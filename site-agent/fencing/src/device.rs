@@ -1,8 +1,8 @@
-//! One device as configured: which agent, for which nodes, with which limits.
+//! The configuration of one device: its agent, its nodes and its limits.
 //!
-//! Parameters have the names that existing configurations use. Those that begin with `pcmk_` are
-//! about the device and stay here; all others are the agent's. What would make a device switch off
-//! one machine and call it another is refused here, before anything runs.
+//! Parameters have the names that existing configurations use. Those that begin with `pcmk_`
+//! describe the device and are handled here. All others go to the agent. A configuration that could
+//! switch off the wrong machine is refused here, before anything runs.
 
 use std::collections::BTreeMap;
 use std::fmt;

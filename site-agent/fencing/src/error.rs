@@ -1,4 +1,4 @@
-//! What is refused before anything is switched.
+//! Errors that are found before anything is switched.
 
 /// Errors of configuration and of the fencer itself. What goes wrong at a device is a
 /// [`Failure`](crate::Failure), and part of the [`Outcome`](crate::Outcome).

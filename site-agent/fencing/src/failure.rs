@@ -1,4 +1,4 @@
-//! Why a device could not be used, told apart by what somebody has to do next.
+//! Why a device could not be used, grouped by what the operator has to do next.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The driver: carries out what the core wants, and gives people and programs a way to ask.
+//! The driver. It carries out the core's effects, and takes requests from people and programs.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::future::poll_fn;

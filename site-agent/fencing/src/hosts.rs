@@ -1,4 +1,4 @@
-//! Which plug is which node's: `pcmk_host_map` and its relatives, as Pacemaker reads them.
+//! Maps nodes to plugs: `pcmk_host_map` and related parameters, as Pacemaker reads them.
 //!
 //! | in the text | what Pacemaker makes of it |
 //! |---|---|
@@ -10,8 +10,8 @@
 //! | `"` and `'` | nothing; the agent takes `"` away from both ends of a plug |
 //! | a node that comes twice | the last one counts |
 //!
-//! Some of that switches off another machine than was meant, or only one of a node's two power
-//! supplies. So a text is either read as Pacemaker reads it, or refused with the way to write it.
+//! Some of these cases would switch off the wrong machine, or only one of a node's two power
+//! supplies. So we either read a text as Pacemaker does, or refuse it and show how to write it.
 
 use std::collections::BTreeMap;
 

@@ -1,27 +1,28 @@
-//! Switches nodes off and says what proves it.
+//! Switches nodes off, and says what proves that they are off.
 //!
-//! A node that went silent may still write. Whoever takes over its resources has to know that it
-//! does not, and "the fence agent returned 0" is no such knowledge: shipped agents return 0 for a
-//! plug that their device does not have, for a machine that nobody asked about, and for a datagram
-//! that anybody could have sent. So a fencing here ends in one of three values: [`Verdict::Dead`]
-//! with a [`Proof`], [`Verdict::Alive`], or [`Verdict::Unknown`] with the reason and the next step.
-//! Only the first releases anything.
+//! A node that has gone silent may still write. A node that takes over its resources must know that
+//! it does not. "The fence agent returned 0" is not enough. Shipped agents return 0 for a plug that
+//! their device does not have, for the wrong machine, and for a datagram that anybody could have
+//! sent. So a fencing has one of three results: [`Verdict::Dead`] with a [`Proof`],
+//! [`Verdict::Alive`], or [`Verdict::Unknown`] with the reason and the next step. Only the first
+//! lets resources start elsewhere.
 //!
-//! Data flow: [`Request`] → `core::dispatcher` (whose turn, who waits for the same, what a person
-//! says) → `core::job` (levels and their time) → `core::work` (order, look, is there such a plug) →
-//! `core::slots` (what a device can take) → `agents` (either family's words) → `io` (programs and
-//! datagrams, live, recorded or played) → answers all the way back → [`Outcome`], [`Record`].
+//! Data flow: [`Request`] → `core::dispatcher` (queueing, merging, confirmations) → `core::job`
+//! (levels and their time) → `core::work` (command, status check, does the plug exist) →
+//! `core::slots` (a device's capacity) → `agents` (the protocols of both families) → `io` (programs
+//! and datagrams: live, recorded or replayed). The answers travel back the same way, and end in an
+//! [`Outcome`] and a [`Record`].
 //!
 //! Invariants:
-//! * *LOOKED*: there is no proof without a look at each outlet after the last order to it.
-//! * *A PLUG THAT EXISTS*: "off" counts only for a plug that the device lists, where it can list.
-//! * *WHO CAN KNOW*: "off" counts only from an agent that knows it from "suspended", or that has
-//!   itself switched the machine off.
-//! * *BOUNDED*: a request has its verdict in its time, whatever devices and agents do; a device
-//!   that hangs leaves the next level its share.
+//! * *LOOKED*: a proof needs a status check of each outlet, after its last command.
+//! * *A PLUG THAT EXISTS*: if a device can list its plugs, "off" counts only for a listed plug.
+//! * *WHO CAN KNOW*: "off" counts only if the agent can tell it from "suspended", or has switched
+//!   the machine off itself.
+//! * *BOUNDED*: a request has its verdict in time, whatever devices and agents do. A device that
+//!   hangs leaves the next level its share of the time.
 //! * *PROOF FIRST*: the verdict of a reboot does not wait for the power to come back.
 //! * *ONE AT A TIME*: two fencings of one node never overlap.
-//! * No secret is in an argument, a log or an error.
+//! * No secret appears in an argument, a log or an error.
 //!
 //! For operators: docs/fencing.md.
 

@@ -1,5 +1,5 @@
-//! What our own fence agents have in common as programs of the FenceAgentAPI: options as lines on
-//! stdin, or as `--name=value` when there are arguments; a description; failures with their kind.
+//! The FenceAgentAPI code that our own fence agents share: options (lines on stdin, or
+//! `--name=value` arguments), meta-data, and classified failures.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

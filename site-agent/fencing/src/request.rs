@@ -1,4 +1,4 @@
-//! What can be asked for.
+//! The requests that the fencer accepts.
 
 use std::fmt;
 use std::time::Duration;

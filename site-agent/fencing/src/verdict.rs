@@ -1,4 +1,4 @@
-//! What is known of a node, and what it rests on.
+//! The verdict on a node, and its proof.
 
 use std::fmt;
 

@@ -1,9 +1,9 @@
 //! What it proves when an agent says that a machine is off.
 //!
-//! Some agents know "off" when they see it. Others call everything "off" that is not "on": a guest
-//! that is suspended and may go on at any moment, an outlet whose state the device does not know.
-//! Some never touch the machine at all. Nothing in the FenceAgentAPI tells one from the other, so
-//! it stands here, by agent, as it was read from what Debian ships (fence-agents 4.12).
+//! Some agents report "off" only for a machine that is off. Others report it for every state but
+//! "on". That includes a suspended guest that may resume at any moment, and an outlet whose state
+//! the device does not know. Some agents never touch the machine at all. The FenceAgentAPI does not
+//! distinguish them, so this table does. It is based on the code of Debian's fence-agents 4.12.
 
 use std::collections::BTreeMap;
 

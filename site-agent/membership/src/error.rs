@@ -1,4 +1,4 @@
-//! Why a node's membership does not begin, or ends. Each says what, its effect, and the next step.
+//! Why a node's membership fails to start, or ends. Each error gives its effect and the next step.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,25 +1,25 @@
 //! Runs the ring on encrypted links between a site's nodes.
 //!
-//! The ring itself is `tierce-ring`, a state machine. This crate gives it datagrams that are
-//! authentic, evidence of who reaches whom, a number that survives restarts, and a thread of its
-//! own, so that neither a disk nor whatever else the program does can hold up the token: a node
-//! that is slow here is a node that the others give up.
+//! The ring itself is the state machine in `tierce-ring`. This crate gives it authenticated
+//! datagrams, knowledge of which nodes reach each other, and a ring number that survives restarts.
+//! It runs on its own thread, so that neither a disk nor the rest of the program can delay the
+//! token. The other nodes would give up a node that is slow here.
 //!
-//! The thread has no real-time priority, and needs none to stay in the ring on a busy machine.
-//! Where messages must be back within a millisecond on a machine whose CPUs are all taken, the unit
-//! of the service can give it one (`CPUSchedulingPolicy=`);
-//! a nicer `nice` was measured and changes nothing.
+//! The thread has no real-time priority, and needs none to stay in the ring on a busy machine. If
+//! messages must return within a millisecond while all CPUs are busy, give it one in the service's
+//! unit (`CPUSchedulingPolicy=`). We measured a better `nice` value, and it makes no difference.
 //!
 //! - [`link`] (core): authenticated datagrams over one to eight networks. No I/O, no clock.
-//! - `store`: the ring's number on disk; `sockets`: UDP.
-//! - `task`: carries out what the two cores want, in their order.
+//! - `store`: the ring number on disk. `sockets`: UDP.
+//! - `task`: carries out the effects of the two cores, in order.
 //! - [`Membership`]: the handle. [`Events`]: deliveries and views, in one order.
 //!
 //! Invariants:
-//! - `nothing-waits`: no sleep, no write to disk and no lock between a datagram and its answer.
-//! - `read-before-judged`: after a pause of this process the sockets are read before time counts.
-//! - `one-order`: a listener has deliveries and views in the ring's order without a gap, or is told
-//!   that it has lost its place.
+//! - `nothing-waits`: there is no sleep, disk write or lock between a datagram and its answer.
+//! - `read-before-judged`: after this process has paused, it reads the sockets before it checks any
+//!   timeout.
+//! - `one-order`: a listener gets deliveries and views in the ring's order without a gap, or is
+//!   told that it has fallen behind.
 
 #![deny(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! What a node's membership is told.
+//! The settings of a node's membership.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

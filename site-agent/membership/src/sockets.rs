@@ -1,8 +1,8 @@
 //! One UDP socket for each of this node's networks.
 //!
-//! quinn-udp hands many datagrams over in one system call, both ways, and forbids IP to cut them. A
-//! network whose address is not there yet (an interface that comes up late) is tried again; the
-//! others work meanwhile.
+//! quinn-udp sends and receives many datagrams in one system call, and forbids IP fragmentation. If
+//! a network's address does not exist yet, because its interface comes up late, we retry it later.
+//! The other networks work in the meantime.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSliceMut};

@@ -1,12 +1,12 @@
-//! The ring's number on disk.
+//! The ring number on disk.
 //!
-//! A ring is known by a number that only grows, also when all nodes have restarted; else messages
-//! of two rings could be taken for one's. The ring reserves many at once, so a write is rare, and
-//! it is done by a thread of its own: corosync once stood still for seconds because it wrote eight
-//! octets in its main loop.
+//! Each ring has a number that only grows, even when all nodes restart. Otherwise the messages of
+//! two rings could be confused. The ring reserves many numbers at once, so writes are rare. A
+//! separate thread does them: corosync once stalled for seconds because it wrote eight octets in
+//! its main loop.
 //!
-//! A write is a new file, made durable, that takes the old one's name. One line of text,
-//! with a sum.
+//! A write creates a new file, syncs it, and renames it over the old one. The file has one line of
+//! text with a checksum.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};

@@ -1,7 +1,7 @@
-//! The task: two cores, the sockets, and who wants something of them.
+//! The task that connects the two cores, the sockets and the callers.
 //!
-//! A turn: read what has come, let time pass, carry out what the cores want until they want nothing
-//! more, hand events over. Datagrams of one turn leave together, before anybody is told anything.
+//! Each iteration reads the incoming datagrams, advances the time, carries out all effects of the
+//! cores, and hands events over. Its datagrams are sent together, before any event is handed over.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,7 +1,7 @@
-//! Waiting until a descriptor can be read, and for nothing else.
+//! Waits until a descriptor is readable, without other wake-ups.
 //!
-//! Tokio's own sockets also wake whenever something that was sent has left, which is with every
-//! token; its timers wake several times on their way. An idle node would do that all day.
+//! Tokio's own sockets also wake up whenever a packet has been sent, which happens with every
+//! token. Its timers wake up several times before they expire. An idle node would do that all day.
 
 #![allow(unsafe_code)]
 

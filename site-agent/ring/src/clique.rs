@@ -1,10 +1,12 @@
-//! The same set of nodes at every node: who forms a ring with whom, from what each one hears.
+//! Computes which nodes form a ring, from which nodes each of them hears.
 //!
-//! A ring needs a path between any two of its members. Where one is missing, the nodes fall into
-//! parts: first the best fully connected set, then the best one of the rest, and so on. Everybody
-//! computes this from the same rows, so one missing path costs one node its place and stops nobody.
-//! Best is: quorate, then larger, then more members that were in one ring before, then the lowest
-//! numbers. The search is exact; 32 nodes are 32 bits.
+//! A ring needs a path between any two of its members. If a path is missing, the nodes are split
+//! into parts: first the best fully connected set, then the best set among the rest, and so on. All
+//! nodes compute this from the same rows. So one missing path excludes one node and stops nobody.
+//!
+//! Sets are ranked by these criteria, in order: quorate, larger, more members from the same
+//! previous ring, lower node numbers. The search is exact. A set of up to 32 nodes fits into 32
+//! bits.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Which processes are in which group, the same at every member of a ring.
+//! Process groups. Every member of a ring has the same view of them.
 //!
-//! Joining and leaving are messages in the order of the ring. At a change of the ring every member
-//! tells its own processes anew, so nobody that is gone can stay behind in a group.
+//! Joining and leaving are messages in the ring's order. When the ring changes, every member
+//! announces its own processes again. So a process that is gone cannot stay in a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Names of nodes and rings, and time.
+//! Ids of nodes and rings, and time.
 
 use core::fmt;
 use core::ops::Add;

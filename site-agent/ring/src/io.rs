@@ -1,4 +1,4 @@
-//! What comes in and what goes out.
+//! The inputs and effects of the ring.
 
 use core::fmt;
 use core::time::Duration;

@@ -1,4 +1,4 @@
-//! What waits for the token.
+//! Messages that wait for the token.
 
 use std::collections::VecDeque;
 

@@ -1,25 +1,26 @@
-//! Why two rings are never quorate at one time.
+//! The quorum lease, which ensures that two rings are never quorate at the same time.
 //!
-//! A node that is cut off does not know it at once: it goes on believing in its ring. So a belief
-//! has an end, and the others wait for it:
+//! A node that is cut off does not notice at once, and still believes that its ring is quorate. So
+//! that belief is a lease, and the other nodes wait until it has ended:
 //!
-//! - **BELIEF** A node takes its ring for quorate until `belief` after it passed the token on the
-//!   visit before last. That the token came back proves that all members were there since.
-//! - **BOUND** A vote counts in one ring at a time. Whoever has the token visit it is bound to all
-//!   members of that ring for `bound`, which is longer. Its vote counts in a ring without some of
-//!   them only when that time is over, or they have said that they no longer believe.
+//! - **BELIEF** A node treats its ring as quorate for the time `belief`, counted from when it
+//!   passed the token on at the visit before last. The token's return proves that all members were
+//!   present since then.
+//! - **BOUND** A vote counts in one ring at a time. Each visit of the token binds a node to all
+//!   members of that ring for the time `bound`, which is longer than `belief`. Its vote counts in a
+//!   ring without some of them only after that time, or after they have given up their lease.
 //!
-//! Two quorate rings share a member, by the rules of votes; its vote is free in the second one only
-//! when nobody outside believes in the first. No clock is compared with another, only their pace.
-//! (`two_node`, `last_man_standing` and lists of tie breakers give this up; they are for sites with
-//! fencing.)
+//! By the rules of votes, two quorate rings share a member. Its vote counts in the second ring only
+//! when no node outside that ring still has a lease on the first. This relies on the rates of the
+//! clocks, not on their values. `two_node`, `last_man_standing` and lists of tie breakers give up
+//! this guarantee, so they are for sites with fencing.
 //!
-//! A node may lend its belief (`Ring::lend`) to a process that would not hear of its end in time;
-//! then it says that it no longer believes only when that time is over.
+//! A node may lend its lease (`Ring::lend`) to a process that would not learn of its end in time.
+//! The node then cannot give the lease up before the lent time is over.
 //!
-//! While the next ring is being formed the belief in the last one goes on, as long as the members
-//! of the new one would be quorate themselves: the same argument holds, for the token of a ring
-//! that is being formed binds votes too. So a change that leaves a majority in place is one event.
+//! While the next ring is forming, the lease on the previous one continues, if the members of the
+//! new ring would be quorate by themselves. The same argument applies, because the token of a
+//! forming ring also binds votes. So a change that leaves a majority in place is a single event.
 
 use std::collections::BTreeMap;
 

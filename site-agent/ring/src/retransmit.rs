@@ -1,4 +1,4 @@
-//! The frames of one ring in their order, from the first that somebody may still lack.
+//! The retransmit buffer: a ring's frames in order, from the first that some member may still lack.
 
 use std::collections::{BTreeMap, VecDeque};
 

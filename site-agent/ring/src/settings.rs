@@ -1,4 +1,4 @@
-//! What a node is told of its site, and the times that follow from one number.
+//! A node's settings for its site, and the timeouts that are derived from the token timeout.
 
 use core::time::Duration;
 

@@ -1,4 +1,5 @@
-//! When a ring is quorate: the rules of votequorum, as one function of what its members told.
+//! Decides whether a ring is quorate: the rules of votequorum, as a function of its members'
+//! states.
 
 use crate::ids::{NodeId, NodeSet, Time};
 use crate::io::{Quorum, Why};

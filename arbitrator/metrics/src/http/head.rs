@@ -1,4 +1,4 @@
-//! What is asked, and under which name: no I/O.
+//! Parses a request and checks its host name, without I/O.
 
 use std::net::IpAddr;
 

@@ -1,10 +1,10 @@
-//! The one listener behind every address that a scraper, a health check or a browser asks.
+//! The HTTP listener for scrapers, health checks and browsers.
 //!
-//! Anybody on this machine may connect, so connections cost little and end soon. Each has one
-//! request, a deadline for it and one for the answer. When all places are taken, the connection
-//! that has been silent for longest goes. None goes before `GRACE` is over, so an honest request
-//! comes through a flood, and a flood gets no more than `CONNECTIONS / GRACE` connections a second
-//! of the daemon's time. What may be asked, and under which names, is `head`'s.
+//! Anybody on this machine can connect, so connections must be cheap and short. Each has one
+//! request, with one deadline for the request and one for the answer. At the connection limit, the
+//! connection that has been idle for longest is closed, but not before it is `GRACE` old. So a real
+//! request gets through a flood, and a flood costs the daemon at most `CONNECTIONS / GRACE`
+//! connections a second. `head` decides which requests and host names are allowed.
 
 mod head;
 

@@ -1,7 +1,7 @@
-//! The writer and its callers, in many orders of their meeting, on stores that are real files.
+//! Tests the writer and its callers in many thread interleavings, on stores in real files.
 //!
-//! What completes is compared with what a reader of the directory finds at that moment. That the
-//! disk itself has it by then is the business of `tests/power_cut.rs`.
+//! Each completed batch is compared with what a reader of the directory finds at that moment.
+//! `tests/power_cut.rs` checks that the data is also on the disk by then.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex as Plain;

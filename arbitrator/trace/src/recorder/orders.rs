@@ -1,8 +1,8 @@
-//! The recorder under threads, in many orders of their meeting.
+//! Tests the recorder in many thread interleavings.
 //!
-//! Two readers look: a dump, which takes the lock, and somebody who reads the file, which is what
-//! is left after SIGKILL at that very moment. A switch may come at every lock and atomic, and
-//! between the two halves of a record.
+//! There are two readers. One is a dump, which takes the lock. The other reads the file directly,
+//! and so sees what SIGKILL would leave at that moment. Threads can switch at every lock and
+//! atomic, and between the two halves of a record.
 
 use std::collections::BTreeMap;
 use std::path::Path;

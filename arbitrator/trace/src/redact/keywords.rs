@@ -1,4 +1,4 @@
-//! What a word is, and which words say that a secret follows.
+//! Splits text into words, and lists the words that announce a secret.
 
 use std::net::{IpAddr, SocketAddr};
 

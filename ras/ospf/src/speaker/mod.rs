@@ -1,19 +1,19 @@
-//! The announce-only speaker of one link: hellos, neighbours, and what the area hears of us.
+//! The announce-only speaker of one link: hellos, neighbours and our LSAs.
 //!
-//! The owner says what is to be announced and with which term; the speaker brings the area to that
-//! state and keeps it there across lost neighbours and restarts. It computes no routes and keeps no
-//! LSA of others, so an area gone mad cannot reach the host through it, nor fill its memory.
+//! The owner says what to announce, and with which term. The speaker brings the area to that state,
+//! and restores it after lost neighbours and restarts. It computes no routes and stores no LSAs of
+//! others. So a faulty area cannot harm the host through it, or fill its memory.
 //!
-//! Vocabulary: [`Speaker::step`], [`Speaker::poll_effect`], [`Speaker::poll_deadline`]. Each step
-//! takes one input (`receive.rs` has those from the link) and then *settles*: who is designated,
-//! who is worth an adjacency, what has to be told.
+//! Drive it with [`Speaker::step`], [`Speaker::poll_effect`] and [`Speaker::poll_deadline`]. Each
+//! step handles one input (`receive.rs` handles packets) and then *settles*. That means it works
+//! out the designated router, the adjacencies, and what has to be sent.
 //!
-//! We speak only when *attached*: when a neighbour passes on what we say, and the area can find the
-//! way back to us. Before that, routers would take an LSA without links for our last word, and drop
-//! a better one that comes within a second. So a new adjacency costs one LSA of each kind, at once.
+//! We originate LSAs only when we are *attached*: a neighbour floods them, and the area has a path
+//! back to us. Before that, routers would accept an LSA without links, and then drop a better one
+//! that follows within a second. So a new adjacency needs just one LSA of each kind, without delay.
 //!
-//! A prefix keeps its newest term even after it was withdrawn, so that a late command of an older
-//! grant can never announce it again.
+//! A prefix keeps its newest term even after it is withdrawn. So a late command from an older grant
+//! cannot announce it again.
 
 mod receive;
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Packets from the link: held to our settings, then to their sender's state (RFC 2328 sections
-//! 8.2, 10.5 to 10.8 and 13).
+//! Incoming packets. Each is checked against our settings, and then against its sender's state (RFC
+//! 2328 sections 8.2, 10.5 to 10.8 and 13).
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

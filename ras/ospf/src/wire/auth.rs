@@ -1,8 +1,8 @@
 //! Checksums and authentication of packets: none, keyed MD5 (RFC 2328 appendix D.4), or
 //! HMAC-SHA-256 (RFC 5709).
 //!
-//! The first key seals, all are accepted, so that a key can be changed without a gap. Simple
-//! passwords (type 1) are not supported: they travel in the clear.
+//! The first key signs, and all keys are accepted. So a key can be changed without an interruption.
+//! Simple passwords (type 1) are not supported, because they travel in the clear.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Link-state advertisements (RFC 2328 appendix A.4): their header, the checksum that goes with
-//! them through the area, and the two kinds that a host originates.
+//! Link-state advertisements (RFC 2328 appendix A.4): their header, their checksum, and the two
+//! kinds that a host originates.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;

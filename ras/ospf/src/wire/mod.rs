@@ -1,8 +1,8 @@
-//! OSPFv2 packets (RFC 2328 appendix A.3): total decoders, and encoders for what we say.
+//! OSPFv2 packets (RFC 2328 appendix A.3): decoders that never panic, and encoders for our packets.
 //!
-//! Reading goes in three steps, because each may refuse for a reason of its own that an operator
-//! wants to hear: [`Header::decode`], then [`auth::verify`], then [`Body::decode`]. Nothing is
-//! allocated beyond what the octets at hand can hold, whatever their counts claim.
+//! Decoding has three steps: [`Header::decode`], then [`auth::verify`], then [`Body::decode`]. Each
+//! can refuse a packet for a different reason, and an operator needs to know which. A decoder never
+//! allocates more than the received octets can hold, whatever their counts claim.
 
 pub mod auth;
 pub mod lsa;

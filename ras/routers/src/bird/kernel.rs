@@ -1,8 +1,8 @@
 //! The route in the kernel table from which BIRD learns.
 //!
-//! The metric travels as the route's *window*, an attribute that the kernel keeps and never uses on
-//! a route without packets. The route's own metric would not do: it is part of the route's key, so
-//! that a new term would be a second route beside the old one.
+//! The metric is stored as the route's *window*. The kernel keeps that attribute, and never uses it
+//! on a route without traffic. The route's own metric would not work: it is part of the route's
+//! key, so a new term would add a second route beside the old one.
 
 use std::net::IpAddr;
 

@@ -1,12 +1,14 @@
-//! BIRD 2: routes go into a kernel table of their own, BIRD learns them from there and its export
-//! filter makes their window the MED or the E2 metric. The control socket is only looked through.
+//! BIRD 2. Routes go into a separate kernel table, and BIRD learns them from there. Its export
+//! filter copies their window into the MED or the E2 metric. We use the control socket only to
+//! read.
 //!
-//! BIRD has no command that changes a route. The usual way, a generated file and `configure soft`,
-//! reads the *whole* configuration at the moment of a switch-over: whatever somebody has half
-//! edited would go live with it, or a typing error would keep the service from moving. A route in a
-//! table is data. BIRD is told of it by the kernel at once, replaces it in place, and finds it
-//! again after its own restart. The price: the kernel route outlives an agent that died, as the
-//! gate and newer terms must allow for anyway; and communities and next hops are set in the filter.
+//! BIRD has no command that changes a route. The usual workaround is a generated file and
+//! `configure soft`. But that reads the *whole* configuration in the middle of a switch-over.
+//! Somebody's unfinished edit would go live, or a typing error would keep the service from moving.
+//!
+//! With a kernel table, BIRD hears of a route at once, replaces it in place, and finds it again
+//! after a restart. This has two costs. The route outlives an agent that has died, which the gate
+//! and newer terms must cover anyway. And communities and next hops must be set in the filter.
 
 mod kernel;
 pub mod reply;

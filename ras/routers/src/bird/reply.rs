@@ -1,7 +1,7 @@
-//! BIRD's answers (core): lines with a four-digit code, the last one known by the space behind it.
+//! BIRD's replies (core): lines with a four-digit code. In the last line, a space follows the code.
 //!
-//! `1007-text` begins a line of that kind, a line that begins with a space goes on with the kind
-//! before it, `0000 ` ends an answer. From 8000 on an answer is a refusal.
+//! `1007-text` starts a line with that code. A line that starts with a space continues the previous
+//! code. `0000 ` ends a reply. Codes from 8000 up are errors.
 
 /// A whole answer, by lines.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

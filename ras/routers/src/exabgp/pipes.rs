@@ -1,9 +1,9 @@
-//! ExaBGP's two named pipes: commands go into one, answers come out of the other.
+//! ExaBGP's two named pipes: commands go into one, and answers come out of the other.
 //!
-//! Pipes have no connections. Answers that an earlier client did not fetch come out first, and two
-//! clients would take each other's. So a conversation holds a lock on the pipe (which
-//! keeps Tierce's own processes apart; `exabgpcli` does not know it), and after anything odd the
-//! next one begins with *marks*: a random row of commands, whose answers are known when they come.
+//! Pipes have no connections. Answers that an earlier client did not read come out first, and two
+//! clients would read each other's answers. So a client holds a lock on the pipe. That keeps
+//! Tierce's own processes apart, but `exabgpcli` ignores it. After anything unexpected, the next
+//! conversation starts with *marks*: a random sequence of commands whose answers we can recognize.
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};

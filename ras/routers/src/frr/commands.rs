@@ -1,5 +1,5 @@
-//! What is typed into bgpd and ospfd (core): commands as data, and the part of ospfd's running
-//! configuration that they have to fit into.
+//! The commands for bgpd and ospfd as data (core), and the part of ospfd's running configuration
+//! that they depend on.
 
 use std::collections::BTreeMap;
 

@@ -1,18 +1,18 @@
-//! FRR: route maps, typed into bgpd or ospfd over the sockets that `vtysh` uses.
+//! FRR. We configure route maps in bgpd or ospfd, over the sockets that `vtysh` uses.
 //!
-//! bgpd has no interface for programs but its command line. A `network` line with a route map of
-//! its own carries the term; a newer one is set in the map and the line typed again, which replaces
-//! the route in place, touches no session and no other route. The commands take well under 1 ms;
-//! the rest until the neighbour has it is bgpd's own 50 ms of batching.
+//! The only interface of bgpd is its command line. A `network` line with its own route map carries
+//! the term. For a newer term, we change the map and repeat the line. That replaces the route in
+//! place, and affects no session and no other route. The commands take well under 1 ms. Then bgpd
+//! batches updates for 50 ms before the neighbour gets them.
 //!
-//! ospfd announces what `redistribute connected` gives it: the service's address, as long as it is
-//! on an interface. One entry in the line's route map gives the prefix its metric. So the kernel,
-//! which takes an address away when its lifetime ends, also takes the route away from a dead agent;
-//! bgpd does the same unless `no bgp network import-check` is set. Two changes of one LSA within a
-//! second are too many for OSPF: neighbours drop the second and ask for it 5 s later.
+//! ospfd announces the service's address through `redistribute connected`, for as long as it is on
+//! an interface. One entry in that line's route map sets the metric of the prefix. If the agent
+//! dies, the kernel removes the address when its lifetime ends, and the route goes with it. bgpd
+//! does the same unless `no bgp network import-check` is set. An LSA must not change twice within a
+//! second: neighbours drop the second change and ask for it 5 s later.
 //!
-//! What is typed is in the running configuration only. An operator's `write memory` would save a
-//! term with it; after the next restart it is an old one, which newer terms overrule.
+//! These commands change only the running configuration. If an operator types `write memory`, the
+//! current term is saved too. After the next restart it is an old term, and newer ones overrule it.
 
 pub mod commands;
 pub mod view;

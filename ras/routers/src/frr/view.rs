@@ -1,4 +1,4 @@
-//! What FRR shows as JSON (core). Total: what is missing or of another kind is not there.
+//! Reads FRR's JSON output (core). A value that is missing or has another type counts as absent.
 
 use ipnet::IpNet;
 use serde_json::Value;

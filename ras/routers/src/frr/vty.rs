@@ -1,5 +1,5 @@
-//! The line protocol of FRR's daemons (core): a command ends with NUL, its answer with three NULs
-//! and one octet that says how it went.
+//! The line protocol of FRR's daemons (core). A command ends with NUL. Its answer ends with three
+//! NULs and a status octet.
 
 /// One answer.
 #[derive(Debug, Clone, PartialEq, Eq)]

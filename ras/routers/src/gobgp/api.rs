@@ -1,7 +1,7 @@
-//! The few messages of GoBGP's interface that are needed (core), with only the fields that are.
+//! The messages and fields of GoBGP's interface that we need (core).
 //!
-//! Written by hand from `gobgp.proto` and `attribute.proto` of GoBGP 3 (package `apipb`), so that
-//! building needs no protoc. Enumerations are plain numbers on the wire and here.
+//! They are written by hand from `gobgp.proto` and `attribute.proto` of GoBGP 3 (package `apipb`),
+//! so the build needs no protoc. Enumerations are plain numbers, as on the wire.
 
 use std::net::IpAddr;
 

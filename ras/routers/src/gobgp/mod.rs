@@ -1,7 +1,7 @@
-//! GoBGP 3: a path added and deleted over gRPC.
+//! GoBGP 3. We add and delete a path over gRPC.
 //!
-//! Adding a path for a prefix that the same client source has replaces it in place. GoBGP forgets
-//! such paths when it restarts, and keeps them when the agent dies.
+//! If the same source adds a path for the same prefix again, it replaces the old one in place.
+//! GoBGP forgets such paths when it restarts, and keeps them when the agent dies.
 
 pub mod api;
 

@@ -1,15 +1,17 @@
-//! Patchsets of format 2: the changes that make one CIB of another.
+//! Patchsets of format 2: the changes that turn one CIB into another.
 //!
-//! A patch is a `diff` element with the versions before and after, the digest of the result, and
-//! `change` elements: create, delete, modify, move. A change names its element by a path of names
-//! with `[@id='…']`. Positions count elements and comments alike. Deletions and modifications are
-//! done in the order of the patch; then all that moves is taken out, and what is created or moved
-//! is put in in the order of the positions, so that each finds what stands before it already in
-//! place.
+//! A patch is a `diff` element. It has the versions before and after, the digest of the result, and
+//! `change` elements: create, delete, modify and move. A change identifies its element by a path of
+//! names with `[@id='…']`. Positions count both elements and comments.
 //!
-//! What a path can not name (of several elements without id, which one?) is not changed by itself:
-//! the nearest element around it that has a name is deleted and created anew. So
-//! `apply(make(a, b))` gives b, and Pacemaker's own `crm_diff` gives the same from the same patch.
+//! Deletions and modifications are applied in the order of the patch. Then all moved elements are
+//! taken out. Finally, created and moved elements are inserted in the order of their positions, so
+//! that the elements before each one are already in place.
+//!
+//! A path cannot identify one of several elements without an id. To change such an element, the
+//! patch deletes and recreates the nearest ancestor that a path can identify. So
+//! `apply(make(a, b))` gives b, and Pacemaker's `crm_diff` gets the same result from the same
+//! patch.
 
 mod apply;
 mod make;

@@ -1,4 +1,4 @@
-//! The rules as text (`pacemaker.rules`), read for one version of the schema.
+//! Parses the rules in `pacemaker.rules` for one version of the schema.
 
 use super::pattern::{ANYTHING, Arena, EMPTY, Id, NEVER, Pattern};
 use super::types::Kind;

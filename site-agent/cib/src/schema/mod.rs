@@ -1,12 +1,11 @@
-//! Whether a CIB is what its schema says, and if not, all that is wrong, each with its line.
+//! Validates a CIB against its schema, and lists all errors with their lines.
 //!
-//! The rules are data (`pacemaker.rules`): one text for the schemas pacemaker-3.0 to 3.10 and 4.0,
-//! with what came and went between them. 3.10 is read as 3.9, and 4.0 without what its release took
-//! away. A configuration of an older schema is translated first ([`crate::upgrade`]).
+//! The rules are data (`pacemaker.rules`). One file covers the schemas pacemaker-3.0 to 3.10 and
+//! 4.0, and notes what each version added or removed. 3.10 is treated as 3.9, and 4.0 as the same
+//! without the features that it removed. Older schemas are translated first ([`crate::upgrade`]).
 //!
-//! The check goes on after an error as if what is wrong was not there, and as if what is missing
-//! was: one mistake is told once. The content of `status` is not checked here,
-//! as it is not by Pacemaker.
+//! After an error, the check continues as if the mistake had been corrected. So each mistake is
+//! reported once. Like Pacemaker, we do not check the content of `status`.
 
 mod grammar;
 mod pattern;

@@ -1,8 +1,9 @@
-//! Content of elements as patterns, and what is left of a pattern after an attribute or a child.
+//! Patterns for the content of elements, and their derivatives.
 //!
-//! This is how RELAX NG is commonly checked: the derivative of a pattern by what was met is the
-//! pattern for the rest. An element is complete when what is left may be empty. Patterns are
-//! interned in an arena, so that equal ones are one, and a derivative by a child is computed once.
+//! This is the usual way to check RELAX NG. The derivative of a pattern by an attribute or a child
+//! is the pattern for the remaining content. An element is complete if the remaining pattern
+//! matches empty content. Patterns are interned in an arena, so equal ones are stored once, and
+//! each derivative by a child is computed once.
 
 use super::types::Kind;
 use std::collections::HashMap;

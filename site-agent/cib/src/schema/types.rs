@@ -1,4 +1,4 @@
-//! Types of attribute values: XML Schema's simple types, lists of words, and all but some words.
+//! Types of attribute values: XML Schema's simple types, lists of allowed words, and exclusions.
 
 /// What the value of an attribute must be.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Access rights as schema 1 has them, as those of schema 2.
+//! Translates access rights from schema 1 to schema 2.
 
 use super::configuration;
 use crate::xml::{Document, Element, NodeId};

@@ -1,11 +1,11 @@
-//! Configurations of schemas before 3.0, as ones of schema 3.
+//! Translates configurations of schemas before 3.0 to schema 3.
 //!
-//! Access rights are written otherwise since 2.0, and many names have another name or place since
-//! 3.0. Pacemaker translates both while it reads, and so do we, with the same result down to the
-//! ids of what is new: a file may go through either. `tests/oracle/upgrade.rs` asks
-//! `cibadmin --upgrade`.
+//! Schema 2.0 changed the syntax of access rights, and 3.0 renamed or moved many settings.
+//! Pacemaker translates both when it reads a file, and so do we. The result is the same, down to
+//! the ids of new elements, so either tool can upgrade a file. `tests/oracle/upgrade.rs` compares
+//! it with `cibadmin --upgrade`.
 //!
-//! What schema 3.0 accepts as it stands is not translated: there it means what it always meant.
+//! Whatever schema 3.0 accepts is left unchanged, because its meaning is the same there.
 
 mod acls;
 mod names;

@@ -1,4 +1,4 @@
-//! Names of schema 2 by their names in schema 3.
+//! Translates the names of schema 2 to those of schema 3.
 
 use super::references::{fold, unfold};
 use super::{Upgraded, configuration, has_rule, lost, operations, sweep};

@@ -1,5 +1,5 @@
-//! Operations: what the cluster knows of them is no parameter any more, and what a resource needs
-//! to start is said of the resource.
+//! Translates operations. In schema 3, their settings for the cluster are no longer parameters, and
+//! what a resource requires in order to start is set on the resource.
 
 use super::names::nodes;
 use super::{add_pair, has_rule, sweep};

@@ -1,6 +1,6 @@
-//! Sets that are given by reference, written out while names are translated.
+//! Expands references to sets while names are translated.
 //!
-//! What a set becomes depends on where it stands, and a reference stands elsewhere than its set.
+//! The translation of a set depends on its position, and a reference has another position.
 
 use crate::ids::Ids;
 use crate::xml::{Document, Element, NodeId};

@@ -1,7 +1,7 @@
-//! What schema 4.0 says no more, in its words.
+//! Translates the features that schema 4.0 has removed.
 //!
-//! Elements that are new have the ids that `cibadmin --upgrade` gives them. One thing differs: it
-//! leaves the score of a location with a lifetime behind, and then nothing counts the location.
+//! New elements get the same ids as with `cibadmin --upgrade`. There is one difference. That
+//! command loses the score of a location with a lifetime, so the location has no effect afterwards.
 
 use super::{Upgraded, add_pair, configuration, lost};
 use crate::ids::Ids;

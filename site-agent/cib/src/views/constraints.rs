@@ -1,4 +1,4 @@
-//! Constraints and tags: what each says, and of which resources.
+//! Constraints and tags, and the resources that they apply to.
 
 use crate::ids::Ids;
 use crate::xml::{Document, Element};

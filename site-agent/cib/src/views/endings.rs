@@ -1,8 +1,8 @@
-//! What is done when a ticket is lost, and how long that takes at the most.
+//! What happens when a ticket is lost, and how long that takes at most.
 //!
-//! A ticket ends what it names and all that can not run without that ([`ties`]). Each of these is
-//! demoted, stopped or both, in the opposite order of how it came up; what nothing orders ends at
-//! the same time. So the time is that of the longest chain.
+//! The loss ends the resources that the ticket names, and all that depend on them ([`ties`]). Each
+//! is demoted, stopped or both, in the reverse of the start order. Resources without an ordering
+//! end in parallel. So the time is that of the longest chain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

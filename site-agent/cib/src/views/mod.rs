@@ -1,7 +1,7 @@
-//! A configuration by what it means instead of how it is written.
+//! Typed views of a configuration, which hide how it is written.
 //!
-//! Views borrow from the document and copy nothing but short lists. They take a valid
-//! configuration; of one that is not they show what can be shown.
+//! Views borrow from the document, and copy only short lists. They expect a valid configuration.
+//! With an invalid one, they show as much as they can.
 
 pub mod constraints;
 pub mod endings;

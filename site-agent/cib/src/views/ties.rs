@@ -1,9 +1,8 @@
-//! Which tickets a resource needs: those of its own constraints, and those of all that it can not
-//! run without.
+//! The tickets that a resource needs, by its own constraints or through resources that it needs.
 //!
-//! A constraint on one resource holds others, too: the members of its group behind it, what must be
-//! where it is, what starts after it. Who asks what runs at a site without a ticket wants none of
-//! these named.
+//! A ticket constraint on one resource also affects others: the later members of its group, the
+//! resources that must be colocated with it, and those that start after it. A list of the resources
+//! that run without a ticket must leave all of these out.
 
 use std::collections::{BTreeMap, BTreeSet};
 

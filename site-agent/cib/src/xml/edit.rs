@@ -1,7 +1,7 @@
-//! Editing a document.
+//! Edits a document.
 //!
-//! Each edit marks the node and all that it stands in as no longer like the source; the way up
-//! stops at the first that is marked already, so many edits in one place cost little.
+//! Each edit marks the node and its ancestors as changed. Marking stops at the first ancestor that
+//! is marked already, so many edits in one place are cheap.
 
 use super::{Attr, Document, Element, IN_EXTRA, NONE, Node, NodeId, Record, flag};
 

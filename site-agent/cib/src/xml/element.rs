@@ -1,4 +1,4 @@
-//! Looking at a document.
+//! Read access to a document.
 
 use super::{Document, NONE, NodeId, Record, flag};
 

@@ -1,4 +1,4 @@
-//! Why a text is not read.
+//! Parse errors.
 
 /// A text that is not read, and where it went wrong.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,4 +1,4 @@
-//! Bounds on what a text may ask for.
+//! The parser's limits.
 
 /// The longest text that is read. The largest CIB that we measure is 72 MiB.
 pub const MAX_BYTES: usize = 1 << 29;

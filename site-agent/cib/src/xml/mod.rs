@@ -1,18 +1,20 @@
-//! XML documents that are read fast, edited in place and written back byte for byte.
+//! XML documents that are read fast, edited in place, and written back byte for byte.
 //!
-//! A CIB is edited by people: their comments, quotes and line breaks are theirs. So a document
-//! keeps its source text, and an element remembers where in the text it stands. Writing copies the
-//! source of everything that was not edited; only start tags with changed attributes and created
-//! elements are spelled anew. A CIB is also large (a status of 32 nodes with 5,000 resources is 72
-//! MiB): nodes and attributes are flat arenas of fixed-size records, names are interned, and a
-//! value is a range of the source unless it had to be decoded or was set later.
+//! People edit a CIB, so their comments, quotes and line breaks must survive. A document therefore
+//! keeps its source text, and each element records its position in it. Writing copies the source of
+//! everything that was not edited. Only new elements and start tags with changed attributes are
+//! generated.
+//!
+//! A CIB is also large: the status of 32 nodes with 5,000 resources has 72 MiB. So nodes and
+//! attributes are fixed-size records in flat arenas, and names are interned. A value is a range of
+//! the source, unless it had to be decoded or was set later.
 //!
 //! Invariants:
 //! - `parse(x).write() == x`, always.
-//! - `parse(d.write())` has the elements, attributes and comments of `d`, whatever edits made `d`.
-//! - A parser never recurses, follows no entity but the five of XML, and refuses a DOCTYPE: what a
-//!   hostile text costs is bounded by its length times a constant ([`limits`]).
-//! - Identifiers of nodes stay valid through every edit; a removed node is only unreachable.
+//! - `parse(d.write())` has the elements, attributes and comments of `d`, after any edits.
+//! - The parser never recurses, expands only XML's five entities, and refuses a DOCTYPE. So the
+//!   cost of a hostile text is at most proportional to its length ([`limits`]).
+//! - Node ids stay valid through every edit. A removed node just becomes unreachable.
 
 mod edit;
 mod element;

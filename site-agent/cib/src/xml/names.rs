@@ -1,8 +1,8 @@
-//! Names of elements and attributes, each kept once.
+//! Interned names of elements and attributes.
 //!
-//! A CIB has a hundred names and millions of uses. A tree keeps the look-up deterministic and safe
-//! from chosen collisions; the parser rarely asks it, because after one name nearly always comes
-//! the name that came there last time ([`Names::follow`]).
+//! A CIB has a hundred names and millions of uses. A tree keeps the lookup deterministic and safe
+//! from hash collisions. The parser rarely needs it, because a name is nearly always followed by
+//! the same name as last time ([`Names::follow`]).
 
 use std::collections::BTreeMap;
 

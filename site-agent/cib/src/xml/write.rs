@@ -1,7 +1,7 @@
-//! Writing a document: the source where it is unchanged, spelled anew where it is not.
+//! Writes a document. Unchanged parts are copied from the source, and the rest is generated.
 //!
-//! A created element goes on a line of its own, indented like its siblings, or two blanks deeper
-//! than its parent; in a text without line breaks between elements it gets none either.
+//! A new element gets its own line. It is indented like its siblings, or two blanks deeper than its
+//! parent. If the text has no line breaks between elements, it gets none either.
 
 use super::{Document, Element, NONE, Node, NodeId, flag};
 

@@ -1,7 +1,7 @@
-//! Slow operations of an outdated plan: the next plan runs beside them.
+//! Slow operations of an outdated plan. The next plan runs in parallel to them.
 //!
-//! That plan cannot know how they end. So it leaves their families alone, and another plan follows
-//! when a family has come to rest.
+//! That plan cannot know how they will end. So it leaves their families alone, and another plan
+//! follows when all operations of a family have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Heartbeat plug-ins: parameters in the environment, the action and the node as arguments.
+//! Heartbeat plug-ins. They get parameters in the environment, and action and node as arguments.
 //!
-//! A plug-in says whether it could tell its device something, and not what became of the node. So
-//! it proves nothing by itself, unless its description has `status_after` (see [`Description`]).
+//! A plug-in reports whether it could send its command, not what happened to the node. So it proves
+//! nothing by itself, unless its description has `status_after` (see [`Description`]).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What agents say when they fail, made into kinds. Their exit code is the same for everything.
+//! Classifies the error messages of agents, which use the same exit code for every failure.
 
 use crate::failure::FailureKind;
 use crate::io::process::Ran;

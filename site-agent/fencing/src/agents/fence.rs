@@ -1,4 +1,4 @@
-//! The FenceAgentAPI: options as lines on stdin, answers as exit codes and words.
+//! The FenceAgentAPI: options are lines on stdin, and the answer is an exit code and a message.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! Two families of agents behind one way of asking.
+//! One interface for two families of agents.
 //!
 //! | | FenceAgentAPI (`fence_*`) | heartbeat plug-ins (`external/*`) |
 //! |---|---|---|
@@ -8,8 +8,8 @@
 //! | health of the device | `monitor` | `status` |
 //! | plugs | `list` | `gethosts` |
 //!
-//! Exit codes are believed only together with words where a machine's death hangs on them: 2 means
-//! "off" to an agent, and to Python that the agent's file cannot be opened.
+//! An exit code alone never proves that a machine is off: the output must confirm it. An agent
+//! exits with 2 for "off", but Python also exits with 2 if it cannot open the agent's file.
 
 mod external;
 mod failures;

@@ -1,4 +1,4 @@
-//! All requests: whose turn it is, who waits for the same, what a person says.
+//! The dispatcher: queues requests, merges equal ones, and handles confirmations by an operator.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

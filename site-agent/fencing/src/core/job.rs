@@ -1,8 +1,8 @@
-//! One fencing: through the levels of its node until one proves it dead, then power back.
+//! One fencing. It tries the node's levels until one proves that it is off, then restores power.
 //!
-//! Each level has its share of the time that is left, so that a device that hangs cannot use up
-//! what the next level needs. The verdict is told as soon as it is known; giving the power back
-//! comes after it and has a time of its own.
+//! Each level gets a share of the remaining time, so a device that hangs cannot use up the time of
+//! the next level. The verdict is reported as soon as it is known. Restoring the power comes
+//! afterwards, and has its own timeout.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

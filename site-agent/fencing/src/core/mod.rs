@@ -1,20 +1,20 @@
-//! Fencing as a state machine: no clock, no I/O. What it wants done are [`Effect`]s; what became of
-//! them comes back as [`Answer`]s. Every input carries the present instant.
+//! Fencing as a state machine, without a clock or I/O. It returns [`Effect`]s, and gets their
+//! results as [`Answer`]s. Every input carries the current time.
 //!
-//! * [`work`]: one outlet, from an order to what was seen afterwards.
-//! * [`job`]: one fencing, level by level, to its verdict.
-//! * [`slots`]: which order a device is given next.
-//! * [`dispatcher`]: all requests: whose turn it is, who waits for the same, what a person says.
+//! * [`work`]: one outlet, from the command to the power state that is read afterwards.
+//! * [`job`]: one fencing, level by level, up to its verdict.
+//! * [`slots`]: which command a device gets next.
+//! * [`dispatcher`]: queues and merges requests, and handles confirmations by an operator.
 //!
-//! Invariants (`tests.rs` holds devices against them that lie, hang and fail at random):
-//! * *LOOKED*: no proof without a look at every outlet of a level after the last order to it.
-//! * *WHO CAN KNOW*: no proof from an agent that takes more than "off" for off, unless the machine
-//!   was on and went off by its hand.
-//! * *GATES FIRST*: nothing is ordered in a level before its gates have let it.
-//! * *FRESH*: everything that a proof rests on was seen after the request was made.
-//! * *ONE AT A TIME*: of two fencings of one node the second begins when the first is over, so that
-//!   no "on" of the one meets a look of the other.
-//! * *BOUNDED*: a request has its verdict at its deadline, whatever devices do.
+//! Invariants, which `tests.rs` checks with devices that lie, hang and fail at random:
+//! * *LOOKED*: a proof needs a status check of every outlet of a level, after its last command.
+//! * *WHO CAN KNOW*: an agent that also reports other states as "off" gives a proof only if the
+//!   machine was on and this agent switched it off.
+//! * *GATES FIRST*: no command is sent in a level before its gates have allowed it.
+//! * *FRESH*: a proof uses only observations from after the request.
+//! * *ONE AT A TIME*: a node's second fencing starts only when the first has ended. So the "on" of
+//!   one never overlaps with a status check of the other.
+//! * *BOUNDED*: a request has its verdict by its deadline, whatever the devices do.
 
 pub(crate) mod dispatcher;
 pub(crate) mod job;

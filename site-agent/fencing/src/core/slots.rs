@@ -1,7 +1,7 @@
-//! Which order a device is given next.
+//! Decides which command a device gets next.
 //!
-//! Most devices serve one client at a time. An order that is part of a fencing goes before
-//! questions that people and monitors ask, and ends one of them when the device is full.
+//! Most devices serve one client at a time. A command of a fencing goes before the queries of
+//! people and monitors. If the device has no free slot, it cancels one of those queries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

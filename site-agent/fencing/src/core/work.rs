@@ -1,8 +1,8 @@
-//! One outlet's way: describe → (find the plug) → (was it on?) → order → look → (is there such a
-//! plug at all?).
+//! The steps for one outlet: describe → (find the plug) → (was it on?) → command → status check →
+//! (does the plug exist?).
 //!
-//! The last question is asked because six shipped agents say "off" for a plug that their device
-//! does not have. Whoever can list plugs has to list this one.
+//! The last step is needed because six of the shipped agents say "off" for a plug that their device
+//! does not have. If a device can list its plugs, this plug must be on the list.
 
 use std::sync::Arc;
 use std::time::Instant;

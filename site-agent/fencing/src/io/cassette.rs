@@ -1,10 +1,10 @@
-//! What devices answered, to be played again.
+//! Cassettes: recorded answers of devices, which tests can replay.
 //!
-//! A cassette is no list from first to last: who asks otherwise than on the day of the recording
-//! must get a sensible answer, too. So each answer stands under its question and under the last
-//! order *before* it that switched something: "status" after "off" is another question than
-//! "status" before. Where one question was answered several times in a row, the answers come in
-//! their order, and the last one stays.
+//! A cassette is not a plain sequence, because a client may ask in another order than during the
+//! recording. Each answer is stored under its query, and under the last command *before* it that
+//! switched something. So "status" after "off" is a different query from "status" before it. If a
+//! query was answered several times in a row, the answers are replayed in order, and the last one
+//! repeats.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,9 +1,8 @@
-//! The one way out: programs that are run, datagrams that are sent.
+//! All I/O of this crate: running programs and sending datagrams.
 //!
-//! Everything that this crate does to the outside goes through a [`World`]. It can be the real one,
-//! the real one with a recorder beside it, or a [`Cassette`] that is played. So what a device did
-//! once in somebody's rack is a test for ever, and the same device can be made to fail in ways
-//! ([`Fault`]) that nobody would do to a rack.
+//! It all goes through a [`World`]. That is the real world, the real world with a recorder, or a
+//! [`Cassette`] that is replayed. So a recording of a real device becomes a permanent test. A test
+//! can also add faults ([`Fault`]) that nobody would cause in a real rack.
 
 pub(crate) mod cassette;
 pub(crate) mod process;

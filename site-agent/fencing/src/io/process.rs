@@ -1,9 +1,8 @@
 //! Runs one agent to its end, whatever it does.
 //!
-//! An agent is a program written by somebody else: it may hang, flood its output, leave children
-//! behind. When it ends, or its time does, its whole process group is killed: nothing that it
-//! started may go on switching power. It is not reaped before that, so that the group's number is
-//! still its own.
+//! An agent is somebody else's program. It may hang, flood its output, or leave children behind.
+//! When it exits or times out, its whole process group is killed, so that no child can keep
+//! switching power. The agent is reaped only after that, so its group id cannot have been reused.
 
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};

@@ -1,8 +1,9 @@
-//! The client's side of a session: open → two rounds of proof → privilege → order → look → close.
+//! The client's side of a session: open → two rounds of authentication → privilege → command →
+//! status check → close.
 //!
-//! Every question is repeated until it is answered or its time is over. An answer counts only if it
-//! is signed, newer than the last one, and to the present question; so neither a late answer nor a
-//! repeated one can say that the power is off.
+//! Every request is repeated until it is answered or times out. An answer counts only if it is
+//! signed, is newer than the last one, and belongs to the current request. So a late or replayed
+//! answer cannot report that the power is off.
 
 use std::time::{Duration, Instant};
 

@@ -1,13 +1,14 @@
-//! A BMC, asked in its own protocol: IPMI 2.0 over RMCP+.
+//! A client for BMCs that speak IPMI 2.0 over RMCP+.
 //!
-//! The shipped agent starts a Python interpreter, and that one starts `ipmitool` for each question,
-//! with the password among its arguments; after an "off" it waits two seconds before it looks; and
-//! a wrong password, a missing right and a wrong cipher suite are one failure to it. Here one
-//! session does all: log in, order, look until the power is gone. Its answers are signed by whoever
-//! knows the password, and say which machine answers ([`Target::guid`]).
+//! The shipped agent starts a Python interpreter, which starts `ipmitool` for each request, with
+//! the password among its arguments. After an "off", it waits two seconds before it checks. It
+//! gives the same error for a wrong password, a missing privilege and a wrong cipher suite.
 //!
-//! The client is a state machine without I/O; a [`Network`] carries its datagrams and
-//! has the clock: [`Udp`] is the real one, [`Played`] a recording on virtual time, with faults.
+//! Here one session logs in, sends the command, and polls until the power is off. The answers are
+//! signed with the password, and identify the machine ([`Target::guid`]).
+//!
+//! The client is a state machine without I/O. A [`Network`] carries its datagrams and has the
+//! clock. [`Udp`] is the real network. [`Played`] replays a recording on virtual time, with faults.
 
 pub mod agent;
 mod client;

@@ -1,8 +1,8 @@
-//! RMCP+ datagrams: what IPMI 2.0 sends over a network (specification, chapter 13).
+//! RMCP+ datagrams, which carry IPMI 2.0 over a network (chapter 13 of the specification).
 //!
-//! Both ends are here, since both sides compute the same codes: the client in `client.rs`, and the
-//! BMC of a recording in `played.rs`. Cipher suites 3 (HMAC-SHA1) and 17 (HMAC-SHA256), both with
-//! AES-128. Reading is total: whatever is wrong with a datagram, it is none.
+//! Both ends are here, because they compute the same codes: the client in `client.rs`, and the
+//! replayed BMC in `played.rs`. It supports cipher suites 3 (HMAC-SHA1) and 17 (HMAC-SHA256), both
+//! with AES-128. The decoder never panics, and ignores any invalid datagram.
 
 use aes::Aes128;
 use aes::cipher::{BlockDecrypt as _, BlockEncrypt as _, KeyInit as _};

@@ -1,8 +1,8 @@
-//! A BMC that answers from a cassette, behind a network that can fail, on virtual time.
+//! A BMC that answers from a cassette, on virtual time, behind a network that can fail.
 //!
-//! What is recorded are questions and answers as they were within the session. Played, they are
-//! encrypted and signed anew, with a password of the player's choice: so no recording has a secret
-//! in it, and a client that asks again, later or otherwise gets a fresh and rightly signed answer.
+//! The cassette has the decrypted requests and answers of a session. On replay, they are encrypted
+//! and signed again, with any password. So a recording contains no secret. A client that repeats,
+//! delays or reorders its requests still gets a fresh answer with a valid signature.
 
 use std::collections::BTreeMap;
 use std::io;

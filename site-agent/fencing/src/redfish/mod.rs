@@ -1,12 +1,12 @@
-//! A BMC, asked as a web service: Redfish.
+//! A client for BMCs that have a Redfish web service.
 //!
-//! The shipped agent takes the last system of a service that has several, does not look at what the
-//! service says to an order, and waits for ever for one that is silent. Here the system is named,
-//! or the only one; every answer has to be about it; and "off" is the word `Off` alone: a machine
-//! that is still powering off, or whose state is null, is not.
+//! If a service has several systems, the shipped agent takes the last one. It ignores the answer to
+//! a command, and waits for ever for a silent service. Here the system must be named, unless there
+//! is only one, and every answer must be about that system. Only the state `Off` counts as off. A
+//! machine that is still powering off, or whose state is null, does not.
 //!
-//! A [`Service`] carries questions and has the time: [`Https`] is the real one,
-//! [`Played`] a recording.
+//! A [`Service`] carries the requests and has the clock. [`Https`] is the real one, and [`Played`]
+//! replays a recording.
 
 pub mod agent;
 mod https;

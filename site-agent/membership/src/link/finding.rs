@@ -1,4 +1,4 @@
-//! What an operator should know: datagrams that cannot be right, by their cause.
+//! Findings for an operator: invalid datagrams, grouped by their cause.
 
 use std::fmt;
 use std::net::SocketAddr;

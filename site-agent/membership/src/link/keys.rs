@@ -1,11 +1,13 @@
-//! The site's keys, and what is sealed and opened with them.
+//! The site's keys, and encryption and decryption with them.
 //!
-//! All nodes of a site have the same secret. From it each *life* of a node has a key of its own:
-//! HKDF over the node's number and 64 random bits that it chose when it began. So a counter from 1
-//! makes nonces that never repeat, over restarts too, without a disk. (Two lives of a node have the
-//! same key when they drew the same bits: with a million restarts under one secret, once in 40
-//! million.) Everyone can make everyone's key, so a datagram for all is sealed once; which node of
-//! the site wrote it is a matter of trust among them.
+//! All nodes of a site share one secret. Each *life* of a node, from a start to the next, derives
+//! its own key from that secret. It uses HKDF over the node's number and 64 random bits that it
+//! chose at its start. So a counter that starts at 1 gives nonces that never repeat, even across
+//! restarts, and needs no disk. Two lives of a node share a key only if they drew the same bits.
+//! With a million restarts under one secret, that chance is one in 40 million.
+//!
+//! Every node can derive every other node's key, so a datagram for all nodes is encrypted only
+//! once. It also means that the nodes of a site must trust each other about who sent a datagram.
 
 use std::fmt;
 

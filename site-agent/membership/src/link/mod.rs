@@ -1,26 +1,26 @@
-//! Links between a site's nodes: authentic, encrypted datagrams on one to eight networks, and what
-//! is known of who reaches whom.
+//! Links between a site's nodes: authenticated, encrypted datagrams on one to eight networks, and
+//! knowledge of which nodes reach each other.
 //!
-//! Corosync learns that a node is gone from silence on its ring alone, one timeout after another,
-//! and when a single path between two nodes is missing, nobody can say which. So here every node
-//! tells every other, several times a second and on each path, what it has heard of it and how long
-//! ago ([`wire::Ping`]). That is evidence for the ring: who can be reached, both ways, and by whom
-//! not. It also gives round trips, fail-over between networks and the size that a path carries.
+//! Corosync notices a lost node only from silence on its ring, after several timeouts. If a single
+//! path between two nodes is missing, it cannot say which. Here every node pings every other node
+//! on each path, several times a second. A ping says what the sender has heard from the receiver,
+//! and how long ago ([`wire::Ping`]). So the ring knows which nodes reach each other in both
+//! directions. Pings also provide round-trip times, failover between networks, and each path's MTU.
 //!
-//! What is prevented besides:
-//! - *Recordings.* A node's messages are taken only after a ping of the same life has named one
-//!   that we sent a moment ago; from that datagram on, each counts once (`replay`).
-//! - *Silence without a reason.* A wrong key, a second node with the same number, crossed networks,
-//!   another version, large packets that vanish: each has a name ([`Finding`]).
+//! The links also prevent two problems:
+//! - *Replays.* A node's messages are accepted only after one of its pings, from the same life, has
+//!   named a ping that we just sent. From then on, each datagram counts once (`replay`).
+//! - *Unexplained silence.* There is a [`Finding`] for a wrong key, a second node with the same
+//!   number, crossed networks, another version, and large packets that vanish.
 //!
 //! Invariants:
-//! - `one-nonce`: no two datagrams are sealed with the same key and counter, over restarts too.
-//! - `proved-first`: nothing but the version is believed of a datagram that is not authentic.
-//! - `read-before-judged` (the driver's): what lies in a socket is read before time may pass here.
+//! - `one-nonce`: no two datagrams are sealed with the same key and counter, even across restarts.
+//! - `proved-first`: only the version is used from a datagram that is not authenticated.
+//! - `read-before-judged` (kept by the driver): the sockets are drained before time advances here.
 //!
-//! No I/O, no clock: [`Links::step`], [`Links::poll_effect`], [`Links::poll_deadline`].
-//! Reading order: `wire` → `keys`, `replay` → `path`, `size` → `peer` → this file;
-//! `pack` beside it.
+//! It has no I/O and no clock: see [`Links::step`], [`Links::poll_effect`] and
+//! [`Links::poll_deadline`]. Reading order: `wire` → `keys`, `replay` → `path`, `size` → `peer` →
+//! this file. `pack` stands alone.
 
 mod finding;
 mod keys;

@@ -1,8 +1,8 @@
-//! Small messages share a datagram, large ones take several; datagrams of one size share a system
-//! call.
+//! Packs messages into datagrams. Small messages share a datagram, and large ones take several.
 //!
-//! Messages are written where they will be sealed. A *batch* is datagrams one behind another, all
-//! of one length but the last, which is what the kernel cuts apart by itself (`UDP_SEGMENT`).
+//! Messages are written into the buffer in which they will be encrypted. A *batch* is a run of
+//! datagrams that have the same length, except for the last. It takes one system call, because the
+//! kernel splits it (`UDP_SEGMENT`).
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,9 @@
-//! One path to a peer: what is heard there, and whether we are heard.
+//! One path to a peer: whether we hear the peer, and whether it hears us.
 //!
-//! Pings are no questions with answers but two steady streams, each of which says what it has heard
-//! of the other and how long ago. That gives the round trip, tells "it does not hear us" from
-//! silence, and bears losses: any ping that arrives carries the latest news of both directions.
+//! Pings are not requests and replies, but two steady streams. Each ping says what its sender has
+//! heard of the other stream, and how long ago. That gives the round-trip time, and distinguishes
+//! "it does not hear us" from silence. It also tolerates loss, because any ping that arrives has
+//! the latest news of both directions.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

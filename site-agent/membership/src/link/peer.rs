@@ -1,4 +1,4 @@
-//! What one node knows of another: its present life, the paths to it, and which of them it uses.
+//! What a node knows about a peer: its current life, the paths to it, and the path in use.
 
 use std::net::SocketAddr;
 

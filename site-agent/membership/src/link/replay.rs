@@ -1,4 +1,4 @@
-//! Which datagrams of a stream have been seen: none counts twice.
+//! Replay protection: records which datagrams of a stream have been seen, so none counts twice.
 
 use crate::limits::REPLAY_WINDOW;
 

@@ -1,10 +1,12 @@
-//! How large a datagram may be on a path, found by asking.
+//! Path MTU discovery by probing.
 //!
-//! Datagrams are never fragmented by IP (the sockets forbid it), so one that is too large vanishes,
-//! and where a router does not say so, or nobody hears it, small packets go on to arrive: a *black
-//! hole*. The ring would see a healthy neighbour that answers nothing. So beside the small pings,
-//! which alone decide whether a path is up, larger ones are sent: of the next size, to see whether
-//! it arrives, and now and then of the size in use, to see whether it still does.
+//! The sockets forbid IP fragmentation, so a datagram that is too large is dropped. If no router
+//! reports that, or the report is lost, small packets still arrive. This is a *black hole*: the
+//! ring would see a healthy neighbour that never answers.
+//!
+//! Small pings alone decide whether a path is up. In addition, we send pings of the next larger
+//! size, to see whether it arrives. Now and then we also send one of the current size, to see
+//! whether that still works.
 
 use tierce_ring::Time;
 

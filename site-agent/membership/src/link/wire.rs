@@ -1,19 +1,18 @@
-//! What a datagram looks like.
+//! The format of a datagram.
 //!
 //! | octets | what |
 //! |---|---|
 //! | 2 | `tm` |
 //! | 1 | version |
-//! | 1 | stream: 0 messages, 1 to 8 pings of path 0 to 7 |
-//! | 4 | key: which of the site's |
+//! | 1 | stream: 0 for messages, 1 to 8 for pings of path 0 to 7 |
+//! | 4 | key: which of the site's keys |
 //! | 4 | from: node |
-//! | 4 | to: node; 0: several have the same |
+//! | 4 | to: node, or 0 if several nodes get the same datagram |
 //! | 8 | instance: the sender's life |
 //! | 8 | counter: how many datagrams this life has sealed |
-//! | | sealed: a ping, or messages; then 16 octets that prove all of it |
+//! | | encrypted: a ping or messages, then 16 octets that authenticate the whole datagram |
 //!
-//! Numbers are big-endian. Lengths are checked before anything is read by them; every decoder is
-//! total.
+//! Numbers are big-endian. Every length is checked before it is used, and no decoder panics.
 
 use super::keys::KeyId;
 use crate::limits::{MAX_KEYS, MAX_MESSAGE, MAX_PATHS};

@@ -1,4 +1,4 @@
-//! Questions to a running node: one line each, on a Unix socket.
+//! Queries to a running node: one line each, on a Unix socket.
 
 use std::path::PathBuf;
 use std::rc::Rc;

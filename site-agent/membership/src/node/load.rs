@@ -1,4 +1,4 @@
-//! Load, and what comes back of it.
+//! Generates load, and measures the deliveries.
 
 use std::cell::Cell;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

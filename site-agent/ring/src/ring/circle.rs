@@ -1,4 +1,4 @@
-//! One ring as one member knows it: the one it is in, or the one being formed.
+//! A member's state of one ring: either the current ring, or the one that is forming.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

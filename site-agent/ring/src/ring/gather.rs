@@ -1,14 +1,14 @@
-//! Without a ring: finding those to form one with.
+//! Finds the nodes with which to form a ring.
 //!
-//! Nodes *call*: each tells whom it hears and which ring it proposes, and passes on what it knows
-//! of the others, so that a lost packet or a missing path hides nobody. All compute the same
-//! proposal from that (`clique`). When all members of a proposal propose it,
-//! the lowest one begins the ring.
+//! Nodes send *calls*. A call says which nodes the sender hears and which ring it proposes. It also
+//! passes on what the sender knows of the others, so a lost packet or a missing path hides nobody.
+//! All nodes compute the same proposal from the calls (`clique`). When all members of a proposal
+//! agree on it, the one with the lowest number starts the ring.
 //!
-//! Whom a node hears is what the links say, less those that say nothing while everybody calls: a
-//! process may hang behind working links. Nodes in working rings call too as long as somebody is
-//! near who is not a member; that is how rings find each other and how outsiders know why they
-//! wait.
+//! A node hears the nodes that its links report, except those that stay silent while everybody else
+//! calls. A process can hang although its links work. Nodes in a working ring also send calls while
+//! they can reach a node that is not a member. That is how rings find each other, and how an
+//! outsider learns why it has to wait.
 
 use std::collections::BTreeMap;
 

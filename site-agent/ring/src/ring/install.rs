@@ -1,17 +1,17 @@
-//! From one ring to the next: what is still delivered, and the view.
+//! The change from one ring to the next: the remaining deliveries, and the new view.
 //!
-//! Extended virtual synchrony (Moser, Amir, Melliar-Smith, Agarwal; ICDCS 1994), as nodes live it
-//! that come together from one ring into the next:
+//! This implements extended virtual synchrony (Moser, Amir, Melliar-Smith, Agarwal; ICDCS 1994).
+//! Nodes that move from one ring to the next together do this:
 //!
-//! 1. What everybody in the old ring is known to have, and agreed messages without a gap before
-//!    them, are delivered as in the old ring.
-//! 2. The rest is delivered as *transitional*: all who come together have it now.
-//! 3. Behind a frame that nobody has any more, only messages of certain senders are delivered:
-//!    those who come together, and those whom a member was together with in an attempt to form a
-//!    ring that was broken off, for they may have finished it. None of them ever had the lost
-//!    frame, so nothing they said can rest on it.
-//! 4. The view is one event. Every member has everybody's state by then, so groups and quorum are
-//!    decided with it.
+//! 1. They deliver as usual the messages that the whole old ring is known to have, and agreed
+//!    messages with no gap before them.
+//! 2. They deliver the rest as *transitional*. All nodes that move together have these by now.
+//! 3. If no node has some frame any more, they deliver later messages only from certain senders.
+//!    These are the nodes that move together, and nodes with which a member tried to form a ring
+//!    and gave up, because those may have completed that ring. None of these senders ever had the
+//!    lost frame, so none of their messages depends on it.
+//! 4. They deliver the view as one event. By then every member has the state of all others, so the
+//!    view also decides groups and quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,16 +1,18 @@
-//! One node of the ring: its state, what comes in, what goes out.
+//! One node of the ring: its state, its inputs and its effects.
 //!
-//! Without a ring it looks for one (`gather`); with one, the token goes round (`turn`); from one to
-//! the next, messages and quorum carry over (`install`). `circle` is one ring's own state.
+//! A node without a ring looks for one (`gather`). In a ring, it passes the token on (`turn`).
+//! Messages and quorum carry over from one ring to the next (`install`). `circle` has the state of
+//! one ring.
 //!
-//! Invariants, held by `tests/simulator.rs` after every event:
-//! - **ONE ORDER** Messages of a ring are delivered in the same order everywhere, once, and only
-//!   there or in the transition that follows.
+//! Invariants, which `tests/simulator.rs` checks after every event:
+//! - **ONE ORDER** All nodes deliver a ring's messages in the same order, once, and only in that
+//!   ring or in the transition after it.
 //! - **TOGETHER** Nodes that go from one ring to the next together deliver the same messages.
-//! - **SAFE** A safe message is delivered by every member that lives, or by none.
-//! - **ONE QUORUM** No node believes in a quorate ring while another one without it is quorate
+//! - **SAFE** A safe message is delivered by every live member, or by none.
+//! - **ONE QUORUM** No node treats its ring as quorate while another ring without it is quorate
 //!   (`quorum_lease`).
-//! - **NEW NUMBERS** A ring's number is used once, also over crashes: it is within what is durable.
+//! - **NEW NUMBERS** A ring number is never reused, even after a crash, because it comes from a
+//!   range that is reserved on disk.
 //!
 //! Further reading: Amir, Moser, Melliar-Smith, Agarwal, Ciarfella, "The Totem single-ring ordering
 //! and membership protocol", ACM TOCS 13(4), 1995.

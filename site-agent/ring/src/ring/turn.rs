@@ -1,16 +1,20 @@
-//! With a ring: the token comes, is used and goes on.
+//! What a node does when the token visits it.
 //!
-//! A visit answers what others lack, gives numbers to what waits here, tells what is here and what
-//! is missing, and passes the token on before anything is delivered. When nothing is new for two
-//! rounds, the representative keeps the token for a moment; whoever wants to send wakes it.
+//! It retransmits what others lack, and numbers and sends its waiting messages. It records in the
+//! token what it has and what it lacks. It passes the token on before it delivers anything. After
+//! two rounds with nothing new, the representative holds the token for a moment. A node that wants
+//! to send wakes it.
 //!
-//! The token says of each member up to which frame it has all. The least of these is what everybody
-//! has: that is the whole of safe delivery.
+//! For each member, the token records the frame up to which that member has everything. The minimum
+//! is what all members have. Safe delivery needs nothing more.
 //!
-//! A ring is formed by the same token, in stages: everybody enters; everybody tells its state and
-//! then what others lack of the old rings; everybody confirms to have all; whoever then sees it
-//! open, installs it (`install`). A loss at any point leads back to `gather`,
-//! with the old ring as it was.
+//! The same token forms a ring, in stages:
+//! 1. Every node enters.
+//! 2. Every node sends its state, and then the frames of old rings that others lack.
+//! 3. Every node confirms that it has everything.
+//! 4. A node that then sees the ring open installs it (`install`).
+//!
+//! A loss at any stage leads back to `gather`, and leaves the old ring unchanged.
 
 use core::time::Duration;
 

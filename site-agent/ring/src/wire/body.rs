@@ -1,4 +1,4 @@
-//! What whole messages say, once their pieces are together.
+//! The contents of whole messages, after their fragments are reassembled.
 
 use std::collections::BTreeMap;
 

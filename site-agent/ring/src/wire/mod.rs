@@ -1,9 +1,12 @@
-//! What nodes send each other.
+//! The packets that nodes send each other.
 //!
-//! Four packets: a *call* tells who hears whom and what ring is proposed, a *token* goes round the
-//! members, *data* carries pieces of messages, a *wake* asks for a token that rests. Numbers are
-//! big-endian, counts come after their bounds, and whatever is read is checked to make sense here,
-//! so that nothing behind has to.
+//! - A *call* says which nodes hear each other, and proposes a ring.
+//! - The *token* goes round the members.
+//! - *Data* carries fragments of messages.
+//! - A *wake* asks for a token that is being held.
+//!
+//! Numbers are big-endian, and counts are checked against their limits. The decoder validates
+//! everything, so that later code does not have to.
 
 pub(crate) mod body;
 pub(crate) mod reader;

@@ -1,4 +1,4 @@
-//! Reading foreign bytes: every length is checked before anything is counted, kept or sliced.
+//! Reads untrusted bytes. Every length is checked before it is used.
 
 use bytes::{Buf, Bytes};
 

@@ -1,4 +1,4 @@
-//! Agents that say "off" and cannot know it, and those that have nothing to say.
+//! Agents whose "off" is unreliable, and agents that know nothing about power.
 
 use super::*;
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# The Grafana board held against Grafana's own types, panel by panel: tests/run board. Needs npm, and fetches the types
-# and a compiler into the target folder. That its queries name metrics that exist is a test of tierce-metrics.
+# Checks each panel of the Grafana dashboard against Grafana's own types: tests/run board. It needs
+# npm, and downloads the types and a compiler into the target folder. A test of tierce-metrics
+# checks that the queries use only existing metrics.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

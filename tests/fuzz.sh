@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Every fuzz target under libFuzzer with the address sanitizer: tests/run fuzz [OPTIONS] [PACKAGE..]
-#   --minutes M   of a processor for each target (default 10); beside other work it takes longer by the clock
+# Runs fuzz targets under libFuzzer and the address sanitizer: tests/run fuzz [OPTIONS] [PACKAGE..]
+#   --minutes M   CPU minutes for each target (default 10); takes longer on a busy machine
 #   --jobs N      targets at a time (default: one for each core)
 #   --only RE     only targets whose name the extended regular expression matches
-# Prints a line for each target, as docs/evidence/fuzz.md has them; exit 1 when one found something.
-# A failing input is kept under target/fuzz/out/TARGET/crashes, a corpus beside it for the next time.
+# Prints a line for each target, as in docs/evidence/fuzz.md. Exits with 1 if any finds a bug.
+# Failing inputs are kept in target/fuzz/out/TARGET/crashes, next to the corpus for the next run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -34,7 +34,7 @@ for file in $(git grep -l 'bolero::check' -- '*.rs'); do
 	case $file in
 	*/tests/*)
 		name=${file#*/tests/} && name=${name%%/*} crate=${file%%/tests/*}
-		# One program has all the files of a crate, but for those that Cargo.toml names.
+		# One test program has all files of a crate, except those that Cargo.toml lists.
 		if [ -e "$crate/tests/main.rs" ] && ! grep -qx "path = \"tests/$name\"" "$crate/Cargo.toml"; then name=tests; fi
 		targets+=("--test=${name%.rs}")
 		;;
@@ -45,12 +45,13 @@ done
 mapfile -t packages < <(printf '%s\n' "${packages[@]}" | sort -u)
 mapfile -t targets < <(printf '%s\n' "${targets[@]}" | sort -u)
 
-# What a target is: the function around the call.
+# A target's name is that of the function around the call.
 names=$(awk '/fn [a-z0-9_]+\(/ { match($0, /fn [a-z0-9_]+/); name = substr($0, RSTART + 3, RLENGTH - 3) }
 	/bolero::check/ { print name }' "${files[@]}" | sort -u)
 
-# All at once, so that dependencies are built once. The flags are those of cargo-bolero; a stable
-# compiler takes them with RUSTC_BOOTSTRAP. With overflow checks and debug assertions.
+# Build all at once, so that dependencies are built only once. The flags are those of cargo-bolero,
+# and RUSTC_BOOTSTRAP makes a stable compiler accept them. Overflow checks and debug assertions are
+# on.
 out=${CARGO_TARGET_DIR:-$PWD/target}/fuzz
 triple=$(rustc -vV | sed -n 's/^host: //p')
 flags="--cfg fuzzing -Cpasses=sancov-module --cfg fuzzing_libfuzzer"
@@ -70,7 +71,7 @@ one() { # one SECONDS OUT PROGRAM TEST: a line of the table
 	mkdir -p "$dir/corpus" "$dir/crashes"
 	: >"$dir/log"
 	export BOLERO_TEST_NAME=$4 BOLERO_LIBTEST_HARNESS=1
-	# libFuzzer counts by the clock. What other work took away is given back, until a twentieth is left.
+	# libFuzzer counts wall-clock time. Run it again until it has had 95 % of its CPU time.
 	while [ "$((left * 20))" -gt "$1" ] && [ -z "$found" ]; do
 		export BOLERO_LIBFUZZER_ARGS="$dir/corpus $dir/crashes -artifact_prefix=$dir/crashes/ -timeout=120 -rss_limit_mb=3000 -max_total_time=$left -print_final_stats=1"
 		{ time "$3" "$4" --exact --nocapture --quiet --test-threads 1 >"$dir/last" 2>&1 || found=" **found something: $dir/log**"; } 2>"$dir/times"

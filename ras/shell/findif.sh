@@ -1,10 +1,10 @@
 # shellcheck shell=dash disable=SC2154 # IP2UTIL: ocf-binaries; codes: ocf-returncodes
-# On which interface an address belongs, from the routes that this node has. Agents that manage
-# addresses source this file beside ocf-shellfuncs.
+# Finds the interface for an address, from this node's routes. Agents that manage addresses source
+# this file in addition to ocf-shellfuncs.
 
-# Reads OCF_RESKEY_ip, _nic, _cidr_netmask (or _netmask; bits or a dotted quad) and _broadcast, of
-# which only the first must be there. Prints "NIC netmask BITS broadcast ADDRESS"; the last word is
-# missing where there is none.
+# Reads OCF_RESKEY_ip, _nic, _cidr_netmask (or _netmask; bits or a dotted quad) and _broadcast. Only
+# the first is required. Prints "NIC netmask BITS broadcast ADDRESS". ADDRESS is left out if there
+# is no broadcast address.
 findif() {
 	local ip="${OCF_RESKEY_ip:-}" nic="${OCF_RESKEY_nic:-}" broadcast="${OCF_RESKEY_broadcast:-}"
 	local bits="${OCF_RESKEY_cidr_netmask:-${OCF_RESKEY_netmask:-}}" family=inet found dev net source
@@ -23,7 +23,7 @@ findif() {
 	found=
 	if [ -n "$ip" ]; then
 		found=$(__ocf_network_of main "$family" "$ip${bits:+/$bits}" "$nic")
-		# 127.0.0.0/8 stands in no other table.
+		# 127.0.0.0/8 is in no other table.
 		if [ -z "$found" ]; then
 			found=$(__ocf_network_of local "$family" "$ip${bits:+/$bits}" "$nic" 2>/dev/null)
 		fi
@@ -55,7 +55,7 @@ ipcheck_ipv4() {
 	[ "$count" -eq 4 ] && [ "${1%%.*}" -ne 0 ]
 }
 
-# Whether it may be one; `ip` knows better.
+# A rough check of the syntax; `ip` does the exact one.
 ipcheck_ipv6() {
 	case ${1:-} in
 	*[!0-9a-fA-F:]*) return 1 ;;
@@ -64,8 +64,8 @@ ipcheck_ipv6() {
 	esac
 }
 
-# Device, bits and source address of the narrowest network that has the address in it. What lies
-# behind a gateway is on no link of ours.
+# Prints the device, prefix length and source address of the smallest network that contains the
+# address. Networks behind a gateway do not count.
 __ocf_network_of() { # TABLE FAMILY ADDRESS[/BITS] NIC
 	local nic="$4" all=32 best=-1 answer='' network rest bits dev source
 	if [ "$2" = inet6 ]; then all=128; fi
@@ -122,7 +122,7 @@ __ocf_bits_of() { # DOTTED QUAD
 		0) add=0 ;;
 		*) return 1 ;;
 		esac
-		# No one after a zero.
+		# A one bit must not follow a zero bit.
 		if [ "$add" -gt 0 ] && [ "$bits" -ne "$before" ]; then return 1; fi
 		bits=$((bits + add)) before=$((before + 8))
 		rest=${rest#*.}

@@ -25,7 +25,7 @@ pub(crate) struct Parameter {
     pub(crate) name: &'static str,
     pub(crate) kind: &'static str,
     pub(crate) required: bool,
-    /// A change is taken over by `reload-agent`, without a restart.
+    /// `reload-agent` applies a change without a restart.
     pub(crate) reloadable: bool,
     pub(crate) default: Option<&'static str>,
     pub(crate) short: &'static str,
@@ -113,10 +113,10 @@ impl About {
         ))
     }
 
-    /// The meta-data, valid by the schema of OCF 1.1.
+    /// The meta-data, valid under the schema of OCF 1.1.
     ///
-    /// Testers still check it against the DTD of 1.0, which knows neither `reloadable` nor
-    /// `reload-agent`: the document brings their declarations along, and is valid by both.
+    /// Test tools still check it against the DTD of 1.0, which lacks `reloadable` and
+    /// `reload-agent`. So the document declares these itself, and is valid under both.
     pub(crate) fn xml(&self) -> String {
         let mut out = format!(
             "<?xml version=\"1.0\"?>\n<!DOCTYPE resource-agent SYSTEM \"ra-api-1.dtd\" [\n\

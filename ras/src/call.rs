@@ -36,7 +36,7 @@ pub(crate) enum Code {
     DegradedPromoted = 191,
 }
 
-/// What a resource is found to be, or has been brought to.
+/// The state of a resource, as a monitor found it or an action left it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Health {
     Running,
@@ -93,9 +93,9 @@ pub(crate) enum Action {
     ReloadAgent,
     ValidateAll,
     MetaData,
-    /// Not for managers: the process that keeps a routing session, started by `start`.
+    /// Internal: the process that keeps a routing session. `start` starts it.
     Keep,
-    /// Not for managers: the later announcements of an address, started by `start`.
+    /// Internal: the repeated announcements of an address. `start` starts it.
     Announce,
 }
 
@@ -124,9 +124,9 @@ pub(crate) struct Call {
     pub(crate) about: &'static About,
     /// The resource's own name.
     pub(crate) instance: String,
-    /// When the answer must be there: before the manager's patience ends.
+    /// When the answer is due. This is before the manager's timeout.
     pub(crate) deadline: Instant,
-    /// Between two monitors; none for a probe, which only wants to know what is there.
+    /// The time between two monitors. `None` for a probe.
     pub(crate) interval: Option<Duration>,
     /// 0: cheap; 10: prove it.
     pub(crate) level: u32,
@@ -138,7 +138,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Reads the environment. What is not set has its usual value, so that agents can be called by
+    /// Reads the environment. Unset variables get their usual values, so agents can be called by
     /// hand.
     pub(crate) fn read(
         about: &'static About,
@@ -185,7 +185,7 @@ impl Call {
         given.or_else(|| self.about.parameter(name)?.default)
     }
 
-    /// A parameter as what it stands for; `like` shows how it should look.
+    /// Parses a parameter. `like` is an example of a valid value.
     pub(crate) fn one<T: FromStr>(&self, name: &str, like: &str) -> Result<Option<T>> {
         self.text(name).map(|text| Self::parse(name, text, like)).transpose()
     }
@@ -207,7 +207,7 @@ impl Call {
         words.into_iter().map(|word| Self::parse(name, word, like)).collect()
     }
 
-    /// Yes or no, in the words that other agents take.
+    /// A boolean, in the spellings that other agents accept.
     pub(crate) fn flag(&self, name: &str) -> Result<bool> {
         match self.text(name).unwrap_or_default().to_ascii_lowercase().as_str() {
             "yes" | "true" | "1" | "on" => Ok(true),
@@ -236,14 +236,14 @@ impl Call {
         Failure::config(format!("{name}={text:?} is not {like}; nothing was done; correct it"))
     }
 
-    /// A file of this resource in the folder for such.
+    /// The path of one of this resource's state files.
     pub(crate) fn file(&self, what: &str) -> PathBuf {
         self.file_of(self.about.name, &self.instance, what)
     }
 
     /// A file of another resource on this node.
     pub(crate) fn file_of(&self, agent: &str, instance: &str, what: &str) -> PathBuf {
-        // An instance's name is an XML id: it has no slash, but nobody has checked that here.
+        // An instance's name is an XML id and has no slash, but nobody has checked that yet.
         let instance = instance.replace('/', "_");
         self.dir.join(format!("tierce-{agent}-{instance}.{what}"))
     }
@@ -254,12 +254,12 @@ impl Call {
     }
 }
 
-/// Names that a manager sets for itself beside the parameters.
+/// Whether the manager sets this name itself, in addition to the parameters.
 fn of_the_manager(name: &str) -> bool {
     name.starts_with("CRM_meta_") || name == "crm_feature_set" || name.starts_with("trace_")
 }
 
-/// A span of time as people write it for Pacemaker: `30`, `30s`, `500ms`, `2min`, `1h`.
+/// Parses a duration in Pacemaker's syntax: `30`, `30s`, `500ms`, `2min`, `1h`.
 fn time(text: &str) -> Option<Duration> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);

@@ -11,10 +11,10 @@ use tokio::time::timeout_at;
 
 use crate::call::{Call, Code, Failure, Result};
 
-/// `crm_ticket` says so when the ticket or its attribute is not there.
+/// The exit code of `crm_ticket` if the ticket or its attribute does not exist.
 const NO_SUCH: i32 = 105;
 
-/// The term under which this resource runs: as given, else as the ticket says, if it does.
+/// The term of this resource: from its parameter, or else from the ticket, if that has one.
 pub(crate) async fn term(call: &Call) -> Result<Option<u64>> {
     const LIKE: &str = "a whole number";
     if let Some(term) = call.one("term", LIKE)? {
@@ -31,7 +31,7 @@ pub(crate) async fn term(call: &Call) -> Result<Option<u64>> {
     Ok(Some(term))
 }
 
-/// The same where nothing can be done without it.
+/// Like `term`, but fails if there is none.
 pub(crate) async fn need_term(call: &Call) -> Result<u64> {
     if let Some(term) = term(call).await? {
         return Ok(term);
@@ -65,11 +65,11 @@ async fn attribute(call: &Call, ticket: &str, name: &str) -> Result<Option<Strin
     }
 }
 
-/// Lets the manager promote this instance: it promotes none that has no score.
+/// Sets a promotion score. The manager promotes no instance without one.
 pub(crate) async fn promotable(call: &Call, can_be: bool) {
     let word = if can_be { "--update=10" } else { "--delete" };
     let done = run(call, "crm_attribute", &["--promotion".to_owned(), word.to_owned()]).await;
-    // Without it the route is as it should be; only the manager may need a constraint to promote.
+    // A failure here does not affect the route. The manager may just need a constraint to promote.
     match done {
         Err(why) => eprintln!("no promotion score was set: {why}"),
         Ok(output) if !output.status.success() => {

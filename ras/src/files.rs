@@ -37,7 +37,7 @@ pub(crate) fn cannot(path: &Path, error: &std::io::Error) -> Failure {
     Failure::error(format!("{path}: {error}; nothing was done; see that root may write there"))
 }
 
-/// Takes a lock if it is free. It is kept by the process, so that it cannot outlive it.
+/// Takes a lock if it is free. The lock is released when the process ends.
 pub(crate) fn try_lock(path: &Path) -> Result<Option<Flock<File>>> {
     folder_of(path)?;
     let mut options = OpenOptions::new();
@@ -50,7 +50,7 @@ pub(crate) fn try_lock(path: &Path) -> Result<Option<Flock<File>>> {
     }
 }
 
-/// Waits for a lock until the deadline; `None` when somebody kept it for so long.
+/// Waits for a lock until the deadline. Returns `None` if it is still held then.
 pub(crate) async fn lock(path: &Path, deadline: Instant) -> Result<Option<Flock<File>>> {
     loop {
         if let Some(lock) = try_lock(path)? {
@@ -76,7 +76,7 @@ pub(crate) fn is_locked(path: &Path) -> Result<bool> {
     }
 }
 
-/// A file with a key in it, which is for its owner alone.
+/// Reads a key file, which only its owner may be able to read.
 pub(crate) fn secret(path: &Path) -> Result<String> {
     let wrong = |why: &str| {
         Failure::new(

@@ -22,10 +22,10 @@ pub(crate) fn read(call: &Call) -> Result<Option<Duration>> {
     Ok(lease)
 }
 
-/// Whether this monitor is to extend what it finds open.
+/// Whether this monitor should extend an open lease.
 pub(crate) async fn extends(call: &Call, lease: Duration) -> Result<bool> {
     let Some(interval) = call.interval else { return Ok(false) };
-    // Deeper monitors come seldom beside the usual one, which is what the lease must fit.
+    // The lease must fit the ordinary monitor. Deeper monitors run less often.
     if call.level == 0 && lease < interval * 2 {
         return Err(Failure::config(format!(
             "a lease of {lease:?} does not outlast a late monitor, which comes each {interval:?}; it \
@@ -33,7 +33,7 @@ pub(crate) async fn extends(call: &Call, lease: Duration) -> Result<bool> {
         )));
     }
     match call.text("ticket") {
-        // The ticket may have gone while something else still hangs in its stop.
+        // The ticket may be gone while another resource still hangs in its stop.
         Some(ticket) => cluster::granted(call, ticket).await,
         None => Ok(true),
     }

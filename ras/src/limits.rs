@@ -2,40 +2,40 @@
 
 use std::time::Duration;
 
-/// Time for an action when the cluster manager names none: its own usual default.
+/// The timeout of an action if the cluster manager gives none. It is the manager's usual default.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Part of an action's time that is kept back to say what went wrong: one in so many.
+/// One part in this many of an action's time is reserved for reporting a failure.
 pub(crate) const KEPT_BACK: u32 = 10;
 
-/// Time for one answer of a name server during a monitor: a server that is slower is reported.
+/// How long a monitor waits for a name server. A slower server is reported.
 pub(crate) const DNS_ANSWER: Duration = Duration::from_secs(3);
 
-/// Longest lease. The kernel's gate takes no longer one.
+/// The longest lease that the kernel's gate accepts.
 pub(crate) const MAX_LEASE: Duration = Duration::from_hours(24);
 
-/// Shortest lease: an action takes tens of milliseconds, and a loaded node some hundreds.
+/// The shortest lease. An action takes tens of milliseconds, or hundreds on a busy node.
 pub(crate) const MIN_LEASE: Duration = Duration::from_secs(1);
 
-/// Values of one parameter that is a list: name servers, routers, addresses.
+/// The most values in a list parameter: name servers, routers or addresses.
 pub(crate) const MAX_LIST: usize = 32;
 
 /// Routers that one speaker talks to.
 pub(crate) const MAX_PEERS: usize = 8;
 
-/// Pause between two looks at a lock or a process that is to end.
+/// The polling interval for a lock, or for a process that should end.
 pub(crate) const LOOK: Duration = Duration::from_millis(5);
 
-/// Time for one request to the node's routing daemon. A question to the keeper takes up to two of
-/// them, and none is to be given up half-way.
+/// The timeout of one request to the node's routing daemon. A request to the keeper needs up to two
+/// of them, and neither should be cut short.
 pub(crate) const DAEMON_ANSWER: Duration = Duration::from_millis(900);
 
 /// Longest question or answer on a keeper's socket.
 pub(crate) const MAX_WORDS: u64 = 64 * 1024;
 
-/// Time for one question on a keeper's socket, from its connection to its answer; who hangs does
-/// not keep others waiting for longer.
+/// The timeout of one request on a keeper's socket, from connecting to the answer. A client that
+/// hangs delays the others for at most this long.
 pub(crate) const ONE_QUESTION: Duration = Duration::from_secs(2);
 
-/// Largest key file: a key takes some hundred octets.
+/// The largest key file. A key has a few hundred octets.
 pub(crate) const MAX_KEY_FILE: u64 = 16 * 1024;

@@ -51,7 +51,7 @@ const AGENTS: [&About; 6] = [
 const PLACE: &str = "/usr/lib/ocf/resource.d/tierce";
 
 fn main() -> ExitCode {
-    // As `tierce_trace::abort_on_panic`: a keeper with half of its tasks would be a confused one.
+    // Like `tierce_trace::abort_on_panic`: a keeper must not go on with half of its tasks.
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         usual(info);
@@ -99,8 +99,8 @@ async fn run(call: &Call, action: Action) -> Result<Health> {
     if matches!(action, Action::Keep | Action::Announce) {
         return work.await;
     }
-    // Steps know their deadline; this is for one that has missed it, and still before the manager
-    // kills us without a word.
+    // Each step keeps its own deadline. This catches one that does not, before the manager kills us
+    // without a reason.
     let late = call.deadline + (call.deadline - Instant::now()).min(Duration::from_secs(10)) / 20;
     timeout_at(late, work).await.unwrap_or_else(|_| {
         Err(Failure::error(
@@ -109,8 +109,8 @@ async fn run(call: &Call, action: Action) -> Result<Health> {
     })
 }
 
-/// The exit code, and the reason where a manager looks for it. Pacemaker shows the first 128
-/// characters, and the rest in its log.
+/// Returns the exit code, and prints the reason where a manager expects it. Pacemaker shows the
+/// first 128 characters, and logs the rest.
 fn answer(action: Action, result: Result<Health>) -> ExitCode {
     let (code, why) = match result {
         Ok(Health::Promoted) => (Code::Promoted, None),
@@ -135,7 +135,7 @@ fn install(folder: &str) -> ExitCode {
         let program = std::env::current_exe()?;
         std::fs::create_dir_all(folder)?;
         AGENTS.iter().try_for_each(|about| {
-            // Put in the place of an older one in one step: a manager may be calling it.
+            // Replace an older link atomically, because a manager may be calling it.
             let (new, link) =
                 (format!("{folder}/.{}", about.name), format!("{folder}/{}", about.name));
             std::os::unix::fs::symlink(&program, &new)?;

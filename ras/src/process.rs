@@ -7,8 +7,8 @@ use tokio::process::{Child, Command};
 
 use crate::call::{Call, Failure, Result};
 
-/// Starts another action of this agent as a process of its own, which gets the same environment.
-/// It holds none of the manager's pipes, so that nobody waits for its end.
+/// Starts another action of this agent as a background process with the same environment. It holds
+/// none of the manager's pipes, so nobody waits for it to end.
 pub(crate) fn leave_behind(call: &Call, action: &str) -> Result<Child> {
     let failed = |error| Failure::error(format!("a process of its own cannot be started: {error}"));
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
@@ -17,13 +17,13 @@ pub(crate) fn leave_behind(call: &Call, action: &str) -> Result<Child> {
     command.spawn().map_err(failed)
 }
 
-/// Leaves the session of whoever started this process, so that signals to it pass by.
+/// Starts a new session, so that signals to the parent's session do not reach this process.
 pub(crate) fn own_session() {
     // It fails for the leader of a group: a process that was started by hand from a shell.
     let _ = setsid();
 }
 
-/// Whether this process may do what a capability of the kernel stands for.
+/// Whether this process has the given kernel capability.
 pub(crate) fn capable(number: u32) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));

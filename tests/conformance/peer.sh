@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Fetches crm_simulate 3.0 as Debian 13 has it, for a machine with another Debian: nothing is
-# installed, all lies in one folder, and DIR/crm_simulate runs it.
+# Downloads Debian 13's crm_simulate 3.0, for a machine with another Debian release. It installs
+# nothing. Everything goes into one folder, and DIR/crm_simulate runs it.
 #
 #   tests/conformance/peer.sh DIR
 #
@@ -13,7 +13,7 @@ PACKAGE=pacemaker-cli-utils
 dir=$(realpath -m "${1:?the folder that gets it}")
 if [ -x "$dir/crm_simulate" ]; then exit 0; fi
 
-# The mirror is the one that this machine has for its own release.
+# Use the same mirror as this machine's own release.
 # shellcheck disable=SC2016 # names of apt, not of the shell
 mirror=$(apt-get indextargets --format '$(REPO_URI) $(LABEL) $(COMPONENT)' |
 	awk '$2 == "Debian" && $3 == "main" && !seen { print $1; seen = 1 }')
@@ -39,7 +39,7 @@ Acquire::Languages "none";
 END
 export APT_CONFIG="$work/apt.conf"
 echo "fetching $PACKAGE of Debian $RELEASE and what it needs (some 60 MB, once)" >&2
-# As on an empty machine, so that its own C library comes with it.
+# Resolve dependencies as on an empty machine, so that its own C library is included.
 if ! { apt-get update -qq &&
 	apt-get install -qq -y --no-install-recommends --download-only "$PACKAGE" >/dev/null; }; then
 	echo "peer.sh: $PACKAGE of Debian $RELEASE could not be had from $mirror, see above; nothing was changed." >&2

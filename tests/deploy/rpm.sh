@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# The RPM package as its users meet it: judged by rpmlint, installed above this system's files, used, removed without a
-# trace. Its dependencies are Debian's here, so rpm is not asked for them. Needs root.
+# Tests the RPM package as a user would meet it. It is checked by rpmlint, installed on an overlay
+# of this system, used, and removed without a trace. Debian provides its dependencies here, so rpm
+# does not check them. Needs root.
 #
 #   tests/deploy/rpm.sh PACKAGE.rpm
 set -euo pipefail
@@ -21,14 +22,15 @@ mount --rbind /dev $root/dev
 cp "$1" $root/run/tierce.rpm
 
 inside() { chroot $root env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 "$@"; }
-# What the package changed, without rpm's own notes, accounts, which stay, and Debian's links to init scripts.
+# The files that the package changed, except rpm's database, accounts (which stay), and Debian's
+# links to init scripts.
 files() {
 	find /mnt/new ! -type d -printf '%P\n' |
 		grep -vE '^var/lib/rpm/|^root/\.rpmdb/|^etc/(\.pwd\.lock|(g?shadow|group|passwd)-?)$|^tmp/|^etc/rc[0-6]\.d/' | sort
 }
 
 inside rpm --install --nodeps /run/tierce.rpm
-# Nothing of it differs from what it says it has.
+# The installed files match the package's own list.
 inside rpm --verify --nodeps tierce
 inside tierce config check /usr/share/doc/tierce/examples/agent.toml >/dev/null
 inside getent passwd tierce >/dev/null

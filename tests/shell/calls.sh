@@ -1,7 +1,7 @@
 # shellcheck shell=dash
-# What the functions of the library answer. Run by tests/shell/library.sh in each shell with our
-# library, and once with the installed one, of which the same is true but for the lines that begin
-# with `ours`: those say why.
+# Tests the results of the library's functions. tests/shell/library.sh runs it with our library in
+# each shell, and once with the installed library. Both must give the same results, except on lines
+# that begin with `ours`, which give the reason.
 #
 #	says STATUS OUTPUT [NAME=VALUE..] FUNCTION ARGUMENT..		output: both streams
 
@@ -84,7 +84,7 @@ ours 5 'ocf-exit-reason:no-such-command: not found; install it on this node' che
 says 0 '' HA_LOGFACILITY=daemon ocf_run true
 says 3 '' HA_LOGFACILITY=daemon ocf_run sh -c 'exit 3'
 says 0 '' ocf_run -q echo quiet
-# There with the date, and spaces at the end.
+# The installed library adds the date, and spaces at the end.
 ours 0 'INFO: two words of * lines' ocf_run printf 'two  words\nof *\nlines\n'
 ours 3 'ERROR: out err' ocf_run -q sh -c 'echo out; echo err >&2; exit 3'
 ours 1 'WARNING: failed with 1: false' ocf_run -warn false
@@ -97,7 +97,7 @@ says 0 'ocf-exit-reason:50% of %s' ocf_exit_reason '50% of %s'
 says 0 'ocf-exit-reason:port 80 is taken' ocf_exit_reason 'port %d is %s' 80 taken
 says 0 'why: so' OCF_EXIT_REASON_PREFIX='why: ' ocf_exit_reason so
 
-# The action is monitor: library.sh.
+# library.sh sets the action to monitor.
 says 0 '' ocf_is_probe
 says 1 '' OCF_RESKEY_CRM_meta_interval=10000 ocf_is_probe
 says 1 '' __OCF_ACTION=start ocf_is_probe

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# The shell library for resource agents (ras/shell), held against the installed one and against the
-# unmodified agents of Debian's packages, in namespaces with which all of it goes. Needs root.
+# Compares the shell library for resource agents (ras/shell) with the installed one, using Debian's
+# unmodified agents. It runs in its own namespaces and leaves nothing behind. Needs root.
 #
 #   tests/shell/library.sh [TEST..]    tests: names metadata calls sourcing agents
 #                                               rarun cluster locks traces example
-#   tests/shell/library.sh speed       by hand: milliseconds of an action, beside the installed library
+#   tests/shell/library.sh speed       by hand: compares the milliseconds of an action
 set -euo pipefail
 
 if [ ! -r /usr/lib/ocf/lib/heartbeat/ocf-shellfuncs ]; then
@@ -38,7 +38,7 @@ run() {
 		OCF_RESKEY_CRM_meta_timeout=20000 "$@"
 }
 
-# A node: an interface with a neighbour, a way out, and nothing in /run.
+# Sets up a node: an interface with a neighbour, a default route, and an empty /run.
 build_lab() {
 	mount -t tmpfs none /run
 	mkdir -p /run/resource-agents /run/lab/mount /run/lab/redis
@@ -53,7 +53,7 @@ build_lab() {
 	ras/shell/install "$OURS"
 }
 
-# Every name that agents use is there, but for those with a reason in left-out.txt; which has no others.
+# Every name that agents use is defined, except exactly those that left-out.txt lists with a reason.
 test_names() {
 	local used missing excused
 	used=$(tests/shell/names.sh)
@@ -98,7 +98,7 @@ test_calls() {
 		fail "the table in calls.sh is not true of the installed library"
 }
 
-# Agents are run every few seconds: to source the library starts no process.
+# Agents run every few seconds, so sourcing the library must start no process.
 test_sourcing() {
 	local shell
 	for shell in "${SHELLS[@]}"; do
@@ -111,7 +111,7 @@ test_sourcing() {
 	done
 }
 
-# life LIBRARY SHELL AGENT [NAME=VALUE..]: the exit codes of a short life
+# life LIBRARY SHELL AGENT [NAME=VALUE..]: the exit codes of a short life cycle
 life() {
 	local library=$1 shell=$2 agent=$3 action interval codes=''
 	shift 3
@@ -125,7 +125,7 @@ life() {
 	echo "${codes# }"
 }
 
-# lives EXPECTED AGENT [NAME=VALUE..]: the same with both libraries, and in every shell that runs the agent
+# lives EXPECTED AGENT [NAME=VALUE..]: the same with both libraries, in each shell that runs it
 lives() {
 	local expected=$1 shell shells=("${SHELLS[@]}") codes
 	shift
@@ -165,7 +165,7 @@ redis_agent() {
 		pidfile_name=pid socket_name=socket
 }
 
-# Side by side, as they wait more than they work.
+# In parallel, because they mostly wait.
 test_agents() {
 	local some running=()
 	for some in network_agents local_agents redis_agent; do
@@ -178,8 +178,8 @@ test_agents() {
 	for some in "${running[@]}"; do wait "$some" || failures=$((failures + 1)); done
 }
 
-# ocf_rarun, by which many agents do their main part, calls the same functions in the same order and
-# ends with the same code, whatever is missing.
+# Many agents use ocf_rarun as their main function. With both libraries, it calls the same functions
+# in the same order and exits with the same code, whatever is missing.
 test_rarun() {
 	local action setting theirs ours count=0
 	cat >/run/lab/small <<-'END'
@@ -246,7 +246,7 @@ test_cluster() {
 	kill "$daemon"
 }
 
-# Six agents at once, while the lock is still that of a dead one: never two inside, all get their turn.
+# Six agents want a lock whose holder has died. Each gets its turn, and never two at once.
 test_locks() {
 	local shell agent
 	for shell in "${SHELLS[@]}"; do
@@ -271,7 +271,7 @@ test_locks() {
 		[ ! -e /run/lab/lock ] || fail "a lock outlived its holders in $shell"
 	done
 
-	# Who waits in vain says for whom, within the action's time.
+	# An agent that cannot get the lock names its holder, before the action times out.
 	mkdir /run/lab/lock
 	echo $$ >/run/lab/lock/pid
 	# shellcheck disable=SC2016 # that shell expands it
@@ -283,7 +283,7 @@ test_locks() {
 	[ -e /run/lab/lock/pid ] || fail "a lock was released by one that did not hold it"
 }
 
-# A trace is for its owner alone, and the reason of a failure still reaches the cluster manager.
+# Only its owner can read a trace. The reason for a failure still reaches the cluster manager.
 test_traces() {
 	local shell trace
 	for shell in "${SHELLS[@]}"; do
@@ -298,7 +298,7 @@ test_traces() {
 	done
 }
 
-# The agent to begin with passes the field's own tester, with either library.
+# The example agent passes ocf-tester with either library.
 test_example() {
 	local library shell codes
 	for library in "$OURS" "$INSTALLED"; do
@@ -311,7 +311,7 @@ test_example() {
 	done
 }
 
-# Median of 41 runs, the libraries in turns.
+# The median of 41 runs, alternating between the libraries.
 speed() {
 	local agent library begun
 	for agent in heartbeat/Dummy heartbeat/IPaddr2 heartbeat/Filesystem; do

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# names.sh: what the installed agents use of the installed shell library, one name a line: functions
-# with (), variables with $. What the library has is asked of a shell that has sourced it; what an
-# agent defines itself does not count.
+# names.sh: lists the names in the installed shell library that the installed agents use, one on
+# each line. Functions have (), and variables have $. A shell that has sourced the library tells
+# what it defines. Names that an agent defines itself do not count.
 set -euo pipefail
 
 library=/usr/lib/ocf/lib/heartbeat
@@ -18,7 +18,7 @@ has() { # has NOTHING|LIBRARY: every name that a shell knows then
 		compgen -A variable | sed "s/^/\$/"' "$1" | sort -u
 }
 
-# Also the parts that some agents keep beside the library.
+# Include the helper files that some agents keep beside the library.
 mapfile -t files < <(
 	find "$agents" -type f -exec grep -lE '^#! *(/usr)?/bin/(ba|da)?sh' {} + | grep -v '/ocf-'
 	find "$library" -name '*.sh' ! -name findif.sh

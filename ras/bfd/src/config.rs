@@ -11,8 +11,8 @@ use crate::limits::{MAX_INTERVAL, MIN_INTERVAL};
 pub enum Path {
     /// On the same link (RFC 5881): UDP 3784, and only packets that no router has forwarded.
     SingleHop,
-    /// Behind up to so many routers (RFC 5883): UDP 4784. FRR takes a BGP neighbour with TTL
-    /// security for one of these, also on the same link.
+    /// Up to this many routers away (RFC 5883): UDP 4784. FRR treats a BGP neighbour with TTL
+    /// security as multi-hop, even on the same link.
     MultiHop {
         /// Routers in between at most, 1 to 254.
         routers: u8,
@@ -28,7 +28,7 @@ impl Path {
         }
     }
 
-    /// What must be left of a packet's TTL, which began at 255 (RFC 5082).
+    /// The smallest TTL that a received packet may have. It started at 255 (RFC 5082).
     pub fn least_hops(self) -> u8 {
         match self {
             Self::SingleHop => 255,
@@ -42,18 +42,18 @@ impl Path {
 pub struct BfdConfig {
     /// The router.
     pub peer: IpAddr,
-    /// Our address, where the router insists on one; else the system's choice for the peer.
+    /// Our address, if the router requires a certain one. By default the system chooses.
     pub local: Option<IpAddr>,
     /// How far away it is.
     pub path: Path,
     /// How often we want to send and are ready to receive, once the session is up.
     pub interval: Duration,
-    /// Packets that may be missing in a row before a side calls the other dead.
+    /// How many packets in a row may be missing before one side declares the other dead.
     pub multiplier: u8,
 }
 
 impl BfdConfig {
-    /// One hop, 300 ms × 3: virtual machines live with it, and 50 ms × 3 flaps under load.
+    /// One hop, 300 ms × 3. That works on virtual machines, where 50 ms × 3 flaps under load.
     pub fn new(peer: IpAddr) -> Self {
         let interval = Duration::from_millis(300);
         Self { peer, local: None, path: Path::SingleHop, interval, multiplier: 3 }
@@ -84,8 +84,8 @@ impl BfdConfig {
         Ok(())
     }
 
-    /// The time after which a silent side is called dead, when the peer asks for nothing slower.
-    /// What was really agreed is in [`crate::Status`].
+    /// The time after which a silent side is declared dead, unless the peer asks for a slower rate.
+    /// [`crate::Status`] has the negotiated time.
     pub fn bound(&self) -> Duration {
         self.interval * self.multiplier.into()
     }

@@ -33,10 +33,10 @@ use crate::limits::{BIND_TRIES, MAX_PACKET, SOURCE_PORTS};
 use crate::packet::{Packet, State};
 use crate::session::{Input, Session, Status};
 
-/// "Internetwork control" (CS6): the class in which routers expect it, ahead of the users' traffic.
+/// "Internetwork control" (CS6). Routers expect this class, and put it ahead of user traffic.
 const TRAFFIC_CLASS: u32 = 0xc0;
 
-/// What the owner wants of a session. The newest wish counts, so none is ever refused.
+/// The state that the owner wants. The newest request replaces the last, so none is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wish {
     Up,
@@ -44,7 +44,7 @@ enum Wish {
     End,
 }
 
-/// A running session. Dropping the handle ends it in an orderly way.
+/// A running session. Dropping the handle shuts it down cleanly.
 #[derive(Debug)]
 pub struct SessionHandle {
     wish: watch::Sender<Wish>,
@@ -72,8 +72,8 @@ impl SessionHandle {
         self.status.clone()
     }
 
-    /// Tells the peer that the path is not to be used, and holds the session down: what a site
-    /// does that has lost its ticket.
+    /// Tells the peer not to use the path, and holds the session down. A site does this when it has
+    /// lost its ticket.
     pub fn path_down(&self) {
         self.wish.send_replace(Wish::Down);
     }
@@ -89,7 +89,7 @@ impl SessionHandle {
         self.ended().await;
     }
 
-    /// Ends the task at once, as the death of the process would: the peer hears nothing more.
+    /// Ends the task at once, as if the process had died. The peer gets no further packet.
     pub fn kill(&self) {
         self.task.abort();
     }
@@ -120,8 +120,8 @@ impl Driver {
                     None => std::future::pending().await,
                 }
             };
-            // The order matters: after a pause of this process the peer's packets lie in the
-            // socket, and must be read before a timer calls the peer dead.
+            // The order matters. After this process has paused, the peer's packets are waiting in
+            // the socket. They must be read before a timer declares the peer dead.
             tokio::select! {
                 biased;
                 wish = self.wishes.changed() => {
@@ -137,7 +137,7 @@ impl Driver {
                         let input = Input::Received { octets: &buffer[..length], hops };
                         self.core.step(Instant::now(), input);
                     }
-                    // An error of the socket is told once; the next call waits again.
+                    // A socket error is reported only once, so the next call waits again.
                     Err(error) => tracing::debug!(peer = %self.peer, %error, "bfd receive"),
                 },
                 () = time => self.core.step(Instant::now(), Input::Tick),
@@ -203,7 +203,7 @@ impl Sockets {
         Ok(Self { listening, sending, peer, _claim: claim })
     }
 
-    /// A datagram's length and what was left of its TTL.
+    /// Returns a datagram's length and its remaining TTL.
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, u8)> {
         let read = || {
             let mut control = nix::cmsg_space!(i32);
@@ -224,14 +224,14 @@ impl Sockets {
 
     fn send(&self, packet: &Packet) -> Option<Finding> {
         if packet.state != State::Up {
-            // A connected socket keeps the route that it found, and sends into nowhere when that
-            // was one of a moment at which the address was new. Connecting again looks it up.
+            // A connected socket caches its route. If the address was new at that time, the route
+            // can be wrong and packets vanish. Connecting again repeats the lookup.
             if let Err(error) = self.sending.connect(&self.peer.into()) {
                 return Some(Finding::CannotSend { why: error.to_string() });
             }
         }
         let octets = packet.encode();
-        // The answer to an earlier packet comes as this one's error, and this one stays unsent.
+        // An error caused by an earlier packet is reported for this one, which is then not sent.
         let refused = match self.sending.send(&octets) {
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => true,
             other => return trouble(other),
@@ -241,8 +241,8 @@ impl Sockets {
     }
 }
 
-/// An abstract name belongs to the network namespace, as the addresses do, and to the process: it
-/// is free again when that has died.
+/// An abstract socket name is local to the network namespace, like the addresses. It is released
+/// when the process dies.
 fn claim(source: IpAddr, peer: SocketAddr) -> io::Result<UnixDatagram> {
     let name = format!("tierce-bfd/{source}/{peer}");
     UnixDatagram::bind_addr(&UnixAddr::from_abstract_name(name)?)
@@ -250,7 +250,7 @@ fn claim(source: IpAddr, peer: SocketAddr) -> io::Result<UnixDatagram> {
 
 fn trouble(sent: io::Result<usize>) -> Option<Finding> {
     match sent {
-        // A full queue is passing trouble: the next packet replaces this one.
+        // A full queue is temporary, and the next packet replaces this one.
         Ok(_) => None,
         Err(error) if error.kind() == ErrorKind::WouldBlock => None,
         Err(error) => Some(Finding::CannotSend { why: error.to_string() }),

@@ -64,7 +64,7 @@ pub enum Finding {
         /// Hops that must be left.
         least: u8,
     },
-    /// The peer goes on speaking to another session than ours.
+    /// The peer keeps addressing a session that is not ours.
     Foreign,
     /// The peer's host says that nobody listens there.
     NotListening,

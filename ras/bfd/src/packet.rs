@@ -16,7 +16,7 @@ const MULTIPOINT: u8 = 0x01;
 /// A side's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum State {
-    /// Taken out of use by its operator; what rests on the session is to live on. Peers only.
+    /// Disabled by its operator. Routes that depend on the session stay. Only peers send this.
     AdminDown,
     /// No session.
     #[default]
@@ -38,7 +38,7 @@ impl fmt::Display for State {
     }
 }
 
-/// Why a side left the state Up last; a number of five bits on the wire.
+/// Why a side last left the state Up. It has five bits on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Diagnostic(pub u8);
 
@@ -49,7 +49,7 @@ impl Diagnostic {
     pub const EXPIRED: Self = Self(1);
     /// The other side said that the session is down.
     pub const NEIGHBOUR_DOWN: Self = Self(3);
-    /// The path is not to be used: what a site says that has lost its ticket.
+    /// The path must not be used. A site sends this when it has lost its ticket.
     pub const PATH_DOWN: Self = Self(5);
 }
 
@@ -73,7 +73,7 @@ impl fmt::Display for Diagnostic {
 /// Why a packet was not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Malformed {
-    /// Fewer octets than the packet says, or than any packet has.
+    /// Shorter than its length field says, or than the shortest valid packet.
     Short,
     /// Not version 1.
     Version(u8),
@@ -83,7 +83,7 @@ pub enum Malformed {
     Multipoint,
     /// The sender names no session of its own.
     Anonymous,
-    /// Names no session of ours, in a state in which it must know one.
+    /// Has no discriminator of ours, in a state that requires one.
     Unaddressed,
     /// Signed, with this type of authentication.
     Authenticated(u8),
@@ -116,7 +116,7 @@ pub struct Packet {
     pub answer: bool,
     /// The sender wants no periodic packets while both sides are up.
     pub demand: bool,
-    /// Missing packets after which the sender is to be called dead.
+    /// The number of missing packets after which the sender counts as dead.
     pub multiplier: u8,
     /// The sender's session.
     pub mine: u32,

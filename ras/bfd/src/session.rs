@@ -57,7 +57,7 @@ pub struct Status {
     pub state: State,
     /// When we entered it.
     pub since: Instant,
-    /// What we tell the peer about our last way down.
+    /// The reason for the last change to Down, as we send it to the peer.
     pub diagnostic: Diagnostic,
     /// The peer's state, as last heard.
     pub remote_state: State,
@@ -65,10 +65,10 @@ pub struct Status {
     pub remote_diagnostic: Diagnostic,
     /// How long the peer may be silent before we call it dead; while up.
     pub detection_time: Option<Duration>,
-    /// How long we may be silent before the peer drops what rests on the session; while up.
+    /// How long we may be silent before the peer drops our routes. Set while the session is up.
     pub peer_detection_time: Option<Duration>,
-    /// How often the path was lost. What we ended ourselves does not count, nor does a peer that
-    /// was taken out of use: by RFC 5882 section 3.2 its routes live on.
+    /// How often the path was lost. It does not count sessions that we ended, or that the peer's
+    /// operator disabled. In that case the routes stay (RFC 5882 section 3.2).
     pub losses: u64,
     /// The last of them.
     pub last_loss: Option<Loss>,
@@ -124,7 +124,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// A session that has sent nothing yet. `random` makes its name and its jitter.
+    /// A session that has sent nothing yet. `random` seeds its discriminator and its jitter.
     pub fn new(config: BfdConfig, random: u64, now: Instant) -> Result<Self, BfdError> {
         config.check()?;
         Ok(Self {
@@ -161,7 +161,7 @@ impl Session {
             Input::Trouble(finding) => self.find(finding),
             Input::Tick => self.detect(now),
         }
-        // With every input: a flood of packets must not keep ours back.
+        // Check this on every input, so that a flood of packets cannot delay ours.
         if self.send_at.is_some_and(|at| now >= at) {
             self.say(now, false);
         }
@@ -263,7 +263,7 @@ impl Session {
             match self.state {
                 State::Up => self.lose(now, Diagnostic::EXPIRED),
                 State::Init => self.enter(now, State::Down, Diagnostic::EXPIRED),
-                // A peer that wanted nothing may have been replaced by one that does.
+                // A peer that wanted no packets may have been replaced by one that does.
                 State::Down | State::AdminDown => self.schedule(),
             }
         }
@@ -274,7 +274,7 @@ impl Session {
         self.config.interval.max(self.remote.min_tx) * self.remote.multiplier.into()
     }
 
-    /// What we want to send at least this far apart.
+    /// Our desired minimum interval between packets.
     fn min_tx(&self) -> Duration {
         if self.state == State::Up {
             self.config.interval
@@ -287,8 +287,9 @@ impl Session {
         self.min_tx().max(self.remote.min_rx)
     }
 
-    /// Section 6.8.7: not at all to a peer that wants nothing, else up to a quarter early, so that
-    /// many sessions do not fall into step. With a multiplier of 1 a tenth is kept in reserve.
+    /// Section 6.8.7: send nothing to a peer that wants no packets. Otherwise send up to a quarter
+    /// early, so that sessions do not synchronize. With a multiplier of 1, send at least a tenth
+    /// early.
     fn schedule(&mut self) {
         let both_up = self.state == State::Up && self.remote.state == State::Up;
         let unwanted = self.remote.demand && both_up && !self.polling;

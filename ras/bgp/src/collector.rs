@@ -175,7 +175,7 @@ impl CollectorHandle {
     ) -> bool {
         let mut events = self.events();
         while !wanted(self.best(prefix)) {
-            // A reader that lagged has lost events, not the state: look again.
+            // A reader that has lagged has missed events, but can still check the state.
             match timeout_at(deadline, events.recv()).await {
                 Ok(Ok(_) | Err(broadcast::error::RecvError::Lagged(_))) => {}
                 Ok(Err(broadcast::error::RecvError::Closed)) | Err(_) => {
@@ -195,11 +195,11 @@ impl Drop for CollectorHandle {
 
 impl Shared {
     fn table(&self) -> MutexGuard<'_, Table> {
-        // Each change of the table is one call that leaves it whole.
+        // Each change of the table is one call that leaves it consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells readers; with nobody listening there is nobody to tell.
+    /// Sends the events to the readers, if there are any.
     fn tell(&self, events: Vec<RouteEvent>) {
         for event in events {
             let _ = self.events.send(event);
@@ -222,7 +222,7 @@ async fn accept(listener: TcpListener, config: CollectorConfig, shared: Arc<Shar
                 });
             }
             Err(error) => {
-                // Out of descriptors, most likely: a short wait lets sessions end.
+                // We are probably out of descriptors. A short wait lets sessions end.
                 tracing::warn!(%error, "bgp accept failed");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -336,8 +336,8 @@ impl Peer {
         false
     }
 
-    /// The session is up. An older session of the same peer gives way: a speaker that came back
-    /// must not wait for the hold time of the connection that it lost.
+    /// The session is up. It replaces an older session of the same peer, so that a speaker that
+    /// reconnects does not wait for the hold time of its lost connection.
     fn enter(&mut self, peer: &crate::session::PeerOpen) {
         let id = PeerId(peer.router_id);
         let now = Instant::now();
@@ -364,7 +364,7 @@ impl Peer {
         tracing::info!(peer = %id, addr = %self.addr, asn = %peer.asn, "bgp peer up");
     }
 
-    /// The session fell: its routes go in the same step.
+    /// The session has gone down. Its routes are removed in the same step.
     fn leave(&mut self, why: &Down) {
         let Some((id, number)) = self.entry.take() else { return };
         tracing::info!(peer = %id, addr = %self.addr, %why, "bgp peer down");

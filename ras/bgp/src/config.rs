@@ -26,7 +26,7 @@ pub struct SpeakerConfig {
     pub local_as: Asn,
     /// Our identifier; differs between the sites.
     pub router_id: Ipv4Addr,
-    /// Hold time to offer, 3 s to 65,535 s: the router-side dead man.
+    /// The hold time to offer, 3 s to 65,535 s. The router drops a silent site after this time.
     pub hold_time: Duration,
     /// Next hop for IPv4 prefixes.
     pub next_hop_v4: Option<Ipv4Addr>,
@@ -86,7 +86,7 @@ impl SpeakerConfig {
             return invalid("the hold time is outside 3 s to 65535 s");
         }
         let v4_cannot = |hop: Ipv4Addr| hop.is_unspecified() || hop.is_multicast();
-        // Routers drop a mapped IPv4 address as a next hop without a word (BIRD does).
+        // Routers silently drop a route whose next hop is a mapped IPv4 address (BIRD does).
         let v6_cannot = |hop: Ipv6Addr| {
             hop.is_unspecified() || hop.is_multicast() || hop.to_ipv4_mapped().is_some()
         };

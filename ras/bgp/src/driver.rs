@@ -44,7 +44,7 @@ pub struct SpeakerStatus {
     pub bfd: Option<tierce_bfd::Status>,
 }
 
-/// A running speaker. Dropping the handle ends it in an orderly way.
+/// A running speaker. Dropping the handle shuts it down cleanly.
 #[derive(Debug)]
 pub struct SpeakerHandle {
     config: SpeakerConfig,
@@ -66,7 +66,7 @@ enum Command {
 type Connecting = Pin<Box<dyn Future<Output = std::io::Result<Link>> + Send>>;
 
 impl Speaker {
-    /// Starts a speaker on the current runtime; it connects at once and keeps at it.
+    /// Starts a speaker on the current runtime. It connects at once, and keeps retrying.
     pub fn spawn(config: SpeakerConfig) -> Result<SpeakerHandle, BgpError> {
         let core = Self::new(config.clone())?;
         protect::check(config.peer.ip(), config.signature.as_ref())?;
@@ -107,25 +107,25 @@ impl SpeakerHandle {
         self.command(Command::Withdraw { prefix })
     }
 
-    /// Announces a holder's prefix again with GRACEFUL_SHUTDOWN (RFC 8326), before a planned move:
-    /// routers that honour it leave this site as soon as another one announces the prefix, and not
-    /// before.
+    /// Announces a holder's prefix again with GRACEFUL_SHUTDOWN (RFC 8326), before a planned move.
+    /// Routers that honour it keep using this site until another site announces the prefix, and
+    /// then switch at once.
     pub fn drain(&self, prefix: IpNet) -> Result<(), BgpError> {
         self.command(Command::Drain { prefix })
     }
 
     /// Announces a prefix that is not served here yet, so that it loses against every other
-    /// announcement ([`crate::offer`]). Routers know the way beforehand, and a takeover needs the
-    /// better metric and an open gate only. The gate must be shut.
+    /// announcement ([`crate::offer`]). Routers then know the route in advance, and a takeover
+    /// needs only a better metric and an open gate. The gate must be shut.
     pub fn standby(&self, prefix: IpNet) -> Result<(), BgpError> {
         self.config.metric(prefix, self.config.med_base.0)?;
         self.command(Command::Standby { prefix })
     }
 
-    /// Takes all routes of this session away at once, by BFD and by the end of the session: for a
-    /// ticket lost unexpectedly. The speaker connects again without routes; BFD stays down until
-    /// the next announcement. A router may pause before it takes the new session: BIRD does for
-    /// `error wait time`, 60 s if not configured.
+    /// Removes all routes of this session at once, through BFD and by ending the session. Use it
+    /// when a ticket is lost unexpectedly. The speaker reconnects without routes, and BFD stays
+    /// down until the next announcement. A router may wait before it accepts the new session: BIRD
+    /// waits for `error wait time`, 60 s by default.
     pub fn path_down(&self) -> Result<(), BgpError> {
         self.command(Command::PathDown)
     }
@@ -148,7 +148,7 @@ impl SpeakerHandle {
         }
     }
 
-    /// Ends the task at once, as the death of the process would: no goodbye, the socket closes.
+    /// Ends the task at once, as if the process had died. The socket closes without a message.
     pub fn kill(&self) {
         self.task.abort();
     }
@@ -171,7 +171,7 @@ struct Driver {
     bfd: Option<Bfd>,
 }
 
-/// BFD with the peer. It ends without a word unless it is shut down: as the process would.
+/// BFD with the peer. Unless it is shut down, it ends silently, as it would with the process.
 struct Bfd {
     session: tierce_bfd::SessionHandle,
     status: watch::Receiver<tierce_bfd::Status>,
@@ -185,7 +185,7 @@ impl Drop for Bfd {
 }
 
 impl Bfd {
-    /// Waits for news; true when the path was lost. Nothing is lost when it is dropped half-way.
+    /// Waits for a change, and returns true if the path was lost. It is cancel safe.
     async fn news(&mut self) -> bool {
         if self.status.changed().await.is_err() {
             return std::future::pending().await;
@@ -257,7 +257,7 @@ impl Driver {
         self.core.step(now, input);
     }
 
-    /// The session's end comes first: BFD's would make the router call it a failure.
+    /// End the BGP session first. If BFD ended first, the router would log a failure.
     async fn end(&mut self, text: &str) {
         self.core.step(Instant::now(), Input::Shutdown { text });
         self.carry_out().await;
@@ -302,7 +302,7 @@ impl Driver {
         }
     }
 
-    /// Tried with every connection until it works: at boot the address may come later than we do.
+    /// Retried with every connection, because at boot the address may appear after we start.
     fn open_bfd(&mut self) -> Option<Finding> {
         let config = self.config.bfd.as_ref().filter(|_| self.bfd.is_none())?;
         let local = config.local.or(self.config.local_addr);

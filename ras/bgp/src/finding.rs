@@ -43,7 +43,7 @@ pub enum Finding {
         /// What it is.
         found: Asn,
     },
-    /// An announcement with an older term than before was asked for and not sent.
+    /// An announcement had an older term than an earlier one, so it was not sent.
     StaleTerm {
         /// The term asked for.
         asked: Term,
@@ -90,7 +90,7 @@ pub enum Finding {
 }
 
 impl Finding {
-    /// False for what is as it should be, or harmless.
+    /// False if the finding is normal or harmless.
     pub fn is_trouble(&self) -> bool {
         !matches!(
             self,

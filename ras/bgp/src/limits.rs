@@ -5,22 +5,22 @@ use std::time::Duration;
 /// Longest BGP message (RFC 4271 section 4; extended messages are never negotiated).
 pub const MAX_MESSAGE: usize = 4_096;
 
-/// Shortest hold time that RFC 4271 section 4.2 allows. Zero (no hold timer) is refused: the hold
-/// time is the router-side dead man.
+/// The shortest hold time that RFC 4271 section 4.2 allows. Zero (no hold timer) is refused,
+/// because the hold time is what makes a router drop a dead site.
 pub const MIN_HOLD: Duration = Duration::from_secs(3);
 
 /// Longest hold time: two octets of seconds.
 pub const MAX_HOLD: Duration = Duration::from_secs(65_535);
 
-/// Wait for the peer's OPEN and first KEEPALIVE. RFC 4271 suggests 4 minutes; a peer that takes
-/// over 10 s will not become a way to move a service.
+/// How long to wait for the peer's OPEN and first KEEPALIVE. RFC 4271 suggests 4 minutes, but a
+/// peer that takes over 10 s is of no use for moving a service.
 pub const OPEN_WAIT: Duration = Duration::from_secs(10);
 
 /// Wait for a TCP connection.
 pub const CONNECT_WAIT: Duration = Duration::from_secs(3);
 
-/// First pause before connecting again; doubled until [`RETRY_MAX`], reset by a session that
-/// came up.
+/// The first pause before reconnecting. It doubles up to [`RETRY_MAX`], and is reset when a session
+/// comes up.
 pub const RETRY_MIN: Duration = Duration::from_millis(100);
 
 /// Longest pause before connecting again.
@@ -53,13 +53,13 @@ pub const FLUSH_WAIT: Duration = Duration::from_millis(100);
 /// Commands waiting for a speaker's task.
 pub const MAX_COMMANDS: usize = 256;
 
-/// Findings kept per speaker; later ones replace none of the first.
+/// The most findings that a speaker keeps. Further ones are dropped.
 pub const MAX_FINDINGS: usize = 32;
 
 /// Peers that one set of speakers announces to; sites have two to four edge routers.
 pub const MAX_SPEAKERS: usize = 8;
 
-/// Wait for BFD in a pre-flight once BGP is up: it begins with a packet a second.
+/// How long a preflight waits for BFD once BGP is up. BFD starts with one packet a second.
 pub const BFD_WAIT: Duration = Duration::from_secs(5);
 
 /// Peers that a collector serves at once.

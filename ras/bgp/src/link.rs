@@ -50,7 +50,7 @@ impl Link {
         Ok(Self::new(stream, config.hold_time))
     }
 
-    /// Takes octets to send; false means that too many wait already.
+    /// Queues octets to send. Returns false if too many are already queued.
     pub(crate) fn queue(&mut self, octets: &Bytes) -> bool {
         self.outbox.extend_from_slice(octets);
         self.stalled_at.get_or_insert_with(|| Instant::now() + self.send_hold);
@@ -61,7 +61,7 @@ impl Link {
         &self.inbox[..length]
     }
 
-    /// Sends what waits until something happens. Nothing is lost when it is dropped half-way.
+    /// Sends the queued octets until something happens. It is cancel safe.
     pub(crate) async fn turn(&mut self) -> Turn {
         let (mut read, mut write) = self.stream.split();
         loop {
@@ -89,7 +89,7 @@ impl Link {
         }
     }
 
-    /// Sends the rest (a NOTIFICATION, mostly) for a short while and closes.
+    /// Tries briefly to send the rest, usually a NOTIFICATION, and then closes.
     pub(crate) async fn close(mut self) {
         let rest = async {
             self.stream.write_all(&self.outbox).await?;

@@ -42,10 +42,10 @@ impl MedBase {
     }
 }
 
-/// How far a term lies above the base, when `room` terms have a metric.
+/// How far a term is above the base, if there are metrics for `room` terms.
 ///
-/// A term's upper 16 bits count the cluster's generations, and each generation skips 2^24 of the
-/// lower ones. No metric has room for such a leap: it counts as a 1,024th of the room.
+/// A term's upper 16 bits count the cluster's generations, and each generation skips 2^24 in the
+/// lower bits. No metric has room for such a jump, so it counts as 1/1,024 of the room.
 fn distance(base: Term, term: Term, room: u32) -> Option<u64> {
     let generations = (term.0 >> 48).checked_sub(base.0 >> 48)?;
     let leaps = generations * ((1 << 48) + (1 << 24));

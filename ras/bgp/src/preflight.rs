@@ -18,8 +18,8 @@ use crate::limits::BFD_WAIT;
 use crate::session::{Down, PeerOpen};
 use crate::speaker::{Speaker, State};
 
-/// Connects to the peer with these settings and says what stands between the prefix and a fast,
-/// safe switch-over. The last finding is [`Finding::Ready`] if the session works.
+/// Connects to the peer with these settings, and lists what would prevent a fast and safe
+/// switch-over of the prefix. The last finding is [`Finding::Ready`] if the session works.
 pub async fn preflight(config: &SpeakerConfig, prefix: IpNet, until: Instant) -> Vec<Finding> {
     match Speaker::spawn(config.clone()) {
         Ok(speaker) => {
@@ -32,7 +32,7 @@ pub async fn preflight(config: &SpeakerConfig, prefix: IpNet, until: Instant) ->
 }
 
 impl SpeakerHandle {
-    /// The same for a speaker that runs already; it goes on undisturbed.
+    /// The same for a speaker that is already running. It is not disturbed.
     pub async fn preflight(&self, prefix: IpNet, until: Instant) -> Vec<Finding> {
         let config = self.config();
         let mut findings = Vec::new();
@@ -45,7 +45,7 @@ impl SpeakerHandle {
         let settled = |status: &SpeakerStatus| {
             status.state == State::Established || status.last_down.as_ref().is_some_and(is_final)
         };
-        // Whether it settled or the time is over: the state says it.
+        // The state shows whether it has settled or timed out.
         let _ = timeout_at(until.into(), watch.wait_for(settled)).await;
         let status = watch.borrow().clone();
         findings.extend(status.findings);
@@ -85,7 +85,7 @@ impl SpeakerHandle {
                 (None, Some(bfd)) => {
                     findings.push(Finding::BfdSilent { findings: bfd.findings });
                 }
-                // Up as asked, or never started, which is among the findings.
+                // Either it is up, or it never started, which is already a finding.
                 _ => {}
             }
         }
@@ -97,13 +97,13 @@ impl SpeakerHandle {
 fn is_final(why: &Down) -> bool {
     match why {
         Down::Refused(_) | Down::Unconnected(ErrorKind::ConnectionRefused) => true,
-        // A connection of a moment ago may still be on the router's mind.
+        // The router may not have forgotten a recent connection yet.
         Down::PeerEnded(notice) => (notice.code, notice.subcode) != (6, 7),
         _ => false,
     }
 }
 
-/// The next hop is to be this host: only then does traffic follow the ticket.
+/// The next hop must be this host, or traffic would not follow the ticket.
 fn next_hop_elsewhere(config: &SpeakerConfig, prefix: IpNet) -> Option<Finding> {
     let hop = match prefix {
         IpNet::V4(_) => IpAddr::V4(config.next_hop_v4?),

@@ -105,7 +105,7 @@ pub(crate) fn apply(
     }
 }
 
-/// Says before the first connection what this kernel cannot do.
+/// Checks before the first connection that this kernel supports the options.
 pub(crate) fn check(peer: IpAddr, signature: Option<&Signature>) -> Result<(), BgpError> {
     let Some(wanted) = signature else { return Ok(()) };
     let domain = if peer.is_ipv4() { socket2::Domain::IPV4 } else { socket2::Domain::IPV6 };

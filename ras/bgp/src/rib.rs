@@ -47,7 +47,7 @@ pub struct RouteEvent {
     pub at: Instant,
     /// Which prefix.
     pub prefix: IpNet,
-    /// The new best route; none when the last one went.
+    /// The new best route, or `None` if the last route is gone.
     pub best: Option<Route>,
 }
 

@@ -31,12 +31,12 @@ use crate::wire::{self, Deframer, Notification, Received};
 /// What to do about a peer whose OPEN offers graceful restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum GracefulRestartPolicy {
-    /// Record a finding and go on: without our own offer the peer may not keep our routes
-    /// (RFC 4724 section 4.2), but a router that does all the same should be known.
+    /// Record a finding and continue. We do not offer it, so the peer must not keep our routes (RFC
+    /// 4724 section 4.2). But the operator should know, in case a router does so anyway.
     #[default]
     Report,
     /// Refuse a peer that offers it for a family that we announce. An offer without families
-    /// (BIRD's and FRR's default, "aware") promises nothing and is reported only.
+    /// ("aware", the default of BIRD and FRR) promises nothing, and is only reported.
     Refuse,
 }
 
@@ -53,7 +53,7 @@ pub struct SessionConfig {
     pub peer_as: Vec<Asn>,
     /// What to do about graceful restart.
     pub graceful_restart: GracefulRestartPolicy,
-    /// Decode UPDATEs. A speaker does not: what is not decoded cannot hurt.
+    /// Whether to decode UPDATEs. A speaker does not, so they cannot harm it.
     pub wants_routes: bool,
 }
 
@@ -198,12 +198,12 @@ impl Session {
         self.end(Down::Lost);
     }
 
-    /// The peer takes no octets. The last word says why, should it ever read again.
+    /// The peer reads nothing. Our last message gives the reason, in case it reads again.
     pub fn stalled(&mut self) {
         self.say_and_end(&Notification::new(Notification::SEND_HOLD, []), Down::SendStalled);
     }
 
-    /// BFD has lost the peer: its routes and ours go now and not after the hold time.
+    /// BFD has lost the peer. End the session now, without waiting for the hold time.
     pub fn path_lost(&mut self) {
         self.say_and_end(&Notification::new(Notification::BFD_DOWN, []), Down::PathLost);
     }
@@ -213,7 +213,7 @@ impl Session {
         self.say_and_end(notice, Down::Ended);
     }
 
-    /// Ends the session because of what the peer sent or is.
+    /// Ends the session because of the peer's message or settings.
     pub fn refuse(&mut self, notice: Notification) {
         self.say_and_end(&notice.clone(), Down::Refused(notice));
     }
@@ -274,7 +274,7 @@ impl Session {
         }
     }
 
-    /// RFC 4271 section 6.2, and what this product asks for beyond it.
+    /// The checks of RFC 4271 section 6.2, and our own.
     fn open(&mut self, now: Instant, open: &BgpOpenMessage) {
         let capabilities = open.capabilities();
         let four = capabilities.iter().find_map(|capability| match capability {

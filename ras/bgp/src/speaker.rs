@@ -99,7 +99,7 @@ pub enum Input<'a> {
     },
     /// BFD has lost the peer.
     PathLost,
-    /// Take all routes away at once: the site has lost what it served.
+    /// Remove all routes at once, because the site has lost its ticket.
     PathDown,
     /// End for good, with a text for the router's operator (RFC 9003).
     Shutdown {
@@ -130,7 +130,7 @@ pub enum Effect {
 /// A prefix under our hand.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    /// The newest term seen, kept after withdrawal; none for what only ever stood by.
+    /// The newest term seen. It is kept after a withdrawal. `None` if the prefix only stood by.
     term: Option<Term>,
     /// How the prefix is to be announced, if at all.
     offer: Option<Offer>,
@@ -264,7 +264,7 @@ impl Speaker {
         }
     }
 
-    /// Makes an offer and keeps it up; without a term the newest one known stays.
+    /// Announces an offer and maintains it. Without a term, it keeps the newest known one.
     fn offer(&mut self, prefix: IpNet, term: Option<Term>, offer: Offer) {
         if !self.routes.contains_key(&prefix) && self.routes.len() >= MAX_PREFIXES {
             return self.find(Finding::TooManyPrefixes);

@@ -20,7 +20,7 @@ use crate::med::Term;
 use crate::offer::Role;
 use crate::speaker::Speaker;
 
-/// Running speakers, one for each peer. Dropping them ends them in an orderly way.
+/// Running speakers, one for each peer. Dropping them shuts them down cleanly.
 #[derive(Debug)]
 pub struct Speakers(Vec<SpeakerHandle>);
 
@@ -36,7 +36,7 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Some peers have the route and some have not: it works, and one more failure may end it.
+    /// Only some peers have the route. It works, but one more failure may break it.
     pub fn is_degraded(self) -> bool {
         (1..self.peers).contains(&(self.serving + self.standby))
     }
@@ -54,7 +54,7 @@ impl Speakers {
         }
         for (at, config) in configs.iter().enumerate() {
             config.check()?;
-            // Two sessions between the same addresses push each other away for ever.
+            // Two sessions between the same addresses would keep replacing each other.
             if configs[..at].iter().any(|earlier| earlier.peer == config.peer) {
                 return invalid(format!("{} is named twice as a peer", config.peer));
             }
@@ -109,7 +109,7 @@ impl Speakers {
         coverage
     }
 
-    /// Waits until the coverage is as `wanted`, or until the time is over; gives what it is then.
+    /// Waits until the coverage is as `wanted` or the time is up, and returns the coverage.
     pub async fn wait(
         &self,
         prefix: IpNet,
@@ -118,7 +118,7 @@ impl Speakers {
     ) -> Coverage {
         let mut watches: Vec<_> = self.0.iter().map(SpeakerHandle::status).collect();
         loop {
-            // Seen before it is looked at, so that no change falls in between.
+            // Mark it as seen before reading it, so that no change is missed.
             for watch in &mut watches {
                 drop(watch.borrow_and_update());
             }
@@ -151,7 +151,7 @@ impl Speakers {
         for speaker in self.0 {
             ends.push(Box::pin(speaker.shutdown(text)));
         }
-        // All at once: a peer that takes nothing must not delay the others' goodbye.
+        // In parallel, so that a peer that reads nothing cannot delay the others.
         poll_fn(|context| {
             ends.retain_mut(|end| end.as_mut().poll(context).is_pending());
             if ends.is_empty() { Poll::Ready(()) } else { Poll::Pending }

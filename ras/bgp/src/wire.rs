@@ -89,7 +89,7 @@ impl Notification {
     }
 
     fn decode(body: &[u8]) -> Self {
-        // The header check made sure of two octets; total all the same.
+        // The header check guarantees two octets, but do not rely on it.
         let octet = |at| body.get(at).copied().unwrap_or(0);
         Self { code: octet(0), subcode: octet(1), data: body.get(2..).unwrap_or(&[]).to_vec() }
     }

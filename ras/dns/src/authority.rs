@@ -68,8 +68,8 @@ struct Shared {
 }
 
 impl Authority {
-    /// Binds UDP and TCP on a loopback address; port 0 takes any that is free for both.
-    /// SOA and NS of the zone are made up unless `records` brings them.
+    /// Binds UDP and TCP on a loopback address. Port 0 picks a port that is free for both. The zone
+    /// gets a generated SOA and NS record unless `records` has them.
     pub async fn bind(addr: SocketAddr, zone: &Name, records: &[Record]) -> Result<Self, DnsError> {
         if !addr.ip().is_loopback() {
             return Err(DnsError::NotLoopback { addr: addr.ip() });
@@ -200,7 +200,7 @@ async fn serve_tcp(listener: &TcpListener, shared: &Arc<Shared>) {
                 });
             }
             Err(error) => {
-                // Out of descriptors, most likely: a short wait lets connections end.
+                // We are probably out of descriptors. A short wait lets connections end.
                 tracing::warn!(%error, "dns accept failed");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }

@@ -11,7 +11,7 @@ use crate::key::Key;
 use crate::prepared::{Applied, Prepared};
 use crate::settings::Settings;
 
-/// One site's claim on a name: fence and addresses, written together or not at all.
+/// One site's update of a name. The fence record and the addresses are written atomically.
 #[derive(Debug, Clone)]
 pub struct FencedUpdate {
     /// The zone's primary.
@@ -20,7 +20,7 @@ pub struct FencedUpdate {
     pub zone: Name,
     /// The service's name within the zone.
     pub name: Name,
-    /// Addresses of the service at this site; at least one, a name is never emptied.
+    /// The service's addresses at this site. There must be at least one.
     pub addrs: Vec<IpAddr>,
     /// Time to live of the written records, seconds.
     pub ttl: u32,
@@ -35,8 +35,8 @@ pub struct FencedUpdate {
 }
 
 impl Nonce {
-    /// A fresh random nonce, from the kernel: a library's own generator takes some hundred
-    /// milliseconds to begin with, and a failover would wait for it.
+    /// A fresh random nonce from the kernel. A library's generator takes a few hundred milliseconds
+    /// to start, and a failover would have to wait for that.
     pub fn random() -> Result<Self, DnsError> {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes).map_err(|_| DnsError::Invalid {
@@ -47,9 +47,10 @@ impl Nonce {
 }
 
 impl FencedUpdate {
-    /// Brings the update in place before `deadline`, or says why not.
+    /// Applies the update before `deadline`, or returns the reason why it could not.
     ///
-    /// Repeating a call after [`DnsError::Ambiguous`] is safe with the same or another nonce.
+    /// After [`DnsError::Ambiguous`], it is safe to repeat the call, with the same or another
+    /// nonce.
     pub async fn apply(&self, deadline: Instant) -> Result<Applied, DnsError> {
         let mut prepared = Prepared::new(Settings {
             server: self.server,

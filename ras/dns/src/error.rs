@@ -103,7 +103,7 @@ pub enum DnsError {
         /// Its response code.
         code: ResponseCode,
     },
-    /// The name server serves the zone, and updates go elsewhere.
+    /// The name server serves the zone, but is not its primary.
     #[error(
         "{server} takes no updates for {zone}: the zone names {primary} as its primary; nothing \
          was written; use that server, or, where {server} is the primary and hidden, allow this \

@@ -179,7 +179,7 @@ pub fn fence_name(name: &Name) -> Result<Name, DnsError> {
     })
 }
 
-/// What the fence found at the authority means for a writer.
+/// What a writer should do, given the fence record that it found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// Write, provided that the fence is still what was read (or still absent).
@@ -192,8 +192,8 @@ pub enum Decision {
     TermTaken,
 }
 
-/// The one rule: a newer term wins; within a term the first site wins; the holder itself may
-/// write again (an agent that was restarted does not know its old nonce).
+/// A newer term wins. Within a term, the first site wins. That site may write again, because an
+/// agent that has restarted does not know its old nonce.
 pub fn decide(found: Option<&FenceRecord>, mine: &FenceRecord) -> Decision {
     let Some(found) = found else { return Decision::Write };
     match found.term.cmp(&mine.term) {

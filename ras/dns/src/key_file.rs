@@ -14,10 +14,10 @@ use crate::key::Key;
 use crate::limits::MAX_KEY_FILE;
 
 impl Key {
-    /// The key in a file that others may not read.
+    /// Reads the key from a file. Only the file's owner may be able to read it.
     pub fn from_file(path: &Path) -> Result<Self, DnsError> {
         let fault = |why: String| DnsError::KeyFile { path: path.display().to_string(), why };
-        // Looked at first: opening a pipe would wait for its writer.
+        // Check the type first, because opening a pipe would wait for its writer.
         let kind = std::fs::metadata(path).map_err(|error| fault(error.to_string()))?;
         if !kind.is_file() {
             return Err(fault("it is not a file".into()));
@@ -66,8 +66,8 @@ impl Key {
     }
 }
 
-/// Words, quoted strings (without their quotes) and the signs `{`, `}`, `;`. None: something that
-/// was begun has no end.
+/// Splits the text into words, quoted strings (without their quotes) and the signs `{`, `}`, `;`.
+/// Returns `None` if a string or comment is not terminated.
 fn words(text: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut rest = text.trim_start();

@@ -11,19 +11,20 @@ pub const MAX_UDP_ANSWER: u16 = 1_232;
 /// UDP answer size when the question carries no EDNS (RFC 1035 section 4.2.1).
 pub const PLAIN_UDP_ANSWER: u16 = 512;
 
-/// Receive buffer for UDP: a whole datagram, so that nothing is cut unseen.
+/// The receive buffer for UDP. It fits any datagram, so nothing is silently truncated.
 pub const UDP_BUFFER: usize = 65_535;
 
-/// Longest wait for one TCP exchange inside an update. A lost answer is read back after this
-/// time, so it must be well under the deadlines callers use (seconds) and above a slow journal.
+/// The longest wait for one TCP exchange of an update. After that, we read back to see what
+/// happened. It must be well below the callers' deadlines (seconds), and above the time of a slow
+/// journal write.
 pub const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Attempts of one update. Each lost race means that another writer won; four sites racing lose
-/// at most three times each, the rest is for answers lost on the way.
+/// The attempts of one update. Each lost race means that another writer has won, so four racing
+/// sites lose at most three times each. The rest is for lost answers.
 pub const UPDATE_ATTEMPTS: u8 = 12;
 
-/// First pause before a server that vanished with our update in hand is asked again; it doubles up
-/// to [`READ_BACK_PAUSE_MAX`]. A killed BIND is back after half a second or more.
+/// The first pause before we retry a server that vanished during our update. It doubles up to
+/// [`READ_BACK_PAUSE_MAX`]. A killed BIND is back after half a second or more.
 pub const READ_BACK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Longest pause of that kind.
@@ -35,8 +36,8 @@ pub const MAX_AUTHORITIES: usize = 16;
 /// One question to one authority; a lost datagram is repeated after it.
 pub const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// An authority that is behind is asked again after this long, doubling up to
-/// [`VERIFY_PAUSE_MAX`]: notified secondaries follow within milliseconds, others within seconds.
+/// The first pause before we ask a lagging server again. It doubles up to [`VERIFY_PAUSE_MAX`].
+/// Notified secondaries follow within milliseconds, others within seconds.
 pub const VERIFY_PAUSE: Duration = Duration::from_millis(5);
 
 /// Longest pause of that kind.
@@ -48,14 +49,14 @@ pub const MAX_KEY_FILE: u64 = 16 * 1024;
 /// Clock difference that pre-flight warns of, seconds: a tenth of the fudge.
 pub const CLOCK_WARN_SECS: u64 = 30;
 
-/// TTL above which pre-flight warns, seconds: then the record holds clients back more than they do
-/// themselves (browsers keep addresses for about a minute).
+/// The preflight warns of a longer TTL, in seconds. Above this, the record delays clients more than
+/// their own caches do. Browsers keep addresses for about a minute.
 pub const TTL_WARN_SECS: u32 = 60;
 
 /// Addresses in one update; more than a few under a failover name is a mistake in configuration.
 pub const MAX_ADDRESSES: usize = 32;
 
-/// Datagrams that do not match the question and are skipped before giving up.
+/// How many datagrams that do not match the query are skipped before we give up.
 pub const MAX_FORGED_ANSWERS: u16 = 64;
 
 /// TCP connections that the embedded authority serves at once; more wait in the listen queue.

@@ -29,7 +29,7 @@ pub(crate) async fn ask(
     let mut request = Message::query();
     request.add_query(Query::query(name.clone(), kind));
     match stream.exchange(request, until).await {
-        // Refused without a signature: there is nothing in it that could be false.
+        // An unsigned refusal has no data that could be forged.
         Err(Failed::Answer(DnsError::Refused { code, .. })) => {
             Ok(Message::error_msg(0, OpCode::Query, code))
         }
@@ -37,7 +37,7 @@ pub(crate) async fn ask(
     }
 }
 
-/// Reads the fence from the zone's authority; a cache may say "absent" long after it was written.
+/// Reads the fence record from an authoritative server. A cache may say "absent" for too long.
 pub(crate) async fn read_fence(
     stream: &mut Stream,
     names: &Names,
@@ -95,7 +95,7 @@ pub(crate) fn require(message: &mut Message, name: &Name, kind: RecordType, set:
     }
 }
 
-/// Everything but the new fence: that the fence is still what was read, and the new addresses.
+/// The update without the new fence record: the prerequisite and the new addresses.
 pub(crate) fn without_fence(
     settings: &Settings,
     names: &Names,

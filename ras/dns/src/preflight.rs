@@ -87,8 +87,8 @@ impl Finding {
     }
 }
 
-/// Everything that can be said about a name before it has to be written. Errors of one check do not
-/// hide another's where that can be helped.
+/// Runs all checks on a name before it has to be written. As far as possible, one failed check does
+/// not hide the results of the others.
 pub async fn preflight(settings: &Settings, until: Instant) -> Vec<Finding> {
     let names = match settings.names() {
         Ok(names) => names,
@@ -106,7 +106,7 @@ pub async fn preflight(settings: &Settings, until: Instant) -> Vec<Finding> {
     found
 }
 
-/// The primary, step by step. `Err`: nothing behind this finding can be tried.
+/// Checks the primary, step by step. `Err` means that no further step can be tried.
 async fn primary(
     settings: &Settings,
     names: &Names,
@@ -219,7 +219,7 @@ impl Sets {
         Ok(Self { fence: fence.into_iter().map(|fence| fence.set).collect(), v4, v6, served })
     }
 
-    /// "All is as it was read; put every record in place of itself, and delete what is not there."
+    /// An update that changes nothing: it requires the sets as they were read, and rewrites them.
     fn unchanged(&self, names: &Names) -> Message {
         let mut message = update_of(&names.zone);
         let sets = [
@@ -290,7 +290,7 @@ async fn write(stream: &mut Stream, names: &Names, sets: &Sets, until: Instant) 
     }
 }
 
-/// How late clients follow, and what they remember of a name that was not there.
+/// Checks how late clients follow, and how long they cache the absence of a name.
 fn ttl(settings: &Settings, served: &Served, soa_ttl: u32, soa: &SOA) -> Vec<Finding> {
     let bound = format!("clients follow a switch within {}", client_bound(settings.ttl));
     let mut found = vec![if settings.ttl > TTL_WARN_SECS {

@@ -37,8 +37,8 @@ use crate::transport::{Failed, Stream};
 /// The update is in place at the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The fence that was replaced; none at the first creation, or when the answer was lost and
-    /// the record was found in place.
+    /// The fence record that was replaced. `None` for the first update, or if the answer was lost
+    /// and we found our record by reading back.
     pub prior: Option<FenceRecord>,
     /// Attempts needed.
     pub attempts: u8,
@@ -53,8 +53,8 @@ pub struct Applied {
 pub struct Prepared {
     settings: Settings,
     names: Names,
-    /// Taken out for every exchange and put back after its answer: a call that is dropped in the
-    /// middle leaves no connection behind with half an answer in it.
+    /// Taken out for each exchange, and put back after the answer. So a cancelled call leaves no
+    /// connection with half an answer in it.
     stream: Option<Stream>,
     ready: Option<Ready>,
 }
@@ -87,11 +87,11 @@ impl Prepared {
         &self.settings
     }
 
-    /// Opens the connection, unless one is open, and reads the fence. Name servers close idle
-    /// connections after 5 s or more; that is noticed by the write and costs it a round trip.
+    /// Opens the connection if necessary, and reads the fence record. Name servers close idle
+    /// connections after 5 s or more. The update notices that, and then needs another round trip.
     pub async fn connect(&mut self, until: Instant) -> Result<Option<FenceRecord>, DnsError> {
         self.ready = None;
-        // A connection that was kept may be dead without a sign; a fresh one is not.
+        // An idle connection may have died silently. If so, retry with a fresh one.
         for _ in 0..2 {
             let mut stream = self.take_stream(until).await?;
             match read_fence(&mut stream, &self.names, until).await {
@@ -109,9 +109,9 @@ impl Prepared {
         Err(DnsError::NoAnswer { server: self.settings.server })
     }
 
-    /// Brings the name in place with this term before `until`, or says why not.
+    /// Writes the name with this term before `until`, or returns the reason why it could not.
     ///
-    /// Repeating a call after [`DnsError::Ambiguous`] is safe.
+    /// After [`DnsError::Ambiguous`], it is safe to repeat the call.
     pub async fn write(&mut self, term: Term, until: Instant) -> Result<Applied, DnsError> {
         self.write_marked(term, Nonce::random()?, until).await
     }
@@ -138,11 +138,10 @@ impl Prepared {
                 Ok(Step::FoundInPlace) => return applied(None, true),
                 Ok(Step::RaceLost) => {}
                 Ok(Step::AnswerLost) => in_doubt = true,
-                // Another writer's fence is an answer, whatever became of our message.
+                // Another writer's fence record settles it, whatever happened to our message.
                 Err(error) if !in_doubt || is_verdict(&error) => return Err(error),
-                // A server that vanished with our message in hand has not answered it: only its
-                // zone can say what became of it, so its return is waited for. While it starts it
-                // may refuse everything.
+                // The server vanished before it answered our message. Only its zone can show what
+                // happened, so we wait for it to return. While it starts, it may refuse everything.
                 Ok(Step::ReadLost) | Err(_) if in_doubt => {
                     sleep_until(until.min(Instant::now() + pause)).await;
                     pause = (pause * 2).min(READ_BACK_PAUSE_MAX);
@@ -169,7 +168,7 @@ impl Prepared {
         };
         let ready = match self.ready.take().filter(writable) {
             Some(ready) => ready,
-            // A refusal rests on a fence that was read just now, never on an older reading.
+            // Refuse only on the basis of a fence record that we have just read.
             None => match read_fence(&mut stream, &self.names, until).await {
                 Ok(found) => {
                     if let Some(FoundFence { record, .. }) = &found {
@@ -226,7 +225,7 @@ impl Prepared {
     }
 }
 
-/// Whether the error tells what is in the fence now.
+/// Whether the error shows the current content of the fence record.
 fn is_verdict(error: &DnsError) -> bool {
     matches!(
         error,

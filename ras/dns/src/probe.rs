@@ -70,7 +70,7 @@ pub async fn query(
     question(server, name, kind, false, deadline).await
 }
 
-/// The same as clients ask a resolver: it is to find out what it does not know.
+/// The same with recursion, as clients query a resolver.
 pub async fn resolve(
     server: SocketAddr,
     name: &Name,

@@ -20,7 +20,7 @@ use crate::message::fence_in;
 use crate::probe::{Answer, query};
 use crate::settings::{Names, Settings};
 
-/// Somebody between the authorities and a client who keeps an address longer than its TTL says.
+/// A cache between the name servers and a client that keeps an address longer than its TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Floor {
     /// Who.
@@ -89,8 +89,8 @@ async fn look_for(server: SocketAddr, names: &Names, until: Instant) -> Result<S
     })
 }
 
-/// Asks each further authority of the settings until it serves what was written with this term.
-/// All are asked at once; the answers are in the order of the settings.
+/// Polls each further name server in the settings until it serves the update with this term. They
+/// are polled in parallel. The results are in the order of the settings.
 pub async fn verify(settings: &Settings, term: Term, until: Instant) -> Vec<Sight> {
     let names = match settings.names() {
         Ok(names) => names,
@@ -125,7 +125,7 @@ pub async fn verify(settings: &Settings, term: Term, until: Instant) -> Vec<Sigh
     sights.into_iter().map(|(_, sight)| sight).collect()
 }
 
-/// Asks one authority again and again; the last thing that stood against it is the error.
+/// Polls one name server. The error is the last reason why it did not match.
 async fn follow(
     server: SocketAddr,
     names: &Names,

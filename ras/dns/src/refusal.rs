@@ -29,11 +29,11 @@ pub(crate) enum After {
 /// Sorts the failure of an exchange that carried an update.
 pub(crate) fn after_update(failed: Failed) -> After {
     match failed {
-        // An answer that makes no sense says as little about the update as none.
+        // An invalid answer says as little about the update as a lost one.
         Failed::Lost | Failed::Answer(DnsError::BadAnswer { .. } | DnsError::Truncated { .. }) => {
             After::Doubt
         }
-        // The key was good for the question before, so this is about permission.
+        // The key worked for the previous query, so this is about permission.
         Failed::Answer(DnsError::Signature {
             fault: TsigFault::UnknownKey | TsigFault::Unsaid,
             ..
@@ -43,7 +43,7 @@ pub(crate) fn after_update(failed: Failed) -> After {
     }
 }
 
-/// The reason behind a refusal, in the words of an error.
+/// Finds the reason for a refusal, and returns it as an error.
 pub(crate) async fn explain(
     stream: &mut Stream,
     names: &Names,

@@ -60,8 +60,8 @@ impl Server {
 
     /// Runs `f` on the zone under its lock.
     pub fn with_zone<T>(&self, f: impl FnOnce(&mut Zone) -> T) -> T {
-        // A panic inside `f` would leave a whole zone behind (update decides before it changes),
-        // so a poisoned lock is still good.
+        // A panic inside `f` leaves the zone consistent, because an update decides before it
+        // changes anything. So a poisoned lock is still usable.
         f(&mut self.zone.lock().unwrap_or_else(PoisonError::into_inner))
     }
 

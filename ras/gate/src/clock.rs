@@ -23,13 +23,13 @@ impl Deadline {
     }
 }
 
-/// A clock that cannot be read counts as infinitely late: nothing is left of any lease.
+/// A clock that cannot be read counts as infinitely late, so every lease is over.
 fn read(clock: ClockId) -> u64 {
     clock_gettime(clock)
         .map_or(u64::MAX, |now| now.tv_sec() as u64 * 1_000_000_000 + now.tv_nsec() as u64)
 }
 
-/// Remembers how far `CLOCK_BOOTTIME` is ahead of `CLOCK_MONOTONIC`: exactly the time slept.
+/// Tracks how far `CLOCK_BOOTTIME` is ahead of `CLOCK_MONOTONIC`: the time spent suspended.
 #[derive(Debug)]
 pub(crate) struct JumpDetector {
     offset: Option<u64>,
@@ -59,7 +59,7 @@ impl JumpDetector {
     }
 }
 
-/// Reads both clocks close together; `None` when this thread was held up in between each time.
+/// Reads both clocks close together. `None` if this thread was delayed on every attempt.
 fn offset() -> Option<u64> {
     for _ in 0..5 {
         let first = read(ClockId::CLOCK_MONOTONIC);

@@ -21,7 +21,7 @@ const ORIGINAL: u16 = 1;
 const ADDRESSES: u16 = 1;
 const ZONE: u16 = 18;
 const FILTER: u16 = 25;
-/// Where it is seen that this network namespace tracks connections.
+/// This file shows whether the network namespace tracks connections.
 const TRACKED: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
 
 /// Which end of a connection the address is, with its bit in a filter.
@@ -30,10 +30,10 @@ const ENDS: [(usize, u32); 2] = [(0, 1), (1, 2)];
 /// An entry: the tuple by which the kernel knows it, and its zone.
 type Entry = (Vec<u8>, Option<Vec<u8>>);
 
-/// Forgets all connections from and to a service address; returns how many there were.
+/// Deletes all tracked connections from and to a service address, and returns their number.
 ///
-/// It uses a socket of its own, for a long list must not hold up the gate. Of an endless list the
-/// rest is left to its own timeouts.
+/// It uses its own socket, so that a long list cannot delay the gate. If the list is too long, the
+/// remaining entries are left to time out.
 pub fn forget_flows(address: IpAddr) -> Result<usize, GateError> {
     if !Path::new(TRACKED).exists() {
         return Ok(0);
@@ -72,8 +72,8 @@ fn list(address: IpAddr, (end, bit): (usize, u32)) -> Result<Vec<Entry>, Errno> 
     let out = &mut socket.out;
     out.clear();
     out.begin(SUBSYSTEM | GET, REQUEST | DUMP, seq, &head(address));
-    // Kernels before 5.8 do not know the filter and send everything; those since then send what
-    // does NOT match where the address is IPv6 (seen on 6.18), so there everything is asked for.
+    // Kernels before 5.8 ignore the filter and send everything. For IPv6, newer kernels send the
+    // entries that do NOT match (seen on 6.18). So for IPv6 we ask for everything.
     if let IpAddr::V4(ip) = address {
         out.nest(ORIGINAL, |out| {
             out.nest(ADDRESSES, |out| out.attr(kind(address, end), &ip.octets()));
@@ -93,7 +93,7 @@ fn list(address: IpAddr, (end, bit): (usize, u32)) -> Result<Vec<Entry>, Errno> 
     }
 }
 
-/// The entry in an answer, if it is one of this address.
+/// The entry in an answer, if it belongs to this address.
 fn entry(body: &[u8], address: IpAddr, end: usize) -> Option<Entry> {
     let tuple = attr(body, ORIGINAL)?;
     let ip = attr(attr(tuple, ADDRESSES)?, kind(address, end))?;
@@ -124,7 +124,7 @@ fn delete(socket: &mut Socket, address: IpAddr, some: &[Entry]) -> Result<(), Er
     }
 }
 
-/// A tuple's parts hold parts themselves, which the kernel wants to be told.
+/// The attributes of a tuple are nested, and the kernel wants them marked as such.
 fn copy(out: &mut Messages, tuple: &[u8]) {
     for (kind, parts) in attrs(tuple) {
         out.nest(kind, |out| attrs(parts).for_each(|(kind, value)| out.attr(kind, value)));

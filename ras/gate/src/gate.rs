@@ -34,13 +34,13 @@ pub enum GateError {
          flushed the rules (nft flush ruleset, a firewall reload), then open the gate again"
     )]
     TableGone,
-    /// Too little is left of the lease to open.
+    /// The lease has too little time left to open the gate.
     #[error("only {0:?} left of the lease: not opened; a kernel timeout cannot be that short")]
     TooLate(Duration),
     /// The lease reaches too far to be one.
     #[error("a lease of {0:?} is not believable: not opened")]
     TooLong(Duration),
-    /// The machine slept, and the kernel's timeouts with it.
+    /// The machine was suspended, and so were the kernel's timeouts.
     #[error(
         "the clocks jumped by {0:?} (the machine slept): every address was shut; renew only after \
          the lease has been confirmed anew"
@@ -75,11 +75,11 @@ fn at(step: &'static str) -> impl Fn(Errno) -> GateError {
 /// What is gated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Scope {
-    /// What comes in, goes through and leaves, translated or not. For nodes that are not routers
-    /// towards the other holder: traffic through this node to a guarded address is dropped too.
+    /// Incoming, forwarded and outgoing traffic, translated or not. This also drops forwarded
+    /// traffic to a guarded address, so do not use it on a node that routes to the other holder.
     #[default]
     Everything,
-    /// Only what this host itself receives and sends; traffic through it passes.
+    /// Only traffic that this host receives or sends. Forwarded traffic passes.
     HostOnly,
 }
 
@@ -91,18 +91,18 @@ pub enum Renewal {
     Auto,
     /// One message: the kernel moves the expiry of the element (Linux 6.12 and later).
     Update,
-    /// Delete and add in one transaction: gapless too, for older kernels.
+    /// For older kernels: delete and add in one transaction. This leaves no gap either.
     Replace,
 }
 
 /// What a client of a shut address gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum WhenShut {
-    /// Nothing: it goes on asking, and whoever holds next answers.
+    /// No reply. The client retries, and the next holder answers.
     #[default]
     Drop,
-    /// A TCP reset or an ICMP error: it fails at once and can try elsewhere. A packet that strays
-    /// here on a stale route ends its connection then, even one with the new holder.
+    /// A TCP reset or an ICMP error. The client fails at once and can try elsewhere. But a packet
+    /// that arrives here on a stale route ends its connection, even one with the new holder.
     Reject,
 }
 
@@ -151,14 +151,14 @@ pub struct Gate {
     scope: Scope,
     arp: bool,
     update: bool,
-    /// Guarded addresses; true: an element was added and not taken back.
+    /// The guarded addresses. True if an element was added and has not been removed.
     addresses: BTreeMap<IpAddr, bool>,
     clocks: JumpDetector,
 }
 
 impl Gate {
-    /// Sets the table up, or adopts one that a former process left. Guarded addresses of the
-    /// former process stay guarded; what it had opened stays open until its own time is up.
+    /// Creates the table, or adopts one that an earlier process left. Its guarded addresses stay
+    /// guarded, and its open ones stay open until they expire.
     pub fn open(options: Options) -> Result<Self, GateError> {
         let mut gate = Self::connect(options.scope)?;
         gate.lay_out(Table::Inet)?;
@@ -182,8 +182,8 @@ impl Gate {
         Ok(gate)
     }
 
-    /// What stands in the kernel, for those who only watch: changes nothing, not even by a
-    /// self-test. `None` where no gate was ever set up.
+    /// Reads the gate's state from the kernel. It changes nothing and runs no self-test. Returns
+    /// `None` if no gate was ever set up.
     pub fn look() -> Result<Option<Standing>, GateError> {
         let mut gate = Self::connect(Scope::default())?;
         let sets = gate.sets(Table::Inet)?;
@@ -191,7 +191,8 @@ impl Gate {
         let scope = [Scope::Everything, Scope::HostOnly].into_iter().find(laid_out);
         let Some(scope) = scope else { return Ok(None) };
         gate.scope = scope;
-        // A kernel that cannot gate ARP has no such table; what has one must have it complete.
+        // A kernel that cannot gate ARP has no such table. If the table exists, it must be
+        // complete.
         gate.arp = gate.sets(Table::Arp).is_ok_and(|sets| !sets.is_empty());
         Ok(Some(Standing { rules: gate.rules_stand()?, addresses: gate.state()? }))
     }
@@ -229,7 +230,8 @@ impl Gate {
         Ok(())
     }
 
-    /// Chooses what clients get while the address is shut; at first, and in a new table, nothing.
+    /// Sets what clients get while the address is shut. The default, also in a new table, is no
+    /// reply.
     pub fn when_shut(&mut self, address: IpAddr, what: WhenShut) -> Result<(), GateError> {
         if !self.addresses.contains_key(&address) {
             return Err(GateError::NotGuarded(address));
@@ -246,7 +248,7 @@ impl Gate {
         }
     }
 
-    /// Takes the guard away: traffic passes, whoever holds the ticket.
+    /// Stops guarding the address. Its traffic then passes, whoever holds the ticket.
     pub fn unprotect(&mut self, address: IpAddr) -> Result<(), GateError> {
         if !self.addresses.contains_key(&address) {
             return Ok(());
@@ -288,8 +290,8 @@ impl Gate {
         self.renew_all(addresses, left)
     }
 
-    /// Opens addresses until they are shut: for holders without a lease, who are stopped by
-    /// somebody else when the ticket goes. The kernel does not shut these by itself.
+    /// Opens addresses until they are shut explicitly; the kernel does not shut them. This is for
+    /// holders without a lease, which somebody else stops when the ticket goes.
     pub fn open_until_shut(&mut self, addresses: &[IpAddr]) -> Result<(), GateError> {
         self.renew_all(addresses, UNTIL_SHUT)
     }
@@ -315,7 +317,7 @@ impl Gate {
         let replace = !self.update && addresses.iter().any(known);
         let result = self.add_open(addresses, left, replace);
         let result = match result {
-            // An element to be replaced has expired meanwhile: then there is nothing to delete.
+            // An element that we wanted to replace has expired, so there is nothing to delete.
             Err(GateError::TableGone) if replace => {
                 for address in addresses {
                     self.shut(*address)?;
@@ -357,7 +359,7 @@ impl Gate {
         })
     }
 
-    /// Shuts an address now. Shut already is as good.
+    /// Shuts an address now. It is no error if it is already shut.
     pub fn shut(&mut self, address: IpAddr) -> Result<(), GateError> {
         if !self.addresses.contains_key(&address) {
             return Err(GateError::NotGuarded(address));
@@ -388,7 +390,7 @@ impl Gate {
         result
     }
 
-    /// Every guarded address with what the kernel says is left.
+    /// Every guarded address, with the remaining time that the kernel reports.
     pub fn state(&mut self) -> Result<Vec<Guarded>, GateError> {
         let mut found = BTreeMap::new();
         for v6 in [false, true] {
@@ -404,7 +406,7 @@ impl Gate {
         Ok(found.into_iter().map(|(address, remaining)| Guarded { address, remaining }).collect())
     }
 
-    /// Looks whether every rule stands, and tries on a set of its own how the kernel renews.
+    /// Checks that every rule is in place, and uses a test set to see how the kernel renews.
     pub fn self_test(&mut self) -> Result<SelfTest, GateError> {
         let rules = self.rules_stand()?;
         let probe = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)); // documentation range, RFC 5737
@@ -435,7 +437,7 @@ impl Gate {
         if self.arp { vec![Table::Inet, Table::Arp] } else { vec![Table::Inet] }
     }
 
-    /// Creates a table, or keeps one of the same layout, or replaces one of another.
+    /// Creates a table. An existing one is kept if it has the same layout, and replaced otherwise.
     fn lay_out(&mut self, table: Table) -> Result<(), GateError> {
         let sets = self.sets(table)?;
         if sets.iter().any(|name| name == marker(table, self.scope)) {
@@ -529,7 +531,7 @@ impl Gate {
     fn rules_stand(&mut self) -> Result<bool, GateError> {
         let mut rules = self.count_rules(Table::Inet)? == rule_count(Table::Inet, self.scope);
         if self.arp {
-            // The previous layout has one more rule. It stands until a gate is opened.
+            // The previous layout has one more rule. It stays until a gate is opened.
             rules &= self.count_rules(Table::Arp)? >= rule_count(Table::Arp, self.scope);
         }
         Ok(rules)
@@ -550,7 +552,7 @@ fn belongs(table: Table, address: IpAddr) -> bool {
     table == Table::Inet || address.is_ipv4()
 }
 
-/// Where everything named is ours, something that does not exist means that it was taken away.
+/// The request names only our own objects. So if one is missing, somebody has removed it.
 fn gone_or(step: &'static str, errno: Errno) -> GateError {
     if errno == Errno::ENOENT { GateError::TableGone } else { at(step)(errno) }
 }
@@ -564,8 +566,8 @@ pub struct Trial {
     pub late: Duration,
 }
 
-/// Tries a lease from its beginning to its end, in a network of its own: nothing of this host is
-/// touched, and whoever depends on the gate knows beforehand that this kernel shuts it.
+/// Tests a whole lease in a separate network namespace, without touching this host's network. This
+/// shows in advance that this kernel shuts the gate.
 pub fn try_out() -> Result<Trial, GateError> {
     const LEASE: Duration = Duration::from_millis(100);
     const PATIENCE: Duration = Duration::from_secs(1);
@@ -587,7 +589,7 @@ pub fn try_out() -> Result<Trial, GateError> {
             std::thread::sleep(Duration::from_millis(1));
         }
     };
-    // The network belongs to a thread, and ends with it.
+    // The namespace belongs to a thread, and ends with it.
     let thread = std::thread::Builder::new().name("gate-trial".to_owned()).spawn(trial);
     let thread =
         thread.map_err(|e| at("a thread")(Errno::from_raw(e.raw_os_error().unwrap_or(0))))?;

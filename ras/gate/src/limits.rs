@@ -6,19 +6,19 @@ use std::time::Duration;
 pub const MAX_ADDRESSES: usize = 1024;
 /// Elements of one message: an attribute's length has 16 bits.
 pub const MAX_ELEMENTS: usize = 256;
-/// Less than this is not opened: the kernel counts in ticks of up to 10 ms, and a timeout of no
-/// ticks would be one without end.
+/// A shorter lease does not open the gate. The kernel counts in ticks of up to 10 ms, and a timeout
+/// of zero ticks would never end.
 pub const MIN_OPEN: Duration = Duration::from_millis(25);
-/// More than this is a fault of the caller, not a lease.
+/// A longer time is a bug in the caller, not a lease.
 pub const MAX_OPEN: Duration = Duration::from_hours(24);
-/// Timeout of an address that is open until it is shut: ten years. One without end would look like
-/// an element that somebody added by hand.
+/// The timeout of an address that stays open until it is shut: ten years. Without a timeout, it
+/// would look like an element that somebody added by hand.
 pub const UNTIL_SHUT: Duration = Duration::from_hours(24 * 3650);
-/// How long the kernel may take to answer. It answers within the call; this bounds a broken one.
+/// How long to wait for the kernel. It answers within the call, unless it is broken.
 pub const ANSWER: Duration = Duration::from_secs(1);
-/// Clocks that moved against each other by more than this have seen a sleep.
+/// If the clocks move apart by more than this, the machine was suspended.
 pub const CLOCK_JUMP: Duration = Duration::from_millis(50);
 /// Bytes received at a time; the kernel's dumps come in pieces of at most this.
 pub const RECEIVE: usize = 32 * 1024;
-/// Packets of one answer: bounds a dump of [`MAX_ADDRESSES`] many times over.
+/// The most packets in one answer. A dump of [`MAX_ADDRESSES`] needs far fewer.
 pub const MAX_PIECES: usize = 256;

@@ -52,7 +52,7 @@ impl Messages {
         &self.bytes
     }
 
-    /// Begins a message with its protocol head; ends the one before.
+    /// Ends the previous message, and begins a new one with its protocol header.
     pub fn begin(&mut self, kind: u16, flags: u16, seq: u32, head: &[u8]) {
         self.open = Some(self.bytes.len());
         self.bytes.extend_from_slice(&0u32.to_ne_bytes());
@@ -194,9 +194,9 @@ impl Socket {
         self.seq = seq;
     }
 
-    /// Sends what was built and reads answers until every sequence number from `first` to `last`
-    /// was acknowledged. An error of any of them, or of `outer` (the envelope of a batch), is the
-    /// result; of several, the first.
+    /// Sends the messages, and reads answers until every sequence number from `first` to `last` is
+    /// acknowledged. Returns the first error for any of them, or for `outer`, the envelope of a
+    /// batch.
     pub fn transact(&mut self, outer: u32, first: u32, last: u32) -> Result<(), Errno> {
         self.send()?;
         let mut open = last.wrapping_sub(first) + 1;

@@ -71,12 +71,12 @@ pub(crate) fn set_name(open: bool, v6: bool) -> &'static str {
     }
 }
 
-/// The set of the addresses whose clients are told while they are shut.
+/// The set of addresses whose clients get a rejection while they are shut.
 pub(crate) fn refused_set(v6: bool) -> &'static str {
     if v6 { "refused6" } else { "refused4" }
 }
 
-/// The name of the set whose presence says that this layout stands, complete.
+/// The name of the set whose presence shows that this layout is completely installed.
 pub(crate) fn marker(table: Table, scope: Scope) -> &'static str {
     match (table, scope) {
         (Table::Inet, Scope::Everything) => "layout2-everything",
@@ -88,7 +88,7 @@ pub(crate) fn marker(table: Table, scope: Scope) -> &'static str {
 /// Writes batches and counts their operations.
 pub(crate) struct Batch<'a> {
     out: &'a mut Messages,
-    /// Of the envelope; operations follow from the next number on.
+    /// The sequence number of the envelope. The operations have the following numbers.
     pub(crate) outer: u32,
     /// Of the last operation so far.
     pub(crate) last: u32,
@@ -119,8 +119,8 @@ impl<'a> Batch<'a> {
         self.out.text(1, TABLE);
     }
 
-    /// Everything of one table. Existing parts are left alone, except rules, which would double:
-    /// only for a table that does not exist or was deleted in the same batch.
+    /// Creates everything in one table. Existing parts are left alone, but rules would be
+    /// duplicated. So use it only if the table does not exist, or is deleted in the same batch.
     pub(crate) fn create(&mut self, table: Table, scope: Scope) {
         self.op(Op::NewTable, CREATE, table);
         self.out.text(1, TABLE);
@@ -306,7 +306,7 @@ enum Fate {
     Drop,
     /// A TCP reset to who sent it.
     Reset,
-    /// An ICMP error, "administratively prohibited", to who sent it.
+    /// An ICMP error, "administratively prohibited", goes to the sender.
     Prohibited,
     /// A TCP reset passes: it carries nothing of the service.
     LetReset,
@@ -369,7 +369,7 @@ type Chain = (&'static str, u32, i32, End);
 
 fn chains(table: Table, scope: Scope) -> &'static [Chain] {
     match (table, scope) {
-        // What comes in or through, before translation; what leaves, before and behind it.
+        // Incoming and forwarded packets before translation, outgoing ones before and after it.
         (Table::Inet, Scope::Everything) => &[
             ("prerouting", 0, -300, End::Destination),
             ("output", 3, -300, End::Source),

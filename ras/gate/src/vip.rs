@@ -15,7 +15,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 use thiserror::Error;
 
-/// When to announce, counted from the opening: the first may be lost, and switches may be slow.
+/// When to announce, counted from the opening. The first may be lost, and switches may be slow.
 pub const ANNOUNCE_AT: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_millis(100),
@@ -90,7 +90,7 @@ pub struct Vip {
 }
 
 impl Vip {
-    /// Opens the sockets, so that nothing has to be opened when it matters.
+    /// Opens the sockets in advance, so that a failover does not have to.
     pub fn open() -> Result<Self, VipError> {
         let route = Socket::open(Family::Route).map_err(at("netlink socket"))?;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
@@ -184,12 +184,13 @@ impl Vip {
             out.attr(6, &times); // IFA_CACHEINFO
             out.attr(8, &(IFA_F_NODAD | IFA_F_NOPREFIXROUTE).to_ne_bytes()); // IFA_FLAGS
         }
-        // No envelope: the number before ours names nothing that is under way.
+        // There is no envelope. The number before ours belongs to no pending request.
         self.route.transact(seq.wrapping_sub(1), seq, seq)
     }
 
-    /// Tells all neighbours on the link where the address is now: gratuitous ARP as request and as
-    /// reply (some listen to one only), or an unsolicited neighbour advertisement.
+    /// Tells all neighbours on the link where the address is now. For IPv4 it sends a gratuitous
+    /// ARP request and reply, because some hosts accept only one of them. For IPv6 it sends an
+    /// unsolicited neighbour advertisement.
     pub fn announce(&self, link: Link, address: IpAddr) -> Result<(), VipError> {
         let Some(mac) = link.mac else { return Ok(()) }; // nobody to tell
         let Some(fd) = &self.packet else { return Err(VipError::NotPermitted) };

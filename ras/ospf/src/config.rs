@@ -35,17 +35,17 @@ pub enum AreaKind {
 /// to any external route, whatever the metrics say.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
-    /// As external routes with a metric of type 2. The metric outweighs every way inside of OSPF,
+    /// As external routes with a metric of type 2. That metric outweighs any path cost within OSPF,
     /// so the newer term wins wherever its site is.
     External {
         /// Route tag, for the routers' filters.
         tag: u32,
     },
-    /// As stub links of this host, for areas without external routes. Here the way to the site is
+    /// As stub links of this host, for areas without external routes. The path cost to the site is
     /// added to the metric.
     StubLink {
-        /// What one term is worth: more than the longest way between two sites costs, or a newer
-        /// term will not always win. There are 65,535 / `step` terms above the base.
+        /// The metric step of one term. It must exceed the highest path cost between two sites, or
+        /// a newer term will not always win. There are 65,535 / `step` terms above the base.
         step: u16,
     },
 }
@@ -65,20 +65,20 @@ pub struct OspfConfig {
     pub area_kind: AreaKind,
     /// The link's kind.
     pub network: NetworkKind,
-    /// Between two hellos; the same on the whole link. Below one second, routers must have
-    /// it so too (FRR: `dead-interval minimal hello-multiplier`).
+    /// The time between two hellos, which must be the same on the whole link. For less than a
+    /// second, the routers need a special setting (FRR: `dead-interval minimal hello-multiplier`).
     pub hello_interval: Duration,
-    /// A neighbour that is silent for so long is gone: the router-side dead man. The same on the
-    /// whole link, in whole seconds.
+    /// A neighbour that is silent for this long counts as dead, and so does this host at the
+    /// routers. It must be the same on the whole link, in whole seconds.
     pub dead_interval: Duration,
     /// How prefixes are announced.
     pub method: Method,
     /// The term with the worst metric; the same at all sites.
     pub base: Term,
-    /// Keys of the link; the first seals, all are accepted; none means no authentication.
+    /// The link's keys. The first signs, and all are accepted. Empty means no authentication.
     pub keys: Vec<Key>,
-    /// Least time between two contents of one LSA. RFC 2328 wants 5 s; a first change is never held
-    /// up. Less is safe for a link whose routers have `MinLSArrival` at 1 s or below.
+    /// The minimum time between two changes of one LSA. The first change is never delayed. RFC 2328
+    /// wants 5 s. Less is safe if the link's routers have `MinLSArrival` at 1 s or below.
     pub change_interval: Duration,
 }
 

@@ -61,7 +61,7 @@ struct Entry {
     sequence: Option<i32>,
     originated: Option<Instant>,
     flooded: Option<Instant>,
-    /// How often a newer one replaced one that we had made in this life.
+    /// How often a newer instance has replaced one that we made in this run.
     contested: u32,
 }
 
@@ -98,14 +98,14 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// `epoch`: seconds, more than in any earlier life. LSAs change less often than once a second,
-    /// so no earlier life has used up the numbers up to there.
+    /// `epoch` is in seconds, and must be greater than in any earlier run. LSAs change less than
+    /// once a second, so no earlier run has reached this sequence number.
     pub(crate) fn new(change_interval: Duration, epoch: u32) -> Self {
         let first = FIRST.saturating_add_unsigned(epoch).min(LAST - 1);
         Self { change_interval, first, entries: BTreeMap::new() }
     }
 
-    /// Says what an LSA is to say from now on.
+    /// Sets the wanted content of an LSA.
     pub(crate) fn want(&mut self, key: LsaKey, options: u8, body: Vec<u8>) {
         self.entries.entry(key).or_default().wanted = Some(Content { options, body });
     }
@@ -122,8 +122,8 @@ impl Database {
         self.entries.values_mut().for_each(|entry| entry.wanted = None);
     }
 
-    /// Whether one more LSA of an earlier life can be taken over. Entries that only remember a
-    /// number make room for it. What is wanted never has to ask.
+    /// Whether there is room to adopt one more LSA of an earlier run. Entries that only remember a
+    /// sequence number are evicted for it. Wanted LSAs need no such check.
     fn has_room_for(&mut self, key: &LsaKey) -> bool {
         if !self.entries.contains_key(key) && self.entries.len() >= MAX_OLD_LSAS {
             self.entries.retain(|_, entry| entry.wanted.is_some() || entry.instance.is_some());
@@ -160,7 +160,7 @@ impl Database {
         repeats
     }
 
-    /// When something is due next. Changes wait for somebody who can pass them on.
+    /// The time of the next due action. Changes wait until a neighbour can flood them.
     pub(crate) fn deadline(&self, attached: bool) -> Option<Instant> {
         let next = |entry: &Entry| {
             let next = entry.next(self.change_interval).filter(|_| attached);
@@ -181,15 +181,15 @@ impl Database {
         }
     }
 
-    /// Only these neighbours can owe acknowledgements: others are gone, or begin anew.
+    /// Only these neighbours still owe acknowledgements. The others are gone or have restarted.
     pub(crate) fn keep_neighbours(&mut self, neighbours: &BTreeSet<Ipv4Addr>) {
         for instance in self.instances_mut() {
             instance.unacknowledged.retain(|neighbour| neighbours.contains(neighbour));
         }
     }
 
-    /// Flushed LSAs that all have acknowledged are gone (section 14), unless somebody is still
-    /// comparing databases with us.
+    /// Deletes flushed LSAs that all neighbours have acknowledged (section 14), unless a database
+    /// exchange is still running.
     pub(crate) fn sweep(&mut self, somebody_compares: bool) {
         if somebody_compares {
             return;
@@ -200,8 +200,9 @@ impl Database {
         }
     }
 
-    /// Nobody hears us any more. What the area keeps of us is what an earlier life left there: we
-    /// shall meet it again. The next neighbour is told at once: to it, nothing changes too often.
+    /// We have lost all neighbours. Our LSAs in the area now count as those of an earlier run, and
+    /// we will see them again. The next neighbour gets our LSAs at once, because they are new to
+    /// it.
     pub(crate) fn cut_off(&mut self) {
         for entry in self.entries.values_mut() {
             (entry.instance, entry.originated) = (None, None);
@@ -224,7 +225,7 @@ impl Database {
         Some(self.entries.get(key)?.instance.as_ref()?.aged(now))
     }
 
-    /// Whether a neighbour has an LSA of ours that we should know and do not.
+    /// Whether a neighbour has an LSA with our id that we need and do not have.
     pub(crate) fn lacks(&self, header: &LsaHeader) -> bool {
         let instance = self.entries.get(&header.key).and_then(|e| e.instance.as_ref());
         !header.is_leaving()
@@ -248,7 +249,7 @@ impl Database {
         self.entries.get(key)?.next(self.change_interval)?.0
     }
 
-    /// How often another router spoke in our name, at most, of one LSA.
+    /// The highest number of times that another router has replaced one of our LSAs.
     pub(crate) fn contested(&self) -> u32 {
         self.entries.values().map(|entry| entry.contested).max().unwrap_or(0)
     }
@@ -271,8 +272,8 @@ impl Database {
             }
             Some((Ordering::Greater, instance)) if !instance.foreign => {
                 entry.contested += 1;
-                // The first time it is an earlier life, and ours was never taken: the answer need
-                // not wait. After that it is a quarrel, and the intervals hold.
+                // The first time, it comes from an earlier run and ours was never accepted, so we
+                // can answer at once. After that it is a conflict, and the intervals apply.
                 if entry.contested == 1 {
                     (entry.originated, entry.flooded) = (None, None);
                 }
@@ -302,11 +303,11 @@ impl Database {
 }
 
 impl Entry {
-    /// What is to be done next, and not before when.
+    /// The next step, and the earliest time for it.
     fn next(&self, change_interval: Duration) -> Option<(Option<Instant>, Step)> {
         let arrival = self.flooded.map(|at| at + ARRIVAL_GAP);
         let change = self.originated.map(|at| at + change_interval).max(arrival);
-        // Behind the last number there is none: the LSA leaves, and begins again (section 12.1.6).
+        // After the last sequence number, the LSA is flushed and starts again (section 12.1.6).
         let renew = if self.sequence == Some(LAST) { Step::Flush } else { Step::Originate };
         match (&self.wanted, &self.instance) {
             (None, None) => None,
@@ -335,7 +336,8 @@ impl Entry {
             (Step::Originate, wanted) => {
                 let wanted = wanted.as_ref()?;
                 if self.instance.as_ref().is_some_and(|instance| instance.says(wanted)) {
-                    // It stood for as long as an LSA may: nobody else uses our name any more.
+                    // It was uncontested for a whole refresh period, so nobody else uses our id any
+                    // more.
                     self.contested = 0;
                 }
                 let Content { options, body } = wanted;
@@ -362,7 +364,7 @@ impl Entry {
 }
 
 impl Instance {
-    /// The LSA at its present age; one second more is the way to the neighbour.
+    /// The LSA with its current age, plus one second for the transmission.
     fn aged(&self, now: Instant) -> Lsa<'static> {
         let passed = now.saturating_duration_since(self.since).as_secs() + 1;
         let age = u64::from(self.lsa.header().age) + passed;
@@ -375,7 +377,7 @@ impl Instance {
         LsaHeader { age: if self.flushed { MAX_AGE } else { 0 }, ..header }
     }
 
-    /// How another instance stands to this one: `Greater` is newer.
+    /// Compares another instance with this one. `Greater` means newer.
     fn compare(&self, other: &LsaHeader) -> Ordering {
         other.cmp_instance(&self.header())
     }

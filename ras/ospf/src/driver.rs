@@ -28,7 +28,7 @@ pub struct SpeakerStatus {
     pub interface: InterfaceState,
     /// When it became that.
     pub since: Instant,
-    /// Why the link is down, while it is; it is opened again by itself.
+    /// Why the link is down, if it is. It is reopened automatically.
     pub trouble: Option<OspfError>,
     /// The neighbours by router id.
     pub neighbours: BTreeMap<Ipv4Addr, NeighbourStatus>,
@@ -40,7 +40,7 @@ pub struct SpeakerStatus {
     pub findings: Vec<Finding>,
 }
 
-/// A running speaker. Dropping the handle ends it in an orderly way.
+/// A running speaker. Dropping the handle shuts it down cleanly.
 #[derive(Debug)]
 pub struct SpeakerHandle {
     config: OspfConfig,
@@ -57,9 +57,9 @@ enum Command {
 }
 
 impl Speaker {
-    /// Starts a speaker on the current runtime, in the network namespace of the calling thread; the
-    /// runtime's threads have to be in the same one. Needs `CAP_NET_RAW`. An interface that is down
-    /// is waited for, one that does not exist is an error.
+    /// Starts a speaker on the current runtime, in the network namespace of the calling thread. The
+    /// runtime's threads must be in the same namespace. It needs `CAP_NET_RAW`. It waits for an
+    /// interface that is down, and fails if the interface does not exist.
     pub fn spawn(config: OspfConfig) -> Result<SpeakerHandle, OspfError> {
         let now = Instant::now();
         let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -112,14 +112,14 @@ impl SpeakerHandle {
         self.status.clone()
     }
 
-    /// Takes everything back, tells the neighbours, and ends the task. Takes 3.5 s at most.
+    /// Withdraws everything, tells the neighbours, and ends the task. Takes at most 3.5 s.
     pub async fn shutdown(mut self) {
         if self.command(Command::Shutdown).is_ok() {
             let _ = (&mut self.task).await;
         }
     }
 
-    /// Ends the task at once, as the death of the process would: nothing is taken back.
+    /// Ends the task at once, as if the process had died. Nothing is withdrawn.
     pub fn kill(&self) {
         self.task.abort();
     }

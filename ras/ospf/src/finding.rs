@@ -25,7 +25,7 @@ pub enum Finding {
         /// Its area.
         theirs: Ipv4Addr,
     },
-    /// It takes the area for another kind: normal, stub or NSSA.
+    /// It has configured another kind of area: normal, stub or NSSA.
     AreaKind {
         /// Who.
         from: Ipv4Addr,
@@ -55,8 +55,8 @@ pub enum Finding {
         /// Our address and mask.
         ours: Ipv4Net,
     },
-    /// It has another MTU. With the higher one on its side no databases are compared here, with the
-    /// higher one on ours none there, unless it is told to ignore that.
+    /// It has another MTU. The side with the smaller MTU refuses the database exchange, unless it
+    /// is a router that is configured to ignore the MTU.
     Mtu {
         /// Who.
         from: Ipv4Addr,
@@ -86,7 +86,7 @@ pub enum Finding {
     },
     /// More neighbours than [`crate::limits::MAX_NEIGHBOURS`]; others are ignored.
     TooManyNeighbours,
-    /// An announcement with an older term than before was asked for and not sent.
+    /// An announcement had an older term than an earlier one, so it was not sent.
     StaleTerm {
         /// The prefix.
         prefix: Ipv4Net,
@@ -100,8 +100,8 @@ pub enum Finding {
         /// The prefix.
         prefix: Ipv4Net,
     },
-    /// Two prefixes share their first address, which is what external LSAs are called by; this one
-    /// was not announced.
+    /// Two prefixes have the same first address, which is the id of an external LSA. This one was
+    /// not announced.
     SameAddress {
         /// The prefix.
         prefix: Ipv4Net,

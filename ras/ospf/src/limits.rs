@@ -8,24 +8,24 @@ pub const HELLO: Duration = Duration::from_secs(10);
 /// A neighbour silent for this long is gone, unless configured: four hellos (appendix C.3).
 pub const DEAD: Duration = Duration::from_secs(40);
 
-/// Hellos out of turn, for a neighbour just heard, are at least this far apart: who invents
-/// neighbours must not make us flood the link.
+/// The minimum gap between extra hellos for new neighbours. An attacker who invents neighbours must
+/// not make us flood the link.
 pub const HELLO_GAP: Duration = Duration::from_secs(1);
 
 /// Least time between two contents of one LSA (RFC 2328's `MinLSInterval`).
 pub const CHANGE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Least time between any two instances of one LSA: routers drop without a word what comes
-/// within `MinLSArrival`, one second, of the last one. The tenth is for their clocks.
+/// The minimum time between two instances of one LSA. Routers silently drop an instance that comes
+/// within `MinLSArrival` (one second) of the last. The extra tenth allows for their clocks.
 pub const ARRIVAL_GAP: Duration = Duration::from_millis(1_100);
 
-/// An LSA goes a second time after this long. Routers keep acknowledgements back to send many at
-/// once (FRR for 1 s, BIRD for up to 2.5 s), but answer a repeated LSA at once. So for one packet
-/// more we know early that they have it, and a lost packet does not hold up a move.
+/// An LSA is sent a second time after this long. Routers delay acknowledgements to batch them (FRR
+/// for 1 s, BIRD for up to 2.5 s), but answer a repeated LSA at once. So one extra packet gets us
+/// an early confirmation, and a lost packet does not delay a move.
 pub const SECOND_SEND: Duration = Duration::from_millis(100);
 
-/// Whatever else was not answered is sent again after this long. RFC 2328 suggests 5 s; but this
-/// heals what a router dropped for coming too early, and then a route waits for it.
+/// The retransmit interval for everything else. RFC 2328 suggests 5 s. Ours is shorter, because a
+/// route has to wait for it if a router has dropped an LSA that came too early.
 pub const RETRANSMIT: Duration = Duration::from_millis(1_500);
 
 /// Our LSAs get a fresh instance at this age (`LSRefreshTime`).
@@ -38,12 +38,12 @@ pub const MAX_AGE: u16 = 3_600;
 /// still fits one packet.
 pub const MAX_PREFIXES: usize = 100;
 
-/// LSAs in our database beyond which none of an earlier life is taken over: those that this one
-/// wants, and as many again.
+/// No LSA of an earlier run is adopted once the database has this many. That is room for the wanted
+/// ones, and as many again.
 pub const MAX_OLD_LSAS: usize = 256;
 
-/// Longest LSA of an earlier life that is taken back to be flushed, in octets. Ours are shorter
-/// than 1,300; a longer one is left to its age.
+/// The longest LSA of an earlier run that we adopt in order to flush it, in octets. Ours are
+/// shorter than 1,300. A longer one is left to age out.
 pub const MAX_OLD_LSA: usize = 4_096;
 
 /// Neighbours on the link. All of them are named in each hello, which has to fit one packet.

@@ -24,7 +24,7 @@ use crate::wire::ALL_SPF_ROUTERS;
 /// OSPF's number among the protocols over IP.
 const OSPF: i32 = 89;
 
-/// "Internetwork control": routers do not drop it for the sake of the rest (RFC 2328 appendix A.1).
+/// "Internetwork control": routers give it priority over other traffic (RFC 2328 appendix A.1).
 const CONTROL: u32 = 0xc0;
 
 pub(crate) struct Link {
@@ -38,7 +38,7 @@ pub(crate) struct Link {
 pub(crate) fn address(config: &OspfConfig) -> Result<Ipv4Net, OspfError> {
     let broken = |why: String| OspfError::Interface { name: config.interface.clone(), why };
     let all = getifaddrs().map_err(|errno| broken(errno.desc().into()))?;
-    // An address may carry a label, which is the interface's name with something behind a colon.
+    // An address may have a label: the interface's name, a colon, and a suffix.
     let here = |name: &str| name.split(':').next() == Some(&config.interface);
     let all: Vec<_> = all.filter(|address| here(&address.interface_name)).collect();
     if all.is_empty() {
@@ -77,7 +77,7 @@ impl Link {
         socket.set_ttl_v4(1)?;
         socket.set_tos_v4(CONTROL)?;
         let end = speaker::Link { address, mtu: mtu(interface)? };
-        // To the runtime a raw socket is one that gives and takes datagrams.
+        // The runtime treats a raw socket like any datagram socket.
         let socket = UdpSocket::from_std(OwnedFd::from(socket).into())?;
         Ok(Self { socket, index, end, inbox: vec![0; MAX_PACKET] })
     }
@@ -126,7 +126,7 @@ impl Link {
     }
 }
 
-/// The kernel tells on a socket that one neighbour cannot be reached: that is for the dead timer.
+/// The kernel reports an unreachable neighbour on the socket. We leave that to the dead timer.
 fn is_about_a_neighbour(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::HostUnreachable | io::ErrorKind::ConnectionRefused)
 }

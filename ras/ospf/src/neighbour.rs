@@ -18,7 +18,7 @@ use crate::limits::{MAX_OLD_LSAS, RETRANSMIT};
 use crate::wire::lsa::{LSA_HEADER, LsaHeader, LsaKey};
 use crate::wire::{Body, Description, Hello, INIT, MASTER, MORE, room};
 
-/// A neighbour's state, with RFC 2328's names. A neighbour that is down is not there.
+/// A neighbour's state, with the names of RFC 2328. A neighbour that is down is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NeighbourState {
     /// We hear it.
@@ -29,7 +29,7 @@ pub enum NeighbourState {
     ExStart,
     /// Telling each other what is in the databases.
     Exchange,
-    /// Getting what an earlier life of ours left in its database.
+    /// We are fetching the LSAs that an earlier run of ours left in its database.
     Loading,
     /// It passes on what we announce.
     Full,
@@ -56,7 +56,7 @@ pub(crate) struct Here {
     pub(crate) mtu: u16,
 }
 
-/// What the last description said of itself: a second one like it is a repetition.
+/// The header of the last database description, used to recognize duplicates.
 type Seen = (u8, u8, u32);
 
 #[derive(Debug)]
@@ -83,8 +83,8 @@ pub(crate) struct Neighbour {
 }
 
 impl Neighbour {
-    /// A neighbour just heard. `sequence` begins its descriptions and should not be that of an
-    /// earlier life.
+    /// A new neighbour. `sequence` is the first number of our database descriptions, and should
+    /// differ from that of an earlier run.
     pub(crate) fn new(now: Instant, id: Ipv4Addr, address: Ipv4Addr, sequence: u32) -> Self {
         Self {
             id,
@@ -156,7 +156,7 @@ impl Neighbour {
             headers,
         };
         self.sent = Some(description.clone());
-        // The one who follows only ever answers; the one who leads repeats itself.
+        // The slave only answers. The master retransmits.
         self.again = self.leads.then(|| now + RETRANSMIT);
         Body::Description(description)
     }
@@ -214,7 +214,7 @@ impl Neighbour {
             && theirs.sequence == expected
     }
 
-    /// Notes what it has of ours, and goes on with the exchange or ends it.
+    /// Notes which of our LSAs it has, and continues or ends the exchange.
     fn compare(
         &mut self,
         now: Instant,
@@ -258,7 +258,7 @@ impl Neighbour {
         (!keys.is_empty()).then_some(Body::Request(keys))
     }
 
-    /// It sent LSAs of ours; gives the next request when the last one is answered.
+    /// It has sent LSAs of ours. Returns the next request once the last one is answered.
     pub(crate) fn sent_ours(
         &mut self,
         now: Instant,

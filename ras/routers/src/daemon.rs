@@ -31,8 +31,8 @@ pub enum Speaks {
 }
 
 impl Speaks {
-    /// A term as the protocol's metric: the newer, the better. `base`: the term with the worst one.
-    /// What does not fit is an error and never a wrapped number.
+    /// Converts a term to the protocol's metric: the newer, the better. `base` is the term with the
+    /// worst metric. A term that does not fit is an error, and never wraps around.
     pub fn metric(self, base: u64, term: u64) -> Result<u32, RouterError> {
         let unfit = |what: String| RouterError::Invalid { what };
         match self {
@@ -134,8 +134,9 @@ impl Daemon {
         }
     }
 
-    /// Takes out of the kernel what the daemon would announce again when it starts, for those who
-    /// withdraw a route while it is down. Only BIRD learns from there; others forget by themselves.
+    /// Removes from the kernel what the daemon would announce again at its next start. Use it to
+    /// withdraw a route while the daemon is down. It matters only for BIRD; the others forget their
+    /// routes anyway.
     pub fn forget(&self, prefix: IpNet) -> Result<(), RouterError> {
         match self {
             Self::Bird(settings) => bird::forget(settings, prefix),
@@ -143,7 +144,7 @@ impl Daemon {
         }
     }
 
-    /// Names become words of commands, so they must be words.
+    /// Names are inserted into commands, so each must be a single word.
     pub(crate) fn check(&self) -> Result<(), RouterError> {
         if let Self::Bird(Bird { kernel_table: table @ (0 | 253..=255), .. }) = self {
             let what = format!("kernel table {table} is the system's own");

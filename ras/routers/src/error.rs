@@ -4,7 +4,7 @@ use ipnet::IpNet;
 
 /// Errors of this crate. Each says what happened, its effect, and the next step.
 ///
-/// All requests may be repeated: each says how things shall be, not what to change.
+/// All requests are idempotent, so they may be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouterError {
     /// Nobody listens at the socket or pipe.

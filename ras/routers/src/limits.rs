@@ -12,11 +12,11 @@ pub const READ_CHUNK: usize = 16 * 1_024;
 /// Pause before a daemon that went away is tried again, within the caller's time.
 pub const RETRY: Duration = Duration::from_millis(20);
 
-/// Pause between two looks at something that the daemon does by itself.
+/// The polling interval while we wait for the daemon.
 pub const LOOK: Duration = Duration::from_millis(1);
 
-/// How long BIRD may take to learn a route of the kernel. It is told at once (0.2 ms measured); one
-/// that takes this long does not listen to that table.
+/// How long BIRD may take to learn a kernel route. Normally it takes 0.2 ms. If it takes this long,
+/// BIRD is not watching that table.
 pub const LEARN: Duration = Duration::from_secs(1);
 
 /// Communities of a route; keeps attributes within one UPDATE, as in `tierce-bgp`.
@@ -32,6 +32,6 @@ pub const MAX_NAME: usize = 63;
 /// "unreachable" (RFC 2328 section 12.4.4), and zero is no metric to some daemons.
 pub const OSPF_METRICS: std::ops::RangeInclusive<u32> = 1..=0xff_fffe;
 
-/// Yes-or-no marks by which an answer of ExaBGP is known to be ours and not one that an earlier
-/// client did not fetch: 1 of 256 such leftovers looks like ours.
+/// The number of yes-or-no marks by which we recognize our own answers from ExaBGP. Answers that an
+/// earlier client left in the pipe look like ours in 1 of 256 cases.
 pub const MARKS: u8 = 8;

@@ -111,7 +111,7 @@ impl Link {
     }
 }
 
-/// Why a socket or pipe could not be opened, in our words.
+/// Converts a failure to open a socket or pipe into our error.
 pub(crate) fn not_open(daemon: &'static str, path: &Path, why: &std::io::Error) -> RouterError {
     let at = path.display().to_string();
     match why.kind() {

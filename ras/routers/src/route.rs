@@ -15,7 +15,7 @@ pub struct Route {
     pub prefix: IpNet,
     /// The ticket's term as a metric: BGP's MED, OSPF's E2 metric. The lower, the newer.
     pub metric: u32,
-    /// Next hop, where the router itself shall not be it.
+    /// The next hop, if it is not the router itself.
     pub next_hop: Option<IpAddr>,
     /// Communities of RFC 1997.
     pub communities: Vec<u32>,
@@ -43,7 +43,7 @@ impl Route {
     }
 }
 
-/// Daemons differ in what they make of host bits, so none gets to see them.
+/// Refuses host bits, because daemons treat them differently.
 pub(crate) fn check_prefix(prefix: IpNet) -> Result<(), RouterError> {
     if prefix.trunc() == prefix {
         return Ok(());
@@ -126,8 +126,8 @@ pub enum Check {
     Configuration,
     /// Neighbours are up.
     Peers,
-    /// Nobody keeps the route of a dead site. Neighbours do so only when our side has asked for it,
-    /// so our side is what is looked at.
+    /// No neighbour keeps the route of a dead site. Neighbours do that only if our side asks for
+    /// it, so we check our side.
     GracefulRestart,
     /// The way out lets the prefix pass.
     Policy,

@@ -11,7 +11,7 @@ use crate::{bird, exabgp, frr, gobgp};
 
 /// An open connection to one daemon, checked before it is needed.
 ///
-/// One that has ended (the daemon was restarted) is opened again within the time of the next call.
+/// If the daemon has restarted, the next call reconnects within its own deadline.
 #[derive(Debug)]
 pub struct Router {
     daemon: Daemon,
@@ -26,8 +26,8 @@ enum Session {
     ExaBgp(exabgp::Session),
 }
 
-/// Does something on the session, and once more on a new one while the connection is the trouble
-/// and there is time. All requests say how things shall be, so that twice does no harm.
+/// Runs a request on the session. After a connection error, it reconnects and retries until the
+/// deadline. All requests are idempotent, so a repetition does no harm.
 macro_rules! on_session {
     ($router:ident, $until:ident, $session:ident => $work:expr) => {
         loop {
@@ -53,7 +53,7 @@ macro_rules! on_session {
 }
 
 impl Router {
-    /// Opens a connection. Here a daemon that does not run is an error at once.
+    /// Opens a connection. It fails at once if the daemon is not running.
     pub async fn open(daemon: Daemon, until: Instant) -> Result<Self, RouterError> {
         daemon.check()?;
         let mut router = Self { daemon, session: None };
@@ -66,15 +66,15 @@ impl Router {
         &self.daemon
     }
 
-    /// Announces a route, or gives an announced one another metric in place: the prefix is never
-    /// away in between.
+    /// Announces a route, or changes the metric of an announced one in place. The prefix is never
+    /// withdrawn in between.
     pub async fn announce(&mut self, route: &Route, until: Instant) -> Result<(), RouterError> {
         route.check()?;
         on_session!(self, until, session => session.announce(route, until))
     }
 
-    /// Takes a route back. One that is not there is a success; a daemon that is not there is an
-    /// error, because its neighbours may keep the route over a graceful restart.
+    /// Withdraws a route. It is no error if the route does not exist. It is an error if the daemon
+    /// is down, because its neighbours may keep the route for a graceful restart.
     pub async fn withdraw(&mut self, prefix: IpNet, until: Instant) -> Result<(), RouterError> {
         check_prefix(prefix)?;
         self.daemon.forget(prefix)?;

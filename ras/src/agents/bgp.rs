@@ -212,8 +212,8 @@ impl Agent for BgpAgent {
         Ok(Health::Running)
     }
 
-    /// When this succeeds, no route of ours is left: the sessions ended with the process, and
-    /// routers that would have kept the route over that (graceful restart) never got a session.
+    /// After a successful stop, none of our routes is left. The sessions have ended with the
+    /// process, and we never open one to a router that would keep the route (graceful restart).
     async fn stop(&self, call: &Call) -> Result<()> {
         self.way.stop(call).await?;
         if call.promotable {
@@ -261,7 +261,7 @@ impl Agent for BgpAgent {
                 "the speaker does not run; no route is left",
             ));
         }
-        // Routers that cannot be told now do not have the old route either.
+        // A router that cannot be reached now has lost the old route anyway.
         keeper.ask(Ask::StandBy).await.map(drop)
     }
 
@@ -278,7 +278,7 @@ impl Agent for BgpAgent {
     }
 }
 
-/// The settings with the key that lies on this node, if one is set.
+/// The settings, with the key from this node's key file if one is configured.
 fn signed(configs: &[SpeakerConfig], call: &Call) -> Result<Vec<SpeakerConfig>> {
     let Some(file) = call.text("md5_keyfile") else { return Ok(configs.to_vec()) };
     let text = files::secret(Path::new(file))?;
@@ -349,7 +349,7 @@ struct Routers {
 }
 
 impl Routers {
-    /// What every router has been told when all is well.
+    /// What every router should have been sent.
     fn wanted(&self, present: Present) -> Option<Offer> {
         match present.role {
             Role::Idle => None,

@@ -130,7 +130,7 @@ impl Routes {
         Ok(Driven { routes: self.clone(), router })
     }
 
-    /// Looks whether the daemon can do it; says what its configuration lacks.
+    /// Checks that the daemon can announce the route, and says what its configuration lacks.
     pub(crate) async fn ready(&self, call: &Call) -> Result<()> {
         let mut router = self.open(call.deadline).await?;
         for prefix in &self.prefixes {
@@ -156,7 +156,8 @@ impl Routes {
     async fn withdraw(&self, call: &Call) -> Result<()> {
         let note = call.file("route");
         let taken_back = async {
-            // What the daemon would learn again when it starts, whether it runs or not.
+            // Remove what the daemon would learn again at its next start, even if it is not
+            // running.
             self.prefixes.iter().try_for_each(|prefix| self.daemon.forget(*prefix))?;
             let mut router = self.open(call.deadline).await?;
             for prefix in &self.prefixes {
@@ -198,8 +199,8 @@ impl Routes {
 }
 
 impl<T> Way<T> {
-    /// Brings a role about from nothing, and notes for the stop whether a daemon's neighbours may
-    /// keep the route when it ends.
+    /// Starts in the given role. Records for the stop whether the daemon's neighbours may keep the
+    /// route after the daemon ends.
     pub(crate) async fn begin(&self, call: &Call, ask: Ask, demand: Demand) -> Result<()> {
         let keeper = Keeper::own(call);
         let Self::Daemon(routes) = self else { return keeper.begin(ask, demand).await };
@@ -216,7 +217,7 @@ impl<T> Way<T> {
         }
     }
 
-    /// Ends the keeper, and what it may have left in a daemon.
+    /// Ends the keeper, and withdraws any route that it has left in a daemon.
     pub(crate) async fn stop(&self, call: &Call) -> Result<()> {
         Keeper::own(call).end().await?;
         match self {
@@ -277,7 +278,7 @@ impl Sessions for Driven {
     async fn end(mut self, _: &str) {
         let until = Instant::now() + DAEMON_ANSWER;
         for prefix in self.routes.prefixes {
-            // A stop looks again; after a lease the next monitor does.
+            // A stop checks this again. After a lease has ended, the next monitor does.
             let _ = self.router.withdraw(prefix, until).await;
         }
     }

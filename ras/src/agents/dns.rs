@@ -143,7 +143,7 @@ impl Agent for DnsAgent {
             }
         };
         self.write(call, term).await?;
-        // Other nodes of this site see the same record: what was started here is known here.
+        // All nodes of this site see the same record, so note locally that it was started here.
         files::write(&call.file("term"), &term.to_string())?;
         Ok(Health::Running)
     }
@@ -158,7 +158,7 @@ impl Agent for DnsAgent {
         let mut doubts = Vec::new();
         match look(self.0.server, &self.0, until).await {
             Ok(served) => self.held(served.fence.as_ref(), &served.addresses, term)?,
-            // The name is served by others as well, and nothing says that it changed.
+            // Other servers serve the name too, and there is no sign that it has changed.
             Err(error) => doubts.push(error.to_string()),
         }
         if call.level >= 10 {
@@ -193,7 +193,7 @@ fn started(call: &Call) -> Option<Term> {
 }
 
 impl DnsAgent {
-    /// The settings with the key that lies on this node, if one is set.
+    /// The settings, with the key from this node's key file if one is configured.
     fn signed(&self, call: &Call) -> Result<Settings> {
         let key = call.text("keyfile").map(|file| Key::from_file(Path::new(file))).transpose()?;
         Ok(Settings { tsig: key, ..self.0.clone() })
@@ -207,8 +207,9 @@ impl DnsAgent {
         Ok(())
     }
 
-    /// Without a ticket's term the last start wins: one more than what stands there, unless that
-    /// is this site's own. Two that start at once get the same, and the name server takes one.
+    /// Without a ticket's term, the last start wins. Its term is one more than the record's, unless
+    /// this site wrote the record. Two simultaneous starts get the same term, and the name server
+    /// accepts one.
     fn after(&self, fence: Option<&FenceRecord>) -> Result<Term> {
         let next = match fence {
             None => Some(1),
@@ -240,10 +241,10 @@ impl DnsAgent {
 impl From<DnsError> for Failure {
     fn from(error: DnsError) -> Self {
         let code = match error {
-            // The whole site is overruled, so trying again is useless until there is another grant.
-            // The code for bad parameters would forbid the resource on every node until somebody
-            // cleans up, also after that grant; this one costs each node one attempt that changes
-            // nothing (docs/decisions/0010-a-monitor-may-extend-a-lease.md).
+            // The whole site is overruled, so retries are useless until the next grant. The code
+            // for bad parameters would ban the resource from every node until somebody cleans up,
+            // even after that grant. This code costs each node one attempt that changes nothing
+            // (docs/decisions/0010-a-monitor-may-extend-a-lease.md).
             DnsError::Superseded { .. } | DnsError::TermTaken { .. } => Code::NotAllowed,
             DnsError::Invalid { .. } => Code::NotConfigured,
             DnsError::KeyFile { .. } => Code::NotInstalled,

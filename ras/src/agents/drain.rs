@@ -70,7 +70,7 @@ impl Agent for DrainAgent {
 
     async fn stop(&self, call: &Call) -> Result<()> {
         let keeper = self.keeper(call);
-        // Where nothing is drained, nothing is to be taken back.
+        // If nothing is drained, there is nothing to undo.
         if keeper.lives()? && keeper.ask(Ask::Look).await?.draining {
             keeper.ask(Ask::Drain(false)).await?;
         }

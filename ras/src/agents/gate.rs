@@ -91,7 +91,7 @@ impl Agent for GateAgent {
             self.addresses.iter().try_for_each(|address| forget_flows(*address).map(drop))
         });
         match shut.await {
-            // Where the kernel has no gate, none was ever opened.
+            // If the kernel does not support the gate, none was ever opened.
             Err(Failure { code: Code::NotInstalled, .. }) => Ok(()),
             other => other,
         }
@@ -154,8 +154,8 @@ impl GateAgent {
         }
     }
 
-    /// Works on the gate with all addresses guarded; one process at a time, because setting it up
-    /// and its self-test take several steps.
+    /// Works on the gate, with all addresses guarded. Only one process does so at a time, because
+    /// the setup and the self-test take several steps.
     async fn with_gate(
         &self,
         call: &Call,

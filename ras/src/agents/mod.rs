@@ -20,7 +20,7 @@ pub(crate) trait Agent: Sized {
     /// Its description.
     const ABOUT: &About;
 
-    /// Reads the parameters; looks at nothing on this node.
+    /// Parses the parameters, without checking anything on this node.
     fn read(call: &Call) -> Result<Self>;
 
     async fn start(&self, call: &Call) -> Result<Health>;
@@ -43,7 +43,7 @@ pub(crate) trait Agent: Sized {
         Err(unimplemented("demote"))
     }
 
-    /// What a process of its own does, which `start` has left behind.
+    /// The work of the background process that `start` leaves behind.
     async fn stay(&self, _: &Call, _: Action) -> Result<()> {
         Err(unimplemented("that"))
     }
@@ -61,8 +61,8 @@ pub(crate) async fn act<A: Agent>(call: &Call, action: Action) -> Result<Health>
     {
         Ok(agent) => agent,
         Err(why) if action == Action::Stop => {
-            // A start refuses these parameters too, so nothing runs under them; and a stop that
-            // fails has the node fenced, which a typing error is not worth.
+            // A start refuses these parameters too, so nothing can be running with them. A failed
+            // stop would get the node fenced, which is too much for a typing error.
             eprintln!("nothing can have been started with these parameters: {why}");
             return Ok(Health::Stopped);
         }
@@ -75,7 +75,7 @@ pub(crate) async fn act<A: Agent>(call: &Call, action: Action) -> Result<Health>
         Action::Promote => agent.promote(call).await?,
         Action::Demote => agent.demote(call).await?,
         Action::ReloadAgent => agent.reload(call).await?,
-        // Level 0 looks at the parameters alone: they may be checked on another machine.
+        // Level 0 checks only the parameters, because it may run on another machine.
         Action::ValidateAll if call.level == 0 => {}
         Action::ValidateAll => agent.ready(call).await?,
         Action::Notify => return Err(unimplemented("notify")),

@@ -109,7 +109,7 @@ frozen or dead, the parameter lease takes the route back so long after the last 
 
 const NUMBER: &str = "a whole number";
 
-/// What one term is worth as a stub link: more than the way between two sites costs.
+/// The metric step of one term on a stub link. It must exceed the path cost between two sites.
 const STUB_STEP: u16 = 1_000;
 
 /// Settings of one resource.
@@ -147,8 +147,8 @@ impl Agent for OspfAgent {
         Ok(Health::Running)
     }
 
-    /// When this succeeds, nobody announces here any more. Nothing keeps the route over that: only
-    /// who asks for a graceful restart gets one (RFC 3623), and this speaker never does.
+    /// After a successful stop, this node announces nothing. No router keeps the route, because
+    /// this speaker never asks for a graceful restart (RFC 3623).
     async fn stop(&self, call: &Call) -> Result<()> {
         self.way.stop(call).await
     }
@@ -214,7 +214,7 @@ fn link(call: &Call, prefixes: &[Ipv4Net]) -> Result<OspfConfig> {
     Ok(config)
 }
 
-/// The settings with the key that lies on this node, if one is set.
+/// The settings, with the key from this node's key file if one is configured.
 fn signed(config: &OspfConfig, call: &Call) -> Result<OspfConfig> {
     let Some(file) = call.text("keyfile") else { return Ok(config.clone()) };
     let text = files::secret(Path::new(file))?;
@@ -260,7 +260,7 @@ impl Sessions for Area {
             })
         };
         let told = present.role != Role::Idle && self.prefixes.iter().all(told);
-        // Two hosts on one link tell each other nothing: they hear it from the designated router.
+        // Two hosts on one link exchange nothing directly. They learn from the designated router.
         let partners = status.neighbours.iter().filter(|(_, n)| n.state != NeighbourState::TwoWay);
         let mut all: Vec<Neighbour> = partners
             .map(|(id, neighbour)| {

@@ -15,7 +15,7 @@ use crate::call::{Action, Call, Code, Failure, Health, Result};
 use crate::lease;
 use crate::process::{NET_RAW, capable, leave_behind, own_session};
 
-/// An address for as long as nobody removes it.
+/// The lifetime of an address that stays until it is removed.
 const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// What it says about itself.
@@ -96,7 +96,7 @@ impl Agent for VipAgent {
         let (nic, prefix) = self.target()?;
         let mut vip = self.set(&nic, prefix)?;
         if let Err(error) = self.announce(&mut vip, &nic) {
-            // The address works; neighbours that knew another holder find it out later.
+            // The address works. Neighbours that still know the old holder will find out later.
             eprintln!("{} is set, but its neighbours were not told: {error}", self.address);
             return Ok(Health::Running);
         }
@@ -153,7 +153,7 @@ impl Agent for VipAgent {
         self.set(&nic, prefix).map(drop)
     }
 
-    /// Tells the neighbours again, for as long as the address is here.
+    /// Repeats the announcements, as long as the address is still here.
     async fn stay(&self, _: &Call, _: Action) -> Result<()> {
         own_session();
         let begun = Instant::now();
@@ -171,7 +171,7 @@ impl Agent for VipAgent {
 }
 
 impl VipAgent {
-    /// Sets the address, or gives it its lifetime anew.
+    /// Adds the address, or renews its lifetime.
     fn set(&self, nic: &str, prefix: u8) -> Result<Vip> {
         let mut vip = Vip::open()?;
         let link = vip.link(nic)?;
@@ -185,8 +185,8 @@ impl VipAgent {
         vip.announce(link, self.address)
     }
 
-    /// Where the address stands now. On loopback only if that was asked for: nodes behind a load
-    /// balancer have it there for good.
+    /// The interfaces that have the address now. Loopback counts only if it was asked for, because
+    /// nodes behind a load balancer always have the address there.
     fn places(&self) -> Result<Vec<Place>> {
         let here = |place: &Place| match &self.nic {
             Some(nic) => place.nic == *nic,
@@ -255,13 +255,13 @@ fn ones(mask: IpAddr) -> u8 {
     bits(mask).count_ones() as u8
 }
 
-/// Family and leading bits of an address; a prefix of nothing is no common network.
+/// The family and leading bits of an address. A prefix of length 0 does not count as a network.
 fn network(address: IpAddr, prefix: u8) -> Option<(u8, u128)> {
     let width = width(address);
     (1..=width).contains(&prefix).then(|| (width, bits(address) >> (width - prefix)))
 }
 
-/// A mask as a number of bits or in the old way.
+/// Parses a mask, given as a number of bits or as a dotted quad.
 fn mask(text: &str) -> Option<u8> {
     if let Ok(prefix) = text.parse() {
         return Some(prefix);

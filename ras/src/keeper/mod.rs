@@ -39,9 +39,9 @@ pub(crate) enum Ask {
     Serve { term: u64, promoted: bool },
     /// Announce so that it loses against every holder.
     StandBy,
-    /// Say that the route is about to go, or that it stays after all.
+    /// Warn routers that the route is about to go, or cancel the warning.
     Drain(bool),
-    /// End by itself after so many milliseconds, unless this is said again; or not at all.
+    /// Exit after this many milliseconds, unless this is repeated. `None`: never.
     Lease(Option<u64>),
     /// Say how things are.
     Look,
@@ -78,7 +78,7 @@ pub(crate) struct Neighbour {
     pub(crate) name: String,
     /// The session works.
     pub(crate) up: bool,
-    /// It has been told of every prefix as the role demands.
+    /// The neighbour has been sent every prefix, as the role requires.
     pub(crate) told: bool,
     /// What is wrong, as far as known.
     pub(crate) why: String,
@@ -117,7 +117,7 @@ impl<'a> Keeper<'a> {
         files::is_locked(&self.lock)
     }
 
-    /// Starts it unless it lives, and returns when it answers.
+    /// Starts the keeper unless it is running, and waits until it answers.
     pub(crate) async fn start(&self) -> Result<()> {
         if self.lives()? {
             return Ok(());
@@ -126,7 +126,7 @@ impl<'a> Keeper<'a> {
         let mut word = String::new();
         if let Some(stdout) = child.stdout.take() {
             let mut lines = BufReader::new(stdout.take(MAX_WORDS));
-            // What came until then is looked at below, whether it is a whole line or not.
+            // Whatever has arrived by then is checked below, even if it is not a whole line.
             let _ = timeout_at(self.call.deadline, lines.read_line(&mut word)).await;
         }
         match word.trim() {
@@ -161,8 +161,8 @@ impl<'a> Keeper<'a> {
         Ok(serde_json::from_str(&line)?)
     }
 
-    /// Asks until the answer is as wanted, or too little time is left to end the keeper again;
-    /// gives the last one.
+    /// Polls until the answer is the wanted one, or until there is just enough time left to end the
+    /// keeper again. Returns the last answer.
     pub(crate) async fn wait(&self, wanted: impl Fn(&Told) -> bool) -> Result<Told> {
         let by = Instant::now() + (self.call.deadline - Instant::now()) * 3 / 4;
         loop {
@@ -174,7 +174,8 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    /// Ends it and proves it gone. First a word, so that routers hear a reason; then by force.
+    /// Ends the keeper and verifies it. It asks first, so that routers get a reason, and then
+    /// kills.
     pub(crate) async fn end(&self) -> Result<()> {
         if !self.lives()? {
             return Ok(());
@@ -184,7 +185,7 @@ impl<'a> Keeper<'a> {
         if matches!(asked, Ok(Ok(_))) && self.gone(half).await? {
             return Ok(());
         }
-        // The number belongs to it for as long as the lock is held.
+        // The pid is the keeper's for as long as the lock is held.
         let pid =
             std::fs::read_to_string(&self.lock).ok().and_then(|text| text.trim().parse().ok());
         if let Some(pid) = pid.filter(|pid| *pid > 1)

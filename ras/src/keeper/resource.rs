@@ -13,13 +13,13 @@ use crate::lease;
 pub(crate) struct Demand {
     /// Neighbours that must have the route.
     pub(crate) least: usize,
-    /// The keeper ends by itself so long after the last monitor.
+    /// The keeper exits this long after the last monitor.
     pub(crate) lease: Option<Duration>,
 }
 
 impl Keeper<'_> {
-    /// Starts the keeper and brings a role about. What could not be started does not stay either:
-    /// it would announce by surprise later.
+    /// Starts the keeper in a role. If that fails, it ends the keeper, which could otherwise
+    /// announce the route later by surprise.
     pub(crate) async fn begin(&self, ask: Ask, demand: Demand) -> Result<()> {
         self.start().await?;
         let done = self.bring_about(ask, demand).await;
@@ -31,7 +31,7 @@ impl Keeper<'_> {
 
     /// Asks for a role, and waits until enough neighbours know of it.
     pub(crate) async fn bring_about(&self, ask: Ask, demand: Demand) -> Result<()> {
-        // Sessions may take longer to come up than a lease; monitors come only after that.
+        // Sessions may take longer than a lease to come up, and monitors only start after that.
         let left = self.call.deadline - Instant::now();
         self.extend(demand.lease.map(|lease| lease + left)).await?;
         self.ask(ask).await?;
@@ -67,7 +67,7 @@ impl Keeper<'_> {
     }
 }
 
-/// What an answer means for the resource, when at least so many neighbours must have the route.
+/// Interprets an answer, given that at least `least` neighbours must have the route.
 fn judge(told: &Told, least: usize, level: u32) -> Result<Health> {
     let promoted = told.role == Role::Promoted;
     let good = |n: &&Neighbour| if level >= 10 { n.up && n.told } else { n.up };

@@ -16,14 +16,14 @@ use crate::files;
 use crate::limits::{MAX_LEASE, MAX_WORDS, ONE_QUESTION};
 use crate::process::own_session;
 
-/// Routing sessions of one kind, with the prefixes that go over them. Their own errors are texts:
-/// they go back over the socket.
+/// Routing sessions of one kind, and the prefixes that they announce. Errors are strings, because
+/// they are sent back over the socket.
 pub(crate) trait Sessions {
     /// Tells every neighbour what this site is now.
     async fn announce(&mut self, present: Present) -> Result<(), String>;
     /// Every neighbour, and whether it knows.
     async fn neighbours(&mut self, present: Present) -> Vec<Neighbour>;
-    /// Closes all with a word for the routers' operators.
+    /// Closes all sessions, with a message for the routers' operators.
     async fn end(self, word: &str);
 }
 
@@ -33,8 +33,8 @@ struct Keeping<S> {
     ends: Option<Instant>,
 }
 
-/// Keeps sessions until it is told to end. Says on its standard output that it is ready, or why
-/// it is not: `start` waits for that.
+/// Keeps the sessions until it is told to end. It prints on standard output that it is ready, or
+/// why it is not. `start` waits for that line.
 pub(crate) async fn keep<S: Sessions>(
     call: &Call,
     open: impl Future<Output = Result<S>>,
@@ -42,7 +42,7 @@ pub(crate) async fn keep<S: Sessions>(
     own_session();
     let ready = async { Ok::<_, Failure>((open_control_socket(call).await?, open.await?)) }.await;
     let word = ready.as_ref().map_or_else(ToString::to_string, |_| "ready".to_owned());
-    // Whoever started this process may have gone: then the word is for nobody.
+    // The process that started us may be gone, so ignore errors.
     let _ = writeln!(std::io::stdout(), "{}", word.replace('\n', " "));
     let ((_lock, listener), sessions) = ready?;
     let mut keeping = Keeping { sessions, present: Present::default(), ends: None };
@@ -54,11 +54,11 @@ pub(crate) async fn keep<S: Sessions>(
 
 type ControlSocket = (nix::fcntl::Flock<std::fs::File>, UnixListener);
 
-/// The lock that says that we live, and the socket.
+/// Takes the lock that shows that we are alive, and opens the socket.
 async fn open_control_socket(call: &Call) -> Result<ControlSocket> {
     umask(Mode::from_bits_truncate(0o077));
     let path = call.file("pid");
-    // Somebody who only looks whether it is held may hold it for a moment.
+    // Another process may hold it for a moment, just to check it.
     let lock = files::lock(&path, call.within(ONE_QUESTION)).await?;
     let lock =
         lock.ok_or_else(|| Failure::error("another keeper of this resource runs already"))?;
@@ -72,7 +72,7 @@ async fn open_control_socket(call: &Call) -> Result<ControlSocket> {
 }
 
 impl<S: Sessions> Keeping<S> {
-    /// Answers one question after the other; returns what to say at the end.
+    /// Answers requests one at a time. Returns the message with which to close the sessions.
     async fn answer_all(&mut self, listener: &UnixListener) -> Result<&'static str> {
         let mut term = signal(SignalKind::terminate())?;
         loop {

@@ -18,22 +18,22 @@ use slow::{Busy, Tail, is_owed};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
-/// What the controller is told. Times are since anything that stays the same.
+/// The controller's inputs. Times count from any fixed moment.
 #[derive(Debug)]
 pub enum Input {
-    /// Something has changed that no order of ours was to change.
+    /// Something has changed that none of our orders caused.
     Changed {
         /// What, in words.
         why: String,
     },
-    /// A ticket is lost: what it allowed ends at once.
+    /// A ticket is lost. The resources under it are stopped at once.
     TicketLost {
         /// Its name.
         ticket: String,
     },
     /// The answer to [`Effect::Plan`].
     Planned(Planned),
-    /// The answer to an order. What the operation did stands in the CIB already.
+    /// The answer to an order. The operation's result is already in the CIB.
     Ended {
         /// Which order.
         call: CallId,
@@ -54,13 +54,13 @@ pub enum Input {
 pub struct Planned {
     /// What is to be done.
     pub jobs: Vec<Job>,
-    /// Of the tickets that were asked for: what ends what they allowed.
+    /// The release of each ticket that was asked for.
     pub releases: Vec<(String, Release)>,
     /// How much may go on at a time.
     pub limits: Limits,
     /// When to plan again at the latest, from now on.
     pub look_again: Option<Duration>,
-    /// Nodes that are not switched off, whatever the jobs say: what waits for that goes on waiting.
+    /// Nodes that are not fenced, whatever the jobs say. Jobs that wait for that keep waiting.
     pub spared: BTreeSet<String>,
     /// Which resources can affect each other.
     pub families: Families,
@@ -98,8 +98,8 @@ pub enum Effect {
         /// Its interval, milliseconds.
         interval: u64,
     },
-    /// An operation under way stands against a release: its processes are to be ended.
-    /// It answers as failed.
+    /// A running operation blocks a release, so its processes must be killed. It then reports a
+    /// failure.
     Interrupt {
         /// The order that is interrupted.
         call: CallId,
@@ -136,7 +136,7 @@ pub enum Told {
         /// Its name.
         ticket: String,
     },
-    /// Something under a lost ticket does not end by what we can do.
+    /// Something under a lost ticket is still active, and we cannot stop it.
     Remains {
         /// Its name.
         ticket: String,
@@ -170,11 +170,11 @@ enum Run {
 /// An order that was not answered yet.
 #[derive(Debug)]
 struct Call {
-    /// The job of the running graph; none: of one that is over.
+    /// Its job in the running graph. `None` if its graph has ended.
     job: Option<usize>,
     /// The job of the running releases.
     step: Option<usize>,
-    /// Resources of other families that waited for it in its own plan. Later plans may not say so.
+    /// Resources of other families that waited for it in its own plan. Later plans may not know.
     followers: BTreeSet<String>,
     /// The ticket whose share of the limits it uses.
     ticket: Option<String>,
@@ -185,14 +185,14 @@ struct Call {
     what: String,
     fences: Option<(String, String)>,
     until: Duration,
-    /// When it begins to count as slow; none: it does.
+    /// When it begins to count as slow. `None` if it already does.
     slow_at: Option<Duration>,
     interrupted: bool,
 }
 
 impl Call {
-    /// Copies are told of something. No plan depends on how that ends, and it may take as long as a
-    /// new leader takes.
+    /// Whether it only notifies clone instances. No plan depends on its result, and it may take as
+    /// long as a promotion.
     fn only_tells(&self) -> bool {
         self.subject.as_ref().is_some_and(|(_, task)| task == "notify")
     }
@@ -239,8 +239,9 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// One that begins with a plan. `first`: number of its first order, greater than any before it.
-    /// `lost`: tickets of which nobody has told yet that nothing runs under them any more.
+    /// A controller that starts by asking for a plan. `first` is the number of its first order, and
+    /// must be greater than any earlier one. `lost` has the tickets that have not yet been reported
+    /// as released.
     pub fn new(first: u64, lost: BTreeSet<String>) -> Self {
         Self {
             run: Run::Idle,
@@ -381,7 +382,7 @@ impl Controller {
         if action == "on" {
             return self.effects.push_back(Effect::Write(Change::Unfenced { node }));
         }
-        // Whatever it was doing, it does not do it any more.
+        // The node's running operations have ended with it.
         self.calls.retain(|_, call| call.node.as_ref() != Some(&node));
         self.effects.push_back(Effect::Write(Change::Fenced { node }));
     }
@@ -446,9 +447,9 @@ impl Controller {
         }
     }
 
-    /// Begins what may begin. Of a plan that does not hold any more that is only what follows from
-    /// things that are done already: copies hear of a promotion, whatever has changed meanwhile.
-    /// Whether the graph is over.
+    /// Starts the jobs that are ready, and returns whether the graph has ended. An outdated plan
+    /// starts only jobs that follow from completed ones: clone instances are notified of a
+    /// promotion, whatever has changed since.
     fn regular(&mut self, now: Duration, mut graph: Graph) -> bool {
         let (holds, gone) = (self.stale.is_none(), self.gone.clone());
         let counts = |job: &Job| holds || is_owed(job, &gone);
@@ -468,7 +469,7 @@ impl Controller {
             self.effects.push_back(Effect::Tell(Told::Settled));
             return true;
         }
-        // Without anything under way nothing would ever go on: it waits for a change.
+        // With nothing running, the graph can make no progress. It waits for a change.
         if self.calls.is_empty() || !holds && !self.calls.values().any(Call::holds_plan) {
             self.keep_tail(graph);
             return true;
@@ -477,7 +478,7 @@ impl Controller {
         false
     }
 
-    /// A fencing that another plan has begun is this plan's, too. `slot` holds its job here.
+    /// This plan adopts a fencing that another plan has started. `slot` holds its job here.
     fn take_fencings_over(&mut self, graph: &mut Graph, slot: fn(&mut Call) -> &mut Option<usize>) {
         for call in self.calls.values_mut().filter(|call| call.fences.is_some()) {
             let same = |at: &usize| match (&graph.job(*at).work, &graph.job(*at).node) {
@@ -535,7 +536,7 @@ impl Controller {
         attempts < self.limits.fencings
     }
 
-    /// Gives the order for a job. Whether it is done with that.
+    /// Sends the order for a job. Returns whether that already completes the job.
     fn order(&mut self, now: Duration, at: Option<usize>, job: &Job) -> bool {
         let call = CallId(self.last_call + 1);
         let node = job.node.clone().unwrap_or_default();

@@ -29,7 +29,7 @@ pub(crate) struct Graph {
 }
 
 impl Graph {
-    /// Of all jobs, or only of some with nothing else to wait for.
+    /// A graph of all jobs, or of `only` these, which then wait for no others.
     pub(crate) fn new(jobs: Vec<Job>, only: Option<&BTreeSet<usize>>) -> Self {
         let wanted = |at: &usize| only.is_none_or(|only| only.contains(at));
         let mut graph = Self {
@@ -76,7 +76,7 @@ impl Graph {
         self.ready.iter().map(|(_, at)| *at)
     }
 
-    /// Whether an order of those that count is still to be given.
+    /// Whether any job for which `counts` is true still has to be ordered.
     pub(crate) fn has_waiting(&self, counts: impl Fn(&Job) -> bool) -> bool {
         let waits = |(job, state): (&Job, &State)| {
             *state == State::Waits && !matches!(job.work, Work::Nothing) && counts(job)
@@ -128,7 +128,7 @@ impl Graph {
         }
     }
 
-    /// Jobs that only hold an order are done as soon as they could begin; of those that count.
+    /// Completes the jobs that exist only for ordering, if they are ready and `counts` is true.
     pub(crate) fn settle(&mut self, counts: impl Fn(&Job) -> bool) {
         let nothing = |job: &Job| matches!(job.work, Work::Nothing) && counts(job);
         let idle = |graph: &Self| graph.ready().find(|at| nothing(&graph.jobs[*at]));

@@ -4,25 +4,25 @@ use std::time::Duration;
 
 use tierce_scheduler::Plan;
 
-/// Operations under way in the whole site, where `batch-limit` does not say.
+/// The most parallel operations in the whole site, unless `batch-limit` is set.
 pub const BATCH: usize = 32;
-/// Operations under way on one node, where `node-action-limit` does not say.
+/// The most parallel operations on one node, unless `node-action-limit` is set.
 pub const PER_NODE: usize = 8;
-/// Each ticket has these two limits to itself, up to so many times the limits in all.
+/// Each ticket gets these two limits for itself. The total is at most this many times the limits.
 pub const SHARES: usize = 4;
 /// Fencings of one node that may fail in a row before it waits for a change
 /// (`stonith-max-attempts`).
 pub const FENCINGS: u32 = 10;
-/// A node that has not answered so long after an operation's own timeout is not going to.
+/// We give up on a node that has not answered this long after an operation's timeout.
 pub const SLACK: Duration = Duration::from_secs(10);
 /// A new plan waits for an operation until it is this old. Quick operations cost no extra plan.
 pub const SLOW: Duration = Duration::from_millis(200);
-/// Longest time of a fencing, where `stonith-timeout` does not say.
+/// The timeout of a fencing, unless `stonith-timeout` is set.
 pub const FENCING: Duration = Duration::from_mins(1);
-/// Longest time in which a node leaves by itself (`shutdown-escalation`).
+/// How long a node may take to shut down by itself (`shutdown-escalation`).
 pub const LEAVING: Duration = Duration::from_mins(20);
 
-/// What may go on at a time, as the cluster's options say.
+/// The limits on parallel work, from the cluster's options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// In the whole site.
@@ -31,7 +31,7 @@ pub struct Limits {
     pub per_node: usize,
     /// [`SHARES`], or 1 if an operator has set one of the two limits.
     pub shares: usize,
-    /// Live migrations on one node; none: as many as the others allow.
+    /// The most live migrations on one node. `None`: only the other limits apply.
     pub migrations: Option<usize>,
     /// Longest time of a fencing.
     pub fencing: Duration,

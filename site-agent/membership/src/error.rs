@@ -79,7 +79,7 @@ pub enum MembershipError {
         /// The system's words.
         why: std::io::Error,
     },
-    /// Something of the system that has no name of its own here.
+    /// Any other system error.
     #[error("{what} ({why}); the node does not join")]
     System {
         /// What failed.

@@ -51,7 +51,7 @@ pub struct Message {
 pub struct Status {
     /// The ring.
     pub ring: tierce_ring::Status,
-    /// Whether this node may take itself for a member of a quorate ring, now.
+    /// Whether this node is in a quorate ring right now.
     pub quorate: bool,
     /// The ways to the other nodes.
     pub links: Vec<PeerStatus>,
@@ -89,8 +89,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Joins the site's ring, on a thread of its own. `card`: what the others are told of this
-    /// node's application with the very first ring; see [`tierce_ring::Input::Card`].
+    /// Joins the site's ring, on a new thread. `card` is the application's state that the others
+    /// get with the first ring; see [`tierce_ring::Input::Card`].
     pub fn start(settings: Settings, card: Bytes) -> Result<Self, MembershipError> {
         let (submissions, submitted) = mpsc::channel(ORDERS);
         let (orders, ordered) = mpsc::channel(ORDERS);
@@ -98,7 +98,7 @@ impl Membership {
         let told = Arc::clone(&quorate);
         let (ready, started) = std::sync::mpsc::channel();
         let run = move || {
-            // The runtime begins and ends here: the caller may be within another one.
+            // Create and drop the runtime on this thread, because the caller may be in another one.
             let opened = open(settings, card, submitted, ordered, told);
             let _ = match opened {
                 Ok((runtime, task)) => {
@@ -123,23 +123,23 @@ impl Membership {
         Ok(Events { batches, waiting: VecDeque::new() })
     }
 
-    /// Sends a message to the ring. It comes back as a delivery with the number that is given here.
-    /// Waits while too many wait for the ring.
+    /// Sends a message to the ring, and returns the number with which it will be delivered. Waits
+    /// while too many messages are queued.
     pub async fn submit(&self, message: Message) -> Result<u64, MembershipError> {
         let tag = self.tags.fetch_add(1, Ordering::Relaxed);
         let sent = self.submissions.send((tag, message)).await;
         sent.map(|()| tag).map_err(|_| MembershipError::Ended)
     }
 
-    /// Whether this node may act for its site now. It costs nothing to ask, and is no more true
-    /// when this process has stood still for as long as others need to go on without it. Ask right
-    /// before whatever must not be done twice; a view is news, this is the present.
+    /// Whether this node may act for its site now. The call is cheap. It returns false if this
+    /// process has paused for long enough that the others may have gone on without it. Call it
+    /// right before anything that must not happen twice: a view may be outdated, but this is not.
     pub fn quorate(&self) -> bool {
         now().as_nanos() < self.quorate.load(Ordering::Acquire)
     }
 
     /// Until when (on `CLOCK_BOOTTIME`) another process on this machine may act for the site, and
-    /// in which ring that is: the other nodes wait for it, whatever happens to this one. See
+    /// in which ring. The other nodes wait for that time, whatever happens to this node. See
     /// [`tierce_ring::Ring::lend`].
     pub async fn lend(&self) -> Result<Option<(RingId, Duration)>, MembershipError> {
         let (answer, lent) = oneshot::channel();
@@ -164,7 +164,7 @@ impl Membership {
         status.await.map_err(|_| MembershipError::Ended)
     }
 
-    /// Other nodes, addresses, keys or times. When they are refused, the old ones stay.
+    /// Changes nodes, addresses, keys or times. If the new settings are refused, the old ones stay.
     pub async fn change(&self, settings: Settings) -> Result<(), MembershipError> {
         let (answer, changed) = oneshot::channel();
         self.order(Order::Change(Box::new(settings), answer)).await?;
@@ -221,8 +221,8 @@ pub struct Events {
 }
 
 impl Events {
-    /// The next one. Nothing: the membership has ended, or this listener was too slow and has lost
-    /// its place; what it knows of the ring's state is then to be learnt anew.
+    /// The next event. `None` means that the membership has ended, or that this listener was too
+    /// slow and missed events. It must then learn the ring's state again.
     pub async fn next(&mut self) -> Option<Event> {
         while self.waiting.is_empty() {
             self.waiting = self.batches.recv().await?.into();

@@ -21,8 +21,8 @@ pub const LARGER_DATAGRAMS: [usize; 2] = [1_452, 8_952];
 /// Pings of one size that stay without an answer before that size is given up.
 pub const SIZE_TRIES: u8 = 3;
 
-/// After so many pings the size in use is asked for again; at once where something large was sent
-/// since, so that a black hole is found within a second.
+/// The size in use is probed again after this many pings. If something large was sent, it is probed
+/// at once, so that a black hole is found within a second.
 pub const SIZE_CHECK: u8 = 40;
 
 /// After this a size that did not arrive is tried again.
@@ -37,25 +37,25 @@ pub const MAX_SEGMENTS: usize = 64;
 /// One packet of the ring, whole.
 pub const MAX_MESSAGE: usize = tierce_ring::limits::MAX_PACKET_BYTES;
 
-/// Messages of one peer that wait for parts. Parts come one after another, so a second one begins
-/// only where the first has lost something.
+/// The most incomplete messages from one peer. Fragments come in sequence, so there is a second one
+/// only if the first has lost a fragment.
 pub const MAX_UNFINISHED: usize = 4;
 
-/// Datagrams of one peer that may be overtaken and still count; a multiple of 64.
+/// How far a peer's datagram may be reordered and still count. It is a multiple of 64.
 pub const REPLAY_WINDOW: usize = 8_192;
 
-/// Pings whose time of leaving is remembered, for the round trip; a proof of life may be as old.
+/// How many pings keep their send time, for the round trip. A proof of life may be this old.
 pub const PINGS_REMEMBERED: usize = 32;
 
-/// Answers at once between two regular pings of a path; a greeting needs two.
+/// The most immediate answers between two regular pings of a path. A handshake needs two.
 pub const QUICK_ANSWERS: u8 = 4;
 
-/// Pings from a second instance of a node, beside the living one, before it is called a double. A
-/// restart makes one or two.
+/// After this many pings from a second instance of a live node, we report a duplicate. A restart
+/// causes one or two.
 pub const STRANGERS: u8 = 5;
 
-/// Pings between two regular ones that are opened although their sender has not proved to be alive.
-/// Each costs a key; a flood of them must not cost the ring its CPU.
+/// The most pings from unproven senders that we decrypt between two regular pings. Each needs a key
+/// derivation, and a flood of them must not starve the ring.
 pub const UNPROVED: u16 = 256;
 
 /// Findings kept; the oldest goes.
@@ -73,17 +73,17 @@ pub const BUFFERS: usize = 8;
 /// The most that the kernel joins.
 pub const BUFFER: usize = 1 << 16;
 
-/// Room in the kernel for what comes while this process does not run: all that a window of the ring
-/// takes, many times over.
+/// The kernel's buffer for what arrives while this process is not running. It holds the ring's
+/// window many times over.
 pub const SOCKET_BUFFER: usize = 4 << 20;
 
 /// A network whose address is missing is tried again after this.
 pub const SOCKET_AGAIN: Duration = Duration::from_secs(1);
 
-/// System calls of reading in a row, before time and orders have their turn.
+/// The most reads in a row, before timers and requests get their turn.
 pub const READS: usize = 32;
 
-/// Submissions of this node that may wait for the ring; who submits, waits when there are more. The
+/// The most submissions of this node that may wait for the ring. Beyond this, the caller waits. The
 /// ring itself would refuse them at four times as many.
 pub const MAX_SUBMITTED: usize = tierce_ring::limits::MAX_QUEUE / 4;
 
@@ -93,8 +93,8 @@ pub const MAX_SUBMITTED_BYTES: usize = tierce_ring::limits::MAX_QUEUE_BYTES / 2;
 /// Submissions and orders on their way to the membership's thread.
 pub const ORDERS: usize = 256;
 
-/// Turns of the membership whose events a listener may leave unread. One that is slower has lost
-/// its place and must begin anew.
+/// How many batches of events a listener may leave unread. A slower listener is dropped, and has to
+/// subscribe again.
 pub const MAX_UNREAD: usize = 1 << 14;
 
 /// Listeners.
@@ -103,6 +103,6 @@ pub const MAX_LISTENERS: usize = 64;
 /// Leaving takes one round of the ring; nobody waits longer than this for it.
 pub const LEAVE: Duration = Duration::from_secs(1);
 
-/// How often programs are told until when the ring is quorate; that holds for at least 58 ms from
-/// the last visit of the token, with the shortest token timeout.
+/// How often the end of the quorum lease is published to programs. Even with the shortest token
+/// timeout, the lease lasts at least 58 ms from the token's last visit.
 pub const QUORUM_NEWS: Duration = Duration::from_millis(25);

@@ -42,7 +42,7 @@ struct Socket {
 /// What became of datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sent {
-    /// They are on their way, or lost: the ring makes that good.
+    /// They were sent or lost. The ring retransmits lost ones.
     Gone,
     /// Our interface does not take them.
     TooLarge,
@@ -160,7 +160,7 @@ impl Sockets {
                 Err(why) if why.raw_os_error() == Some(nix::libc::EMSGSIZE) => {
                     return Sent::TooLarge;
                 }
-                // An interface that cannot cut them: from now on they are handed over one by one.
+                // The interface cannot segment batches, so send datagrams one by one from now on.
                 Err(_) if several && socket.state.max_gso_segments() < most => {}
                 _ => rest = later,
             }
@@ -177,7 +177,7 @@ impl Socket {
             socket.set_only_v6(true)?;
         }
         socket.bind(&address.into())?;
-        // Above the system's bound only with privileges; without them what it gives has to do.
+        // Exceeding the system's limit needs privileges. Without them, we take what we can get.
         if setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER).is_err() {
             let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
         }

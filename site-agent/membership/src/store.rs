@@ -37,7 +37,7 @@ pub(crate) struct Store {
 pub(crate) type Kept = Result<u64, io::Error>;
 
 impl Store {
-    /// Opens the folder, which is made if it is not there; and the number in it, 0 at first.
+    /// Opens the folder, and creates it if necessary. Also returns its number, which starts at 0.
     pub(crate) fn open(folder: &Path) -> Result<(Self, u64), MembershipError> {
         let refused = |what| {
             let path = folder.to_owned();
@@ -62,7 +62,7 @@ impl Store {
         Ok((Self { folder: folder.to_owned(), lock }, number))
     }
 
-    /// Makes a number durable, however long that takes, and tells of it.
+    /// Makes a number durable, however long that takes, and then reports it.
     pub(crate) fn keep(self: &Arc<Self>, number: u64, told: mpsc::Sender<Kept>) -> io::Result<()> {
         let store = Arc::clone(self);
         let thread = std::thread::Builder::new().name("ring-number".to_owned());

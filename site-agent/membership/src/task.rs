@@ -53,7 +53,7 @@ pub(crate) struct Task {
     listeners: Vec<mpsc::Sender<Vec<Event>>>,
     events: Vec<Event>,
     view: Option<View>,
-    /// Until when the ring is quorate, for who asks without waiting; and when that was looked up.
+    /// The end of the quorum lease, for callers that cannot wait, and when it was last updated.
     quorate: Arc<AtomicU64>,
     told: Time,
     alarms: VecDeque<tierce_ring::Alarm>,
@@ -139,7 +139,7 @@ impl Task {
     async fn wait(&mut self) -> Woken {
         let room = self.waiting.len() < MAX_SUBMITTED && self.waiting_bytes < MAX_SUBMITTED_BYTES;
         let leaving = self.leaves_by.is_some();
-        // Datagrams first: a token must not wait for what this node wants besides.
+        // Datagrams come first, so that the token never waits for this node's other work.
         tokio::select! {
             biased;
             () = self.sockets.readable() => Woken::Datagrams,
@@ -280,7 +280,7 @@ impl Task {
             return;
         }
         let events = std::mem::take(&mut self.events);
-        // Who does not keep up has lost its place, and sees the end of its events.
+        // A listener that cannot keep up is dropped, and its stream of events ends.
         self.listeners.retain(|listener| {
             let sent = listener.try_send(events.clone());
             if let Err(mpsc::error::TrySendError::Full(_)) = sent {
@@ -306,7 +306,7 @@ impl Task {
     }
 
     fn is_back(&mut self, tag: u64) {
-        // Messages come back in their order, so it is the first but for refusals.
+        // Messages come back in order, so it is the first one unless it was refused.
         if let Some(place) = self.waiting.iter().position(|(waits, _)| *waits == tag)
             && let Some((_, bytes)) = self.waiting.remove(place)
         {

@@ -22,7 +22,7 @@ impl AsRawFd for Timer {
     }
 }
 
-/// What owns its descriptor, closes it when dropped and not before, and always names the same one.
+/// A type that owns its descriptor, never changes it, and closes it only when it is dropped.
 pub(crate) trait Owner: AsRawFd {}
 impl Owner for Timer {}
 impl Owner for UdpSocket {}

@@ -33,7 +33,7 @@ pub(crate) fn part(rows: &BTreeMap<NodeId, Row>, me: NodeId) -> NodeSet {
 
 struct Graph<'a> {
     nodes: Vec<&'a Row>,
-    /// For each node, with whom it has a path: both hear each other.
+    /// For each node, the nodes with which it has a path in both directions.
     paths: Vec<u32>,
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    /// A process of this node asks; false when there are too many.
+    /// Records a request of a local process. Returns false if there are too many.
     pub(crate) fn ask(&mut self, group: &GroupName, process: u32, joins: bool) -> bool {
         if joins {
             let seats: usize = self.local.values().map(BTreeSet::len).sum();

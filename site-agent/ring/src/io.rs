@@ -14,8 +14,8 @@ use crate::settings::{Settings, SettingsError};
 /// What happens to a node.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline of `poll_deadline` came, or might have. Read the sockets empty first: a token
-    /// that lies in a queue is not lost.
+    /// The deadline of `poll_deadline` has come, or may have. Drain the sockets first, so that a
+    /// token in a queue does not count as lost.
     Tick,
     /// A packet of a node, authenticated and whole. Loss, repetition and any order are fine.
     Received {
@@ -24,10 +24,10 @@ pub enum Input {
         /// What was in [`Effect::Send`].
         bytes: Bytes,
     },
-    /// The links' evidence: whether packets pass between this node and another in both directions.
-    /// Every change is reported; at the start nobody is reached. May be quick: a node that is
-    /// silent but holds up the token is not given up before the token timeout. When it goes on, its
-    /// links have a third of that time to say so.
+    /// Whether packets pass between this node and another in both directions. The links report
+    /// every change. At the start, no node is reachable. They may report quickly: a silent node
+    /// that holds up the token is not given up before the token timeout. When it resumes, its links
+    /// have a third of that time to report it.
     Reach {
         /// The other node.
         node: NodeId,
@@ -64,20 +64,20 @@ pub enum Input {
         /// Its number.
         seq: u64,
     },
-    /// The arbitrator has decided for this ring; it decides for no other before `until`. One node
-    /// is told, and the ring tells the others. Ignored when the ring is another by now.
+    /// The arbitrator has decided for this ring, and decides for no other before `until`. One node
+    /// gets this input, and the ring tells the others. It is ignored if the ring has changed.
     Verdict {
         /// The ring that was asked for.
         ring: RingId,
-        /// How long it holds, by this node's clock, counted from before it was asked.
+        /// When it expires, on this node's clock. It counts from before the arbitrator was asked.
         until: Time,
     },
-    /// What this node tells the others of its application's state (a version and digest of the
-    /// CIB): they have it with every [`View`]. At most 1,024 bytes.
+    /// The application's state that this node shares with the others: a version and digest of the
+    /// CIB. They get it with every [`View`]. At most 1,024 bytes.
     Card(Bytes),
-    /// The configuration was read again. Nodes are added and removed one at a time; with a tie
-    /// breaker or an arbitrator only while all are there, or those that are not are off: two sides
-    /// that count by different numbers need not share a node.
+    /// The configuration was reloaded. Add and remove nodes one at a time. With a tie breaker or an
+    /// arbitrator, do it only while every node is either present or off. Otherwise two sides that
+    /// count different totals need not share a node.
     Settings(Settings),
     /// An operator says that the nodes missing since the start are off (`wait_for_all`).
     StopWaitingForAll,
@@ -95,15 +95,15 @@ pub enum Effect {
         /// What.
         bytes: Bytes,
     },
-    /// Write this number, durably and not in the way of anything else, and report it
-    /// ([`Input::Persisted`]). The last one is given to [`crate::Ring::new`] after a restart.
+    /// Write this number durably, without blocking anything else, and report it
+    /// ([`Input::Persisted`]). After a restart, pass the last one to [`crate::Ring::new`].
     Persist {
         /// No ring beyond it is used before it is durable.
         seq: u64,
     },
     /// A message for this node.
     Deliver(Delivery),
-    /// Another ring, or the same one is quorate now or is no more.
+    /// There is a new ring, or the same ring has gained or lost quorum.
     View(View),
     /// The members of a group changed.
     GroupView(GroupView),
@@ -134,7 +134,7 @@ pub enum To {
 pub enum Guarantee {
     /// In the one order of the ring.
     Agreed,
-    /// The same, and not before every member of the ring has it: whoever survives will deliver it.
+    /// The same, but only once every member has it. So every survivor will deliver it.
     Safe,
 }
 
@@ -153,8 +153,8 @@ pub struct Delivery {
     pub payload: Bytes,
     /// What was asked for.
     pub guarantee: Guarantee,
-    /// The ring broke before it could be delivered: `Safe` then says that all have it who come
-    /// along into the next view ([`View::together`]), not all members of the old ring.
+    /// The ring broke before this could be delivered. `Safe` then means only that the nodes in
+    /// [`View::together`] have it, not all members of the old ring.
     pub transitional: bool,
     /// The tag, when this node submitted it.
     pub own: Option<u64>,
@@ -195,7 +195,7 @@ pub struct Member {
     pub votes: u32,
     /// The ring that it was in before.
     pub from: RingId,
-    /// What its application told of its state, last before the change ([`Input::Card`]).
+    /// Its application's last state before the change ([`Input::Card`]).
     pub card: Bytes,
 }
 
@@ -261,7 +261,7 @@ impl fmt::Display for Why {
 pub enum Absence {
     /// No member reaches it.
     Silent,
-    /// It is reached, but these members and it do not hear each other.
+    /// It is reachable, but it has no path to these members.
     NoPath(Vec<NodeId>),
     /// Its links answer, and its ring does not.
     Mute,
@@ -342,7 +342,7 @@ pub enum Refusal {
 /// What somebody should look at.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Alarm {
-    /// A packet could not be read. Its sender runs another version, or worse.
+    /// A packet could not be decoded. Its sender runs another version, or is faulty.
     Unreadable {
         /// The sender.
         from: NodeId,
@@ -393,7 +393,7 @@ pub struct Status {
     pub phase: Phase,
     /// The last view, with the quorum as it is now.
     pub view: Option<View>,
-    /// Until when quorum holds without news of the other members.
+    /// Until when the quorum lasts without news from the other members.
     pub quorate_until: Option<Time>,
     /// Which nodes each node hears, as far as is known here.
     pub hears: BTreeMap<NodeId, NodeSet>,

@@ -62,7 +62,7 @@ impl Outbox {
         Some(frame)
     }
 
-    /// The ring is gone: a message that was begun in it begins again in the next one.
+    /// The ring is gone. A partly sent message starts again in the next ring.
     pub(crate) fn rewind(&mut self) {
         if let Some(Waiting::Message { sent, .. }) = self.waiting.front_mut() {
             self.bytes += *sent;

@@ -28,17 +28,17 @@ use crate::ids::{NodeId, NodeSet, Time};
 use crate::settings::Timing;
 use crate::wire::Row;
 
-/// What this node believes, and to whom its vote is bound.
+/// This node's quorum lease, and the nodes to which its vote is bound.
 #[derive(Debug, Default)]
 pub(crate) struct QuorumLease {
     /// The last view said that its ring is quorate, and nothing has ended that yet.
     belief: Option<Time>,
-    /// To whom the vote is bound: by a ring of which number at most, and until when.
+    /// The nodes to which the vote is bound, each with the highest ring number and the end time.
     bound: BTreeMap<NodeId, (u64, Time)>,
 }
 
 impl QuorumLease {
-    /// A node that starts does not know what it did before.
+    /// A node that has just started does not know what it did before.
     pub(crate) fn new(nodes: &NodeSet, kept: u64, now: Time, timing: Timing) -> Self {
         let until = now + timing.bound();
         let bound = if kept == 0 { NodeSet::new() } else { nodes.clone() };
@@ -68,8 +68,8 @@ impl QuorumLease {
         }
     }
 
-    /// The ring is quorate, and all members were there at `proven`.
-    /// False when that is too long ago.
+    /// The ring is quorate, and all members were present at `proven`. Returns false if that is too
+    /// long ago.
     pub(crate) fn believe(&mut self, now: Time, proven: Time, timing: Timing) -> bool {
         let until = proven + timing.belief();
         self.belief = Some(self.belief.map_or(until, |b| b.max(until))).filter(|b| *b > now);

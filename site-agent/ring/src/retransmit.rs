@@ -11,7 +11,7 @@ use crate::wire::Frame;
 /// Frames by number.
 #[derive(Debug, Default)]
 pub(crate) struct RetransmitBuffer {
-    /// Frames up to here are gone from the buffer: everybody has them, and they were used here.
+    /// Frames up to here have left the buffer: all members have them, and they were used here.
     gone: u64,
     frames: VecDeque<Option<Frame>>,
     /// All frames up to this one are, or were, here.
@@ -42,8 +42,8 @@ impl RetransmitBuffer {
         self.frames.get(usize::try_from(at).ok()?)?.as_ref()
     }
 
-    /// Puts a frame in its place. A copy changes nothing; one beyond what may be under way is
-    /// left out, and asked for again when its turn comes.
+    /// Stores a frame. Duplicates are ignored. A frame beyond the window is dropped, and requested
+    /// again later.
     pub(crate) fn put(&mut self, frame: Frame) {
         let Some(at) = frame.seq.checked_sub(self.gone + 1).filter(|at| *at < 2 * MAX_IN_FLIGHT)
         else {
@@ -66,7 +66,7 @@ impl RetransmitBuffer {
         (self.has + 1..=to).filter(|s| self.get(*s).is_none())
     }
 
-    /// Every member has all up to this one: what was used as well is no longer kept.
+    /// Every member has all frames up to this one. Those that were also used here are dropped.
     pub(crate) fn stable_to(&mut self, seq: u64) {
         self.stable = self.stable.max(seq.min(self.has));
         let done = self.stable.min(self.used);
@@ -81,7 +81,7 @@ impl RetransmitBuffer {
 pub(crate) struct Joiner(BTreeMap<NodeId, Vec<u8>>);
 
 impl Joiner {
-    /// The next frame in order; the whole message when this was its last piece.
+    /// Takes the next frame in order. Returns the whole message if this was its last fragment.
     pub(crate) fn push(&mut self, frame: &Frame) -> Option<Bytes> {
         if frame.first && frame.last {
             self.0.remove(&frame.sender);
@@ -90,7 +90,7 @@ impl Joiner {
         if frame.first {
             self.0.insert(frame.sender, Vec::new());
         }
-        // A message whose beginning is lost has no end either.
+        // If the beginning of a message is lost, the rest is dropped too.
         let begun = self.0.get_mut(&frame.sender)?;
         begun.extend_from_slice(&frame.piece);
         if begun.len() > MAX_PAYLOAD_BYTES + 1_024 {

@@ -5,8 +5,8 @@ use core::time::Duration;
 use crate::ids::{NodeId, NodeSet};
 use crate::limits::{MAX_NODES, MAX_PACKET_BYTES, MAX_VOTES, MIN_DATAGRAM_BYTES};
 
-/// What a node is told. May change while the ring runs ([`crate::Input::Settings`]); all nodes
-/// should have the same, and a difference is reported, not acted on.
+/// A node's settings. They may change while the ring runs ([`crate::Input::Settings`]). All nodes
+/// should have the same. A difference is reported, but has no other effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// This node; never changes.
@@ -17,8 +17,8 @@ pub struct Settings {
     pub timing: Timing,
     /// When the ring is quorate.
     pub votes: VoteRules,
-    /// Bytes that the ring puts into one packet of messages, so that the links need not cut it.
-    /// Other packets are small, and up to 3 KiB with 32 nodes when a ring is being formed.
+    /// The size of a data packet in bytes, chosen so that the links need not fragment it. Other
+    /// packets are small, except while a ring is forming: up to 3 KiB with 32 nodes.
     pub datagram: usize,
     /// Bytes that all members together send while the token goes round once.
     pub window: usize,
@@ -80,7 +80,7 @@ impl Settings {
     }
 }
 
-/// Why settings are refused. In effect are then those from before.
+/// Why settings were refused. The previous settings stay in effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
     /// This node is not among the nodes.
@@ -121,15 +121,15 @@ pub enum SettingsError {
 /// Times of the ring. All follow from the token timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Without the token for so long, a node takes the ring for broken. Pauses of a node that are
-    /// shorter by a tenth change nothing. A death is a new,
-    /// quorate view after at most 1.5 times as long.
+    /// After this long without the token, a node treats the ring as broken. A node may pause for
+    /// nine tenths of it without any effect. After a node dies, a new quorate view takes at most
+    /// 1.5 times as long.
     pub token: Duration,
 }
 
 impl Default for Timing {
-    /// Long enough for a machine under load without real-time priority, and a death is known
-    /// to everybody within a second, with any number of nodes.
+    /// Long enough for a busy machine without real-time priority. Short enough that all nodes know
+    /// of a death within a second, with any number of nodes.
     fn default() -> Self {
         Self { token: Duration::from_millis(600) }
     }
@@ -141,13 +141,13 @@ impl Timing {
     /// Above, nobody waits for it.
     pub const LONGEST: Duration = Duration::from_mins(1);
 
-    /// How long the representative keeps the token of an idle ring. A node of such a ring wakes
-    /// once in this time, and that is most of what it costs.
+    /// How long the representative holds the token of an idle ring. An idle node wakes once in this
+    /// time, which is most of its cost.
     pub fn hold(self) -> Duration {
         self.token * 3 / 20
     }
-    /// After how long a node misses the token that it has passed on. The token may have rested
-    /// before somebody began to pause.
+    /// How long after passing the token on a node treats it as lost. This allows for the token
+    /// having been held before another node paused.
     pub fn missed(self) -> Duration {
         self.token + self.hold() / 2
     }
@@ -155,7 +155,7 @@ impl Timing {
     pub fn resend(self) -> Duration {
         self.token / 30
     }
-    /// How long a ring being formed waits for a node that links reach and that says nothing.
+    /// How long a forming ring waits for a node that is reachable but silent.
     pub fn consensus(self) -> Duration {
         self.token / 5
     }
@@ -167,13 +167,13 @@ impl Timing {
     pub fn settle(self) -> Duration {
         self.token / 10
     }
-    /// How long a node may take its ring for quorate after it has last passed the token on. Long
-    /// enough to find a loss, agree and form the next ring meanwhile.
+    /// The quorum lease: how long a node may treat its ring as quorate after it last passed the
+    /// token on. It is long enough to notice a loss, agree, and form the next ring.
     pub fn belief(self) -> Duration {
         self.token * 21 / 16
     }
-    /// How long a node's vote is bound to those it was in a ring with: a little longer, so
-    /// that clocks may differ by a percent.
+    /// How long a node's vote stays bound to the members of its last ring. It is a little longer
+    /// than the lease, so that clock rates may differ by a percent.
     pub fn bound(self) -> Duration {
         self.belief() + self.belief() / 64
     }
@@ -184,13 +184,13 @@ impl Timing {
 pub struct VoteRules {
     /// Votes of the whole site; `None`: as many as the nodes have.
     pub expected: Option<u32>,
-    /// Two nodes of which one suffices. Both go on after a split: only with fencing. Implies
+    /// One of two nodes is enough. Both continue after a split, so this needs fencing. Implies
     /// `wait_for_all`.
     pub two_node: bool,
     /// After a start, or after quorum was lost, not quorate before all votes have been seen.
     pub wait_for_all: bool,
-    /// After a quorate ring has stood for so long, its votes are what is expected. Only with
-    /// fencing: nodes that were away longer may find each other.
+    /// Once a quorate ring has lasted this long, its votes become the expected votes. This needs
+    /// fencing, because the absent nodes may form a ring of their own.
     pub last_man_standing: Option<Duration>,
     /// With exactly half of the votes, the side with this node is quorate.
     pub tie_breaker: Option<TieBreaker>,
@@ -199,7 +199,7 @@ pub struct VoteRules {
 }
 
 impl VoteRules {
-    /// Whether two rings are never quorate at one time: no rule lets a side go on that counts on
+    /// Whether two rings are never quorate at the same time. That is so unless a rule relies on
     /// fencing.
     pub fn is_exclusive(&self) -> bool {
         let listed = matches!(self.tie_breaker, Some(TieBreaker::List(_)));

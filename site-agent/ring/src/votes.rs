@@ -39,12 +39,12 @@ pub(crate) fn judge(scene: &Scene<'_>, members: &[Voter]) -> Quorum {
 
     let free: u32 = members.iter().filter(|m| m.free).map(|m| m.votes).sum();
     let arbitrator = if scene.verdict.is_some() { rules.arbitrator } else { 0 };
-    // The breaker's own vote has to count, too: while it is bound, it may break the tie elsewhere.
+    // The tie breaker's own vote must be free. While it is bound, it may break a tie elsewhere.
     let tie = |votes: u32, counts: fn(&Voter) -> bool| {
         let there = |node: &NodeId| members.iter().any(|m| m.node == *node && counts(m));
         breaker(scene).filter(|node| votes > 0 && votes * 2 == expected && there(node))
     };
-    // Nobody is waiting who has seen all; one such member speaks for the ring.
+    // A node that has seen all nodes does not wait, and one such member is enough.
     if rules.waits_for_all()
         && present + rules.arbitrator < expected
         && members.iter().all(|m| m.waiting)
@@ -67,8 +67,8 @@ pub(crate) fn judge(scene: &Scene<'_>, members: &[Voter]) -> Quorum {
     }
 }
 
-/// The node that breaks a tie. From a list it is the first that was there the last time: a side
-/// without it must expect that it goes on elsewhere.
+/// The node that breaks a tie. With a list, it is the first that was in the last quorate ring. A
+/// side without that node must assume that it continues elsewhere.
 fn breaker(scene: &Scene<'_>) -> Option<NodeId> {
     match scene.rules.tie_breaker.as_ref()? {
         TieBreaker::Lowest => scene.nodes.first().copied(),

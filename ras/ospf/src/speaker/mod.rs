@@ -105,7 +105,7 @@ pub enum Effect {
 pub enum Lost {
     /// Silent for the dead interval.
     Silent,
-    /// It does not hear us any more, or began anew.
+    /// It no longer hears us, or has restarted.
     Deaf,
     /// Our link is down.
     LinkDown,
@@ -126,8 +126,8 @@ impl fmt::Display for Lost {
 pub enum InterfaceState {
     /// It cannot be used.
     Down,
-    /// Up, with nobody yet who would pass on what we say. On a link with several routers that may
-    /// be because they have not chosen a designated one: they wait a dead interval for that.
+    /// The link is up, but no neighbour floods our LSAs yet. On a link with several routers, they
+    /// may still be waiting a dead interval before they elect a designated router.
     Waiting,
     /// What we say reaches the area.
     Attached,
@@ -189,9 +189,9 @@ pub struct Speaker {
 }
 
 impl Speaker {
-    /// A speaker without a link; see [`Input::LinkUp`]. `epoch` begins the numbers by which others
-    /// tell new packets and LSAs from old ones: it has to be higher than in any earlier life, as
-    /// the seconds since 1970 are. Nothing else is decided by it.
+    /// A speaker without a link; see [`Input::LinkUp`]. `epoch` seeds the sequence numbers of
+    /// packets and LSAs, and is used for nothing else. It must be greater than in any earlier run.
+    /// The seconds since 1970 will do.
     pub fn new(config: OspfConfig, now: Instant, epoch: u32) -> Result<Self, OspfError> {
         config.check()?;
         Ok(Self {
@@ -256,7 +256,7 @@ impl Speaker {
         own.into_iter().flatten().chain(neighbours).min()
     }
 
-    /// After [`Input::Shutdown`]: everything was taken back, or the time for that is over.
+    /// After [`Input::Shutdown`]: whether everything is withdrawn, or the time for that is up.
     pub fn has_ended(&self) -> bool {
         self.ended
     }
@@ -395,7 +395,7 @@ impl Speaker {
         self.send(now, ALL_SPF_ROUTERS, &Body::Hello(hello));
     }
 
-    /// Somebody should hear from us before the next hello is due.
+    /// Schedules a hello before the next regular one.
     fn hello_soon(&mut self, now: Instant) {
         let soon = self.hello_last.map_or(now, |last| now.max(last + HELLO_GAP));
         self.hello_at = Some(self.hello_at.map_or(soon, |at| at.min(soon)));
@@ -426,7 +426,7 @@ impl Speaker {
             self.send_lsas(now, link, self.flood_to(), &floods);
         }
         self.database.sweep(self.neighbours.values().any(Neighbour::is_comparing));
-        // Once may be an LSA of an earlier life from a part of the area that was cut off.
+        // A single case may be an LSA of an earlier run, from a part of the area that was cut off.
         let duplicate = Finding::DuplicateRouterId { from: None };
         if self.database.contested() > 1 {
             self.note(duplicate);
@@ -436,7 +436,7 @@ impl Speaker {
         self.leave(now, link);
     }
 
-    /// After a shutdown: ends as soon as nothing of ours is left, or cannot be taken back.
+    /// After a shutdown: ends as soon as all our LSAs are withdrawn, or cannot be.
     fn leave(&mut self, now: Instant, link: Link) {
         let over = |by: Instant| now >= by || self.database.is_clear() || !self.is_attached();
         if !self.ended && self.leaves_by.is_some_and(over) {
@@ -446,7 +446,8 @@ impl Speaker {
         }
     }
 
-    /// Who is designated, by what the neighbours say (RFC 2328 section 9.4, for one who cannot be).
+    /// Finds the designated router from the neighbours' hellos (RFC 2328 section 9.4). We never
+    /// are.
     fn elect(&mut self) {
         if self.config.network == NetworkKind::PointToPoint {
             return;
@@ -485,7 +486,7 @@ impl Speaker {
         }
     }
 
-    /// Somebody passes on what we say, and the area can find the way back to us.
+    /// Whether a neighbour floods our LSAs, and the area has a path back to us.
     fn is_attached(&self) -> bool {
         self.attached_to().next().is_some()
     }
@@ -535,7 +536,7 @@ impl Speaker {
         }
     }
 
-    /// Where a packet for all who pass on what we say goes.
+    /// The destination of packets for all neighbours that flood our LSAs.
     fn flood_to(&self) -> Ipv4Addr {
         match self.config.network {
             NetworkKind::PointToPoint => ALL_SPF_ROUTERS,
@@ -559,7 +560,7 @@ impl Speaker {
                 length += lsa.octets().len();
                 length <= room(link.mtu)
             });
-            // One that is too long alone goes alone, and the kernel cuts it to pieces.
+            // An LSA that is too long for one packet is sent alone, and the kernel fragments it.
             let (now_sent, later) = rest.split_at(fits.count().max(1));
             self.send(now, to, &Body::Update(now_sent.to_vec()));
             rest = later;

@@ -52,7 +52,7 @@ impl Speaker {
         }
     }
 
-    /// Checks that hold for every kind of packet, each with its own name for the operator.
+    /// The checks for every kind of packet. Each has its own finding for the operator.
     fn admit<'a>(
         &self,
         link: Link,
@@ -84,7 +84,7 @@ impl Speaker {
 
     fn hello_mismatch(&self, link: Link, from: Ipv4Addr, hello: &Hello) -> Option<Finding> {
         let (ours, theirs) = (self.config.hello_seconds(), hello.interval);
-        // Who says hello several times a second says 0, and asks nobody else how often.
+        // A router with sub-second hellos sends 0, and does not check the intervals of others.
         if ours != theirs && ours != 0 && theirs != 0 {
             return Some(Finding::HelloInterval { from, ours, theirs });
         }
@@ -109,7 +109,8 @@ impl Speaker {
         let sequence = self.epoch;
         let neighbour =
             self.neighbours.entry(id).or_insert_with(|| Neighbour::new(now, id, from, sequence));
-        // Another router with this one's id, or a new address: it has to be silent for a while.
+        // A duplicate id, or a new address. We accept it only after the old address has gone
+        // silent.
         if neighbour.address != from {
             return;
         }
@@ -174,7 +175,7 @@ impl Speaker {
         }
     }
 
-    /// Acknowledges everything: we keep nothing of others, and so have nothing to compare it with.
+    /// Acknowledges every LSA. We store none of the others' LSAs, so there is nothing to compare.
     fn updated(&mut self, now: Instant, link: Link, id: Ipv4Addr, lsas: &[Lsa<'_>]) {
         let here = self.here(link);
         let Some(address) = self.neighbours.get(&id).filter(|n| n.is_adjacent()).map(|n| n.address)

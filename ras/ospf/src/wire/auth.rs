@@ -43,8 +43,8 @@ impl fmt::Debug for Key {
 }
 
 impl Algorithm {
-    /// Octets of its digest, and of its longest secret: implementations disagree about what to do
-    /// with a longer one.
+    /// The length of its digest in octets, which is also the longest allowed secret.
+    /// Implementations disagree about how to handle a longer one.
     pub fn octets(self) -> usize {
         match self {
             Self::Md5 => 16,
@@ -75,8 +75,8 @@ impl Key {
         }
     }
 
-    /// Whether a digest of the right length is the packet's. Takes the same time wherever they
-    /// differ, so that nobody can guess it octet by octet.
+    /// Whether a digest of the right length matches the packet. It takes constant time, so that
+    /// nobody can guess the digest octet by octet.
     fn is_right(&self, packet: &[u8], digest: &[u8]) -> bool {
         let padded = |octets: &[u8]| {
             let mut all = [0; MAX_DIGEST];
@@ -102,8 +102,8 @@ pub(crate) fn seal(mut packet: Vec<u8>, key: Option<&Key>, number: u32) -> Vec<u
     packet
 }
 
-/// Holds a packet to the keys of the link. Gives the number that guards against repeated packets,
-/// where there is one.
+/// Verifies a packet with the link's keys. Returns the sequence number that protects against
+/// replays, if there is one.
 pub fn verify(header: &Header, octets: &[u8], keys: &[Key]) -> Result<Option<u32>, Refused> {
     let (Some(packet), Some(&[kind_high, kind, _, _, id, length, a, b, c, d])) = (
         octets.get(..header.length.max(HEADER)),

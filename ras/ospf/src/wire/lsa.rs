@@ -23,7 +23,7 @@ pub const EXTERNAL: u8 = 5;
 /// The first sequence number of an LSA.
 pub const FIRST: i32 = i32::MIN + 1;
 
-/// The last one. Behind it an LSA has to leave the area before it can begin again.
+/// The last sequence number. After it, an LSA must be flushed before it can start again.
 pub const LAST: i32 = i32::MAX;
 
 /// Router-LSA: "I originate external routes".
@@ -113,7 +113,7 @@ impl LsaHeader {
         let key = LsaKey { kind, id: reader.address()?, advertiser: reader.address()? };
         let sequence = reader.u32()?.cast_signed();
         let (checksum, length) = (reader.u16()?, reader.u16()?);
-        // The top bit of the age means "does not age" (RFC 4136), which is nothing to us.
+        // The top bit of the age means "do not age" (RFC 4136). We ignore it.
         Ok(Self { age: (age & 0x7fff).min(MAX_AGE), options, key, sequence, checksum, length })
     }
 
@@ -132,8 +132,8 @@ impl LsaHeader {
         self.age == MAX_AGE
     }
 
-    /// Which of two instances of one LSA is newer (RFC 2328 section 13.1). Ages decide here only
-    /// between leaving and staying: of instances that are ours there are no others to tell apart.
+    /// Which of two instances of one LSA is newer (RFC 2328 section 13.1). The age matters only if
+    /// one of them is being flushed. Our own instances never differ in age alone otherwise.
     pub fn cmp_instance(&self, other: &Self) -> Ordering {
         let rank = |of: &Self| (of.sequence, of.checksum, of.is_leaving());
         rank(self).cmp(&rank(other))
@@ -195,8 +195,8 @@ impl<'a> Lsa<'a> {
     }
 }
 
-/// The body of a router-LSA. Links cost the most that there is: who does not know the H-bit still
-/// finds no way through us. What others pay on their way *to* us is theirs to say.
+/// The body of a router-LSA. Links have the maximum cost, so that even a router that ignores the
+/// H-bit finds no path through us. The cost of the path *to* us is set by the other routers.
 pub fn router_body(flags: u8, links: &[RouterLink]) -> Vec<u8> {
     let mut body = vec![flags, 0];
     body.extend_from_slice(&(links.len() as u16).to_be_bytes());
@@ -214,7 +214,7 @@ pub fn router_body(flags: u8, links: &[RouterLink]) -> Vec<u8> {
     body
 }
 
-/// The body of an AS-external-LSA with a metric of type 2: it outweighs every way inside the area.
+/// The body of an AS-external-LSA with a metric of type 2, which outweighs any path cost.
 pub fn external_body(prefix: Ipv4Net, metric: Metric, tag: u32) -> Vec<u8> {
     let mut body = prefix.netmask().octets().to_vec();
     body.extend_from_slice(&(0x8000_0000 | metric.0).to_be_bytes());

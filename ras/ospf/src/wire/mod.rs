@@ -63,7 +63,7 @@ pub struct Header {
 pub struct Hello {
     /// Mask of the link; means nothing on point-to-point links.
     pub mask: Ipv4Addr,
-    /// Seconds between hellos; 0 from those who say it several times a second.
+    /// The seconds between hellos. It is 0 for routers that send several a second.
     pub interval: u16,
     /// [`OPTION_E`] and others.
     pub options: u8,
@@ -187,8 +187,8 @@ impl<'a> Body<'a> {
         }
     }
 
-    /// The whole packet, sealed with the first key, if there is one. `now` numbers it for receivers
-    /// that look out for repeated packets, and must never go back.
+    /// Encodes the whole packet, signed with the first key if there is one. `now` is the sequence
+    /// number for replay protection, and must never decrease.
     pub fn encode(&self, router_id: Ipv4Addr, area: Ipv4Addr, keys: &[Key], now: u32) -> Vec<u8> {
         let mut out = vec![2, self.kind(), 0, 0];
         out.extend_from_slice(&router_id.octets());

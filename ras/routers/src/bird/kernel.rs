@@ -24,12 +24,12 @@ const METRICS: u16 = 8;
 const TABLE: u16 = 15;
 const WINDOW: u16 = 3;
 
-/// Puts the route in, or gives it another metric in one step.
+/// Adds the route, or changes its metric atomically.
 pub(super) fn put(table: u32, prefix: IpNet, metric: u32) -> Result<(), Errno> {
     change(NEW_ROUTE, CREATE | REPLACE, table, prefix, Some(metric))
 }
 
-/// Takes the route out. One that is not there is a success.
+/// Removes the route. It is no error if the route does not exist.
 pub(super) fn take(table: u32, prefix: IpNet) -> Result<(), Errno> {
     match change(DELETE_ROUTE, 0, table, prefix, None) {
         // Nor is there a table before its first route.

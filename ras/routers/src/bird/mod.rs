@@ -26,8 +26,8 @@ use reply::{Protocol, Reply};
 pub(crate) const NAME: &str = "BIRD";
 static SPEECH: Speech = Speech { daemon: NAME, end: b'\n', whole: reply::whole };
 
-/// BIRD prefers its own static routes (200) and addresses of interfaces (240); the ticket's route
-/// must win, or the filter would see another one without a term.
+/// Higher than BIRD's preference for static routes (200) and interface addresses (240). The
+/// ticket's route must win, or the filter would see another route without a term.
 const PREFERENCE: u16 = 1_000;
 
 #[derive(Debug)]
@@ -224,7 +224,7 @@ impl Session {
         let name = &protocol.name;
         let mut peer = Peer { name: name.clone(), up: protocol.is_established(), metric: None };
         if peer.up {
-            // What was let out, then how it looked behind the filter.
+            // First the routes that were exported, then their attributes after the filter.
             let out = self.show(&format!("show route {prefix} exported {name}"), until).await?;
             if !out.is_nothing() {
                 let look = format!("show route {prefix} export {name} all");
@@ -298,8 +298,8 @@ fn configuration(all: &[Protocol], prefix: IpNet) -> Finding {
     Finding::good(Check::Configuration, format!("routes are learnt into {table}"))
 }
 
-/// Other protocols that write everything into the kernel would write the ticket's blackhole into
-/// the table by which packets go, and leave it there when the service has moved on.
+/// Finds other protocols that export everything to the kernel. They would write the ticket's
+/// blackhole route into the forwarding table, and leave it there after the service has moved.
 fn leaks(all: &[Protocol], prefix: IpNet) -> Option<Finding> {
     let ours = format!("{}_kernel", table(prefix));
     let writes_all = |p: &&Protocol| p.output_filter(family(prefix)) == Some("ACCEPT");
@@ -329,7 +329,7 @@ fn graceful_restart(protocol: &Protocol) -> Finding {
     }
 }
 
-/// `held`: the route is there, and some neighbour that is up has not been told of it.
+/// `held`: the route exists, but some neighbour that is up has not been sent it.
 fn policy(protocol: &Protocol, prefix: IpNet, held: bool) -> Finding {
     let name = &protocol.name;
     match protocol.output_filter(family(prefix)) {

@@ -40,7 +40,7 @@ fn code(line: &[u8]) -> Option<u16> {
 }
 
 impl Reply {
-    /// Reads a whole answer. Total: what has no code belongs to the line before.
+    /// Parses a whole reply. It never fails: a line without a code continues the previous one.
     pub fn read(answer: &[u8]) -> Self {
         let text = String::from_utf8_lossy(answer);
         let mut reply = Self::default();
@@ -149,8 +149,8 @@ impl Protocol {
         self.up && self.detail("BGP state") == Some("Established")
     }
 
-    /// BGP: families for which our OPEN asked the neighbour to keep routes after our death. BIRD
-    /// offers the capability without families by default, which asks for nothing.
+    /// BGP: the families for which our OPEN asked the neighbour to keep our routes if we die. By
+    /// default, BIRD offers the capability without families, which asks for nothing.
     pub fn restartable(&self) -> Option<&str> {
         let ours = self.details.iter().skip_while(|line| *line != "Local capabilities");
         let ours = ours.take_while(|line| *line != "Neighbor capabilities");

@@ -75,8 +75,8 @@ impl Session {
         self.ask(&command, until).await.map(drop)
     }
 
-    /// ExaBGP takes its own end of the session for the next hop. When that is of the other family
-    /// it says "done", lists the route as announced, and sends nothing.
+    /// ExaBGP uses its own end of the session as the next hop. If that is of the other address
+    /// family, it says "done" and lists the route as announced, but sends nothing.
     async fn can_be_next_hop(&mut self, prefix: IpNet, until: Instant) -> Result<(), RouterError> {
         if prefix.addr().is_ipv4() {
             return Ok(());

@@ -43,8 +43,8 @@ impl Pipes {
         // Fails when nobody reads: ExaBGP is not there.
         let commands =
             OpenOptions::new().open_sender(&input).map_err(|why| not_open(NAME, &input, &why))?;
-        // ExaBGP opens this one anew for each line. Our own hand on the writing end keeps the pipe
-        // from seeming at its end in between.
+        // ExaBGP reopens this pipe for each line. We also open it for writing, so that we do not
+        // see end-of-file in between.
         let answers = OpenOptions::new()
             .read_write(true)
             .open_receiver(&output)
@@ -67,7 +67,7 @@ impl Pipes {
             sleep(LOOK).await;
         }
         let result = self.locked(command, until).await;
-        // Also let go when the file is closed, so an error here changes nothing.
+        // Closing the file also releases the lock, so an error here does not matter.
         let _ = self.lock.unlock();
         result
     }
@@ -114,7 +114,7 @@ impl Pipes {
         }
     }
 
-    /// Reads until the answers are those to a row of commands that only we know.
+    /// Reads until it sees the answers to a sequence of commands that only we know.
     async fn settle(&mut self, until: Instant) -> Result<(), RouterError> {
         self.rest.clear();
         let random = RandomState::new().build_hasher().finish();

@@ -30,7 +30,7 @@ pub struct Neighbour {
     pub name: String,
     /// The session is established.
     pub up: bool,
-    /// Our side asks it to keep our routes after a death.
+    /// Our side asks the neighbour to keep our routes if we die.
     pub restarts: bool,
     /// Families that our side speaks with it: `ipv4`, `ipv6`.
     pub families: Vec<String>,

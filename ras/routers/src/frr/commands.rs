@@ -7,8 +7,8 @@ use ipnet::IpNet;
 
 use crate::route::{Route, communities};
 
-/// Sequence numbers that are ours to take in a route map that others use as well. Behind them is
-/// room for a last entry of the operator.
+/// The sequence numbers that we use in a shared route map. They leave room for a final entry of the
+/// operator.
 const SEQUENCES: std::ops::Range<u32> = 1_000..60_000;
 
 /// Name of the route map and prefix list of one prefix.
@@ -104,7 +104,8 @@ impl Redistribution {
         self.entries.iter().find(ours).map(|(sequence, _)| *sequence)
     }
 
-    /// A free one. Two agents that choose at once start at different places.
+    /// A free sequence number. Two agents that choose at once start their search at different
+    /// places.
     fn free(&self, prefix: IpNet) -> Option<u32> {
         let spread = |hash: u32, octet: u8| (hash ^ u32::from(octet)).wrapping_mul(16_777_619);
         let hash = name(prefix).bytes().fold(2_166_136_261, spread);

@@ -84,8 +84,8 @@ impl Session {
         }
     }
 
-    /// Types lines into the running configuration, all in one piece: the daemon carries them out
-    /// without anything else in between, so that nobody sees a half-written route map at work.
+    /// Adds lines to the running configuration, in one write. The daemon runs them without anything
+    /// in between, so a half-written route map never takes effect.
     async fn configure(&mut self, lines: &[String], until: Instant) -> Result<(), RouterError> {
         let mut all = vec!["configure terminal"];
         all.extend(lines.iter().map(String::as_str));
@@ -95,7 +95,7 @@ impl Session {
         for (line, answer) in all.iter().zip(answers) {
             let is_done = line.starts_with("no ") && answer.result == NOTHING_TO_CHANGE;
             if answer.result != 0 && !is_done {
-                // What follows a refused line was refused as well, having lost its section.
+                // The lines after a refused one were refused too, because they lost their section.
                 return Err(refused(line, Some(answer)));
             }
         }

@@ -12,7 +12,7 @@ pub struct Neighbour {
     pub name: String,
     /// The session is established.
     pub up: bool,
-    /// Our side asks it to keep our routes after a death.
+    /// Our side asks the neighbour to keep our routes if we die.
     pub restarts: bool,
     /// The family of the prefix is spoken with it.
     pub speaks_family: bool,
@@ -39,7 +39,7 @@ pub fn neighbours(json: &str, family: &str) -> Vec<Neighbour> {
     value.as_object().into_iter().flatten().filter_map(of).collect()
 }
 
-/// `show bgp … neighbors … advertised-routes json`: the metric behind all policy.
+/// `show bgp … neighbors … advertised-routes json`: the metric after all policies.
 pub fn advertised(json: &str, prefix: IpNet) -> Option<u32> {
     let value: Value = serde_json::from_str(json).ok()?;
     let route = value.get("advertisedRoutes")?.get(prefix.to_string())?;
@@ -63,8 +63,8 @@ pub fn adjacencies(json: &str) -> Vec<Peer> {
     peers
 }
 
-/// `show ip ospf database external … json`: the metric of the prefix's own LSA. The shape around
-/// the LSAs differs between versions, so they are looked for wherever they are.
+/// `show ip ospf database external … json`: the metric of the prefix's own LSA. The JSON around the
+/// LSAs differs between versions, so we search for them at any depth.
 pub fn external(json: &str, prefix: IpNet) -> Option<u32> {
     let value: Value = serde_json::from_str(json).ok()?;
     let (network, length) = (prefix.network().to_string(), u64::from(prefix.prefix_len()));

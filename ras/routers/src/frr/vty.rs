@@ -4,7 +4,7 @@
 /// One answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// 0 is success; 13 is what a change has nothing to do with (removing what is not there).
+    /// 0 means success. 13 means that there was nothing to change, such as nothing to remove.
     pub result: u8,
     /// What a person would read.
     pub text: String,

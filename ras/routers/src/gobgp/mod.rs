@@ -192,7 +192,7 @@ impl Session {
         prefix: IpNet,
         until: Instant,
     ) -> Result<Vec<Finding>, RouterError> {
-        // It answered as version 3 does when the session was opened; it has no call for the number.
+        // It answered like version 3 when the session was opened. It has no call for its version.
         let mut findings = vec![Finding::good(Check::Version, "GoBGP 3 answers")];
         let proof = self.proof(prefix, until).await?;
         findings.extend(Finding::of_peers(&proof));
@@ -219,7 +219,7 @@ fn graceful_restart(neighbour: &api::Neighbour) -> Finding {
 
 fn failed(method: &str, status: &Status) -> RouterError {
     let command = method.to_owned();
-    // What the daemon itself says has no cause on our side.
+    // An error that comes from the daemon itself has no source on our side.
     let is_ours = std::error::Error::source(status).is_some();
     match status.code() {
         _ if is_ours => RouterError::Closed { daemon: NAME, command },

@@ -70,7 +70,7 @@ impl Controller {
                 Told::Remains { ticket: lost.ticket, remains: lost.remains }
             };
             self.effects.push_back(Effect::Tell(told));
-            // What else follows from the loss is no release and waits its turn.
+            // The other consequences of the loss are not part of the release, and wait for a plan.
             self.outdated("a ticket was lost".to_owned());
         }
         if !releases.tickets.is_empty() {
@@ -78,7 +78,7 @@ impl Controller {
         }
     }
 
-    /// The steps know no limits. Returns whether one was done at once, so that more may be ready.
+    /// Steps ignore the limits. Returns whether one completed at once, so that more may be ready.
     fn begin_steps(&mut self, now: Duration, releases: &mut Releases) -> bool {
         let graph = &mut releases.graph;
         graph.settle(|_| true);
@@ -105,8 +105,8 @@ impl Controller {
         ready.iter().any(|at| graph.has_done(*at))
     }
 
-    /// Whether an operation on the job's resource is under way there. The same one is taken over
-    /// as the job; another is interrupted.
+    /// Whether another operation of the job's resource is running on that node. If it is the same
+    /// operation, the job adopts it. Any other is interrupted.
     fn in_the_way(&mut self, at: usize, job: &Job, graph: &mut Graph) -> bool {
         let Work::Operation(operation) = &job.work else { return false };
         let record = &operation.record;

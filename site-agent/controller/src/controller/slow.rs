@@ -54,7 +54,7 @@ pub(super) fn is_owed(job: &Job, gone: &BTreeSet<String>) -> bool {
 }
 
 impl Controller {
-    /// Ends an outdated graph, but for the notifications that it owes.
+    /// Ends an outdated graph, except for the notifications that it still has to send.
     pub(super) fn keep_tail(&mut self, graph: Graph) {
         let operations = self.calls.iter().filter(|(_, call)| call.subject.is_some());
         let calls: BTreeMap<_, _> =
@@ -81,7 +81,7 @@ impl Controller {
         }
     }
 
-    /// Sends the notifications that are due, and asks for a plan when a family has come to rest.
+    /// Sends the notifications that are due, and asks for a plan when a family has become idle.
     pub(super) fn follow_slow(&mut self, now: Duration) {
         if !self.lost.is_empty() && self.releases.is_none() {
             return; // nobody knows yet what would stand in the way of the release

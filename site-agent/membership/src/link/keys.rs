@@ -21,7 +21,7 @@ use tierce_ring::NodeId;
 
 const SALT: &[u8] = b"tierce membership 1";
 
-/// A key's name: made of the secret, so that two nodes with different ones see it at once.
+/// A key's id. It is derived from the secret, so nodes notice at once if their secrets differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct KeyId(pub u32);
 
@@ -110,8 +110,8 @@ impl Sealer {
         self.keys = made.collect();
     }
 
-    /// Seals the datagram that begins at `start` with room for a header. Whether it could: a key
-    /// that is not there any more seals nothing.
+    /// Seals the datagram that begins at `start`, which has room for a header. Returns false if the
+    /// key no longer exists.
     pub(crate) fn seal(
         &mut self,
         (key, stream, to): (KeyId, Stream, Option<NodeId>),

@@ -50,7 +50,7 @@ use peer::Peer;
 pub use peer::Reach;
 use wire::{Echo, HEADER, Header, Malformed, Piece, Pieces, Ping, Stream, TAG};
 
-/// What the links are told; may change while they run, but for `me`.
+/// The links' settings. All but `me` may change while they run.
 #[derive(Clone, Debug)]
 pub struct LinkSettings {
     /// This node.
@@ -95,7 +95,7 @@ pub enum Input<'a> {
     },
     /// Time has passed.
     Tick,
-    /// This node goes on purpose: the others need not wait until it is silent.
+    /// This node is leaving on purpose. The others need not wait for it to time out.
     Leave,
 }
 
@@ -195,7 +195,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Links of a node that begins to live. `instance` are 64 random bits, never used before.
+    /// The links of a node that has just started. `instance` is 64 fresh random bits.
     pub fn new(settings: &LinkSettings, instance: u64, now: Time) -> Self {
         let mut links = Self {
             me: settings.me,
@@ -317,8 +317,8 @@ impl Links {
         self.review(now);
     }
 
-    /// Pings that are due soon leave with the messages: nobody wakes for them alone then, neither
-    /// here nor there. The token of an idle ring comes a little more often than pings are due.
+    /// Sends pings that are almost due together with the messages, so that neither side has to wake
+    /// up just for them. The token of an idle ring comes a little more often than pings.
     fn ping_along(&mut self, now: Time) {
         if now + self.timing.ping / 4 >= self.next_ping {
             self.ping_regularly(now);
@@ -456,8 +456,8 @@ impl Links {
         let mine = self.sealer.instance;
         let Some(peer) = self.peers.get_mut(&header.from) else { return };
         let Some(way) = peer.paths.get(at.path) else { return };
-        // Who was not heard for a while, or did not hear us,
-        // is to know at once that this has changed.
+        // If the path was not working in both directions, tell the peer at once that this has
+        // changed.
         let worked = way.condition(now, &self.timing) == Condition::Up;
         let number = ping.number;
         let large = if large { number } else { 0 };
@@ -467,7 +467,7 @@ impl Links {
         if !known && way.proves_life(mine, &ping.echo) {
             peer.adopt(&self.keys, header);
         } else if !known {
-            // Perhaps a new life, perhaps a recording: it is told what we have heard, and can prove
+            // This is either a new life or a replay. We tell it what we have heard, so it can prove
             // itself with its next ping.
             about = Some(heard);
             peer.strangers = peer.strangers.saturating_add(1);
@@ -493,8 +493,8 @@ impl Links {
         self.review(now);
     }
 
-    /// The ping, if it is authentic, new, and from a node to this one; else what is wrong with it,
-    /// if that is worth a word.
+    /// Returns the ping if it is authentic, new and addressed to this node. Otherwise returns the
+    /// problem, if it is worth reporting.
     fn authentic(
         &self,
         at: &Place,
@@ -537,7 +537,7 @@ impl Links {
         }
     }
 
-    /// What follows from what was heard, or not heard: paths, reach, key and size.
+    /// Updates paths, reachability, key and size from what was or was not heard.
     fn review(&mut self, now: Time) {
         for peer in self.peers.values_mut() {
             let reach = peer.review(now, &self.timing);
@@ -576,7 +576,7 @@ struct Place {
 #[derive(Clone, Copy, Debug)]
 struct Pinging {
     path: usize,
-    /// A life that has not proved itself is told what was heard of it; else the one that we know.
+    /// For an unproven life, what we have heard from it. Otherwise the known life is meant.
     about: Option<Heard>,
     /// Octets that the datagram should have at least.
     size: usize,
@@ -600,7 +600,7 @@ impl Peer {
             large: heard.large,
         });
         let remote = way.remote;
-        // Who has not spoken yet is tried with each key in turn.
+        // For a peer that has not spoken yet, try each key in turn.
         let speaks = self.speaks.filter(|key| keys.iter().any(|ours| ours.id() == *key));
         let any = || keys.get(number as usize % keys.len().max(1)).map(SiteKey::id);
         let key = if self.keys.contains(&newest) { newest } else { speaks.or_else(any)? };

@@ -21,7 +21,7 @@ pub(crate) struct Batch {
     full: bool,
 }
 
-/// Seals the datagram of a buffer that begins there; whether it could.
+/// Seals the datagram that begins at the given offset. Returns whether it could.
 pub(crate) trait Seal: FnMut(&To, &mut Vec<u8>, usize) -> bool {}
 impl<F: FnMut(&To, &mut Vec<u8>, usize) -> bool> Seal for F {}
 
@@ -29,7 +29,7 @@ impl<F: FnMut(&To, &mut Vec<u8>, usize) -> bool> Seal for F {}
 #[derive(Debug, Default)]
 pub(crate) struct Packer {
     batches: VecDeque<Batch>,
-    /// Where the datagram begins that takes more, in the last batch.
+    /// The offset of the datagram in the last batch that still has room.
     open: Option<usize>,
     /// Number of the last message in parts.
     message: u32,
@@ -119,7 +119,7 @@ struct Message {
 pub(crate) struct Unfinished(VecDeque<Message>);
 
 impl Unfinished {
-    /// A part; the message if it was the last one. No part comes twice: replays are refused.
+    /// Adds a fragment, and returns the message if it is complete. Replays were filtered earlier.
     pub(crate) fn add(
         &mut self,
         (number, at, total): (u32, usize, usize),

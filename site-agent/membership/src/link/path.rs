@@ -15,8 +15,8 @@ use super::size::Size;
 use super::wire::{Echo, Ping};
 use crate::limits::PINGS_REMEMBERED;
 
-/// How long silence may last. It follows from the ring's token timeout, so that the ring knows who
-/// cannot be reached when it misses the token.
+/// How long silence may last. It is derived from the ring's token timeout, so that the ring already
+/// knows which node is unreachable when it misses the token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// Between two pings.
@@ -106,14 +106,14 @@ impl Path {
         self.number
     }
 
-    /// Whether who sent this has heard our present life a moment ago, and so is no recording.
+    /// Whether the sender has recently heard our current life. That proves that it is no replay.
     pub(crate) fn proves_life(&self, mine: u64, echo: &Echo) -> bool {
         let behind = self.number.checked_sub(echo.number);
         let recent = behind.is_some_and(|n| (n as usize) < PINGS_REMEMBERED);
         echo.instance == mine && echo.number > 0 && recent
     }
 
-    /// A ping of the life that we take messages of.
+    /// Processes a ping from the life whose messages we accept.
     pub(crate) fn learn(&mut self, now: Time, mine: u64, ping: &Ping, mut heard: Heard) {
         let before = self.last.filter(|last| last.instance == heard.instance);
         heard.large = heard.large.max(before.map_or(0, |last| last.large));
@@ -153,7 +153,7 @@ impl Path {
         }
     }
 
-    /// When it stops to work in both directions, if nothing more is heard.
+    /// When the path stops counting as working in both directions, if nothing more arrives.
     pub(crate) fn ends(&self, timing: &Timing) -> Option<Time> {
         Some(self.heard?.min(self.hears_us?) + timing.dead)
     }

@@ -24,7 +24,7 @@ pub enum Reach {
     Both,
 }
 
-/// The life of a peer whose messages are taken: it has proved to be no recording.
+/// The peer's life whose messages we accept. It has proved that it is not a replay.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) opener: Opener,
@@ -65,7 +65,7 @@ impl Peer {
         }
     }
 
-    /// Its addresses. A path that has another one than before begins anew.
+    /// Sets its addresses. A path whose address has changed starts from scratch.
     pub(crate) fn change(&mut self, addresses: &[SocketAddr]) {
         let mut old = std::mem::take(&mut self.paths).into_iter();
         let path = |remote: &SocketAddr| {
@@ -80,7 +80,7 @@ impl Peer {
         self.session.as_ref().is_some_and(|session| session.opener.instance == instance)
     }
 
-    /// A life has proved itself with this datagram. What it sent before may be a recording.
+    /// A life has proved itself with this datagram. Its earlier datagrams may be replays.
     pub(crate) fn adopt(&mut self, keys: &[SiteKey], header: &Header) {
         self.forget();
         self.session = Some(Session {
@@ -136,7 +136,7 @@ impl Peer {
         };
         self.uses = match preferred {
             Some(path) => vec![path],
-            // What is late may be lost or only slow: a datagram that comes twice counts once.
+            // A late path may be broken or just slow. Duplicates do no harm, so use it too.
             None => all.filter(|path| conditions[*path] != Condition::Down).collect(),
         };
         if conditions.iter().any(|c| matches!(c, Condition::Up | Condition::Late)) {

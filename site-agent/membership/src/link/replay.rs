@@ -19,7 +19,7 @@ impl Seen {
         Self { highest: counter, bits }
     }
 
-    /// Whether it is new. Ask before opening, and note only what was authentic.
+    /// Whether the counter is new. Call it before decrypting, and record only authentic datagrams.
     pub(crate) fn is_new(&self, counter: u64) -> bool {
         let old = self.highest.saturating_sub(counter) >= (REPLAY_WINDOW - 64) as u64;
         counter > self.highest || (!old && self.bits[word(counter)] & bit(counter) == 0)
@@ -28,7 +28,7 @@ impl Seen {
     /// It has come.
     pub(crate) fn note(&mut self, counter: u64) {
         if counter > self.highest {
-            // Words that the window enters hold counters of its last turn.
+            // The words that the window moves into still hold counters from its previous lap.
             let entered = (counter / 64 - self.highest / 64).min(WORDS as u64);
             for n in 0..entered {
                 self.bits[word((counter / 64 - n) * 64)] = 0;

@@ -46,8 +46,8 @@ impl Size {
         self.now
     }
 
-    /// Called with each regular ping of a path that is up; `next` is the number that another ping
-    /// would have. How large that should be, and the size that was lost if one was.
+    /// Called with each regular ping of a path that is up. `next` is the number that an extra ping
+    /// would get. Returns the size of that ping, and the size that has been given up, if any.
     pub(crate) fn ask(&mut self, now: Time, next: u32) -> (Option<usize>, Option<usize>) {
         self.pings = self.pings.saturating_add(1);
         let mut lost = None;
@@ -85,7 +85,7 @@ impl Size {
         }
     }
 
-    /// Back to what every path carries. The size that is given up.
+    /// Falls back to the size that every path carries. Returns the size that is given up.
     pub(crate) fn shrink(&mut self) -> usize {
         std::mem::replace(&mut self.now, SAFE_DATAGRAM)
     }

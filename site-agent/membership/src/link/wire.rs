@@ -45,8 +45,8 @@ pub enum Malformed {
     Impossible(&'static str),
 }
 
-/// What kind of datagrams a counter counts; each kind is protected from replays by itself, since a
-/// ping on a slow path may be overtaken by thousands of messages.
+/// A kind of datagram with its own replay window. Each kind needs one, because thousands of
+/// messages may overtake a ping on a slow path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
     /// Messages of the ring.
@@ -55,7 +55,7 @@ pub enum Stream {
     Pings(u8),
 }
 
-/// What stands in clear, and is proved all the same.
+/// The header, which is authenticated but not encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// What kind of datagram.
@@ -64,7 +64,7 @@ pub struct Header {
     pub key: KeyId,
     /// Who sent it.
     pub from: NodeId,
-    /// Whom it is for; nothing: several nodes have the same.
+    /// The recipient. `None` if several nodes get the same datagram.
     pub to: Option<NodeId>,
     /// The sender's life.
     pub instance: u64,
@@ -123,7 +123,7 @@ impl Header {
     }
 }
 
-/// The last ping that was heard, told to who sent it.
+/// The last ping that we heard, echoed to its sender.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Echo {
     /// Its sender's life; 0: none was heard.

@@ -44,7 +44,7 @@ pub(crate) struct Node {
 }
 
 fn main() -> ExitCode {
-    // A node whose ring has died is silent, not half there.
+    // If the ring's thread panics, end the whole node.
     let told = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         told(panic);

@@ -28,7 +28,7 @@ pub(super) struct Circle {
     pub(super) stage: Stage,
     /// The last frame that belongs to the forming of the ring; known from `Closing` on.
     pub(super) close: Option<u64>,
-    /// This node has told its state; it has queued what others lack of its old ring.
+    /// This node has sent its state, and has queued the frames of its old ring that others lack.
     pub(super) told: bool,
     pub(super) queued: bool,
     /// Since when the same frame is missing.
@@ -40,7 +40,7 @@ pub(super) struct Circle {
     pub(super) seen: u64,
     pub(super) quiet: u16,
     pub(super) passed: Option<Time>,
-    /// When it had been passed on before that: since it came back, all members were there then.
+    /// When it was passed on before that. It came back, so all members were present then.
     pub(super) proven: Option<Time>,
     /// The last frame of this node's own.
     pub(super) mine: u64,
@@ -54,13 +54,13 @@ pub(super) struct Circle {
     pub(super) lost_at: Option<Time>,
     /// The token rests here until then.
     pub(super) rests: Option<(Time, Token)>,
-    /// Somebody wants it: it does not rest the next time.
+    /// A node wants to send, so the token is not held next time.
     pub(super) woken: bool,
     /// What the token said of the members the last time.
     pub(super) marks: Vec<Mark>,
     /// Until when the arbitrator's verdict for this ring holds.
     pub(super) verdict: Option<Time>,
-    /// Its members' votes would make it quorate: a belief in the old ring may go on
+    /// Its members' votes would make it quorate, so the lease on the old ring may continue
     /// (`quorum_lease`).
     pub(super) carries: bool,
 }
@@ -119,14 +119,14 @@ impl Circle {
         next.copied().unwrap_or(me)
     }
 
-    /// Whether the token says what it can not say of a ring in which all keep to the rules.
+    /// Whether the token has values that are impossible if all nodes follow the protocol.
     pub(super) fn contradicts(&self, token: &Token, me: NodeId) -> bool {
         let has = self.buffer.has();
         let mine = token.marks.iter().find(|m| m.node == me).map_or(0, |m| m.has);
         token.seq > has + MAX_IN_FLIGHT || token.seq < has || mine > has
     }
 
-    /// For how long the first missing frame has been missing: nobody has it if it is long.
+    /// How long the first missing frame has been missing. A long time means that nobody has it.
     pub(super) fn stuck_for(&mut self, now: Time) -> Duration {
         let has = self.buffer.has();
         if self.seen <= has {
@@ -147,14 +147,14 @@ impl Circle {
         self.states.iter().filter(|(_, s)| s.ring == old).map(|(n, _)| *n).collect()
     }
 
-    /// Whose messages of the old ring have to be delivered behind a loss: see `install`.
+    /// The senders whose messages of the old ring must be delivered after a gap: see `install`.
     pub(super) fn obliged(&self, old: RingId) -> NodeSet {
         let together = self.together(old);
         let told = together.iter().filter_map(|n| self.states.get(n));
         told.flat_map(|s| s.obliged.iter().copied()).chain(together.iter().copied()).collect()
     }
 
-    /// Frames that somebody asks for and that are here; the token asks no more.
+    /// Returns the requested frames that this node has, and removes the requests from the token.
     pub(super) fn found(&self, token: &mut Token, room: &mut usize) -> Vec<Frame> {
         let mut found = Vec::new();
         token.holes.retain(|seq| match self.buffer.get(*seq) {
@@ -189,8 +189,8 @@ impl Circle {
         new
     }
 
-    /// Asks for what was sent before the last visit and is still not here; younger frames may be
-    /// on their way.
+    /// Requests the missing frames that were sent before the last visit. Newer ones may still be on
+    /// their way.
     pub(super) fn ask(&self, token: &mut Token) {
         let room = MAX_HOLES.saturating_sub(token.holes.len());
         let asked = &token.holes;
@@ -199,8 +199,9 @@ impl Circle {
         token.holes.extend(missing);
     }
 
-    /// The verdict travels with the token. What it says counted from when it was written, and that
-    /// was after this node last passed it on: counted from there it can not end too late.
+    /// The verdict travels with the token. Its duration counts from when it was written, which was
+    /// after this node last passed the token on. So if we count from that moment, it cannot end too
+    /// late.
     pub(super) fn share_verdict(&mut self, now: Time, token: &mut Token) {
         if let Some(passed) = self.passed.filter(|_| token.verdict > 0) {
             let until = passed + Duration::from_millis(token.verdict.into());

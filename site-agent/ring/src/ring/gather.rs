@@ -50,9 +50,9 @@ pub(super) struct Paths {
 /// While a ring is looked for.
 #[derive(Debug, Default)]
 pub(super) struct Search {
-    /// Stamps of all rows at its beginning: who has a newer one, calls too.
+    /// The stamps of all rows when the search began. A node with a newer stamp is calling too.
     began: BTreeMap<NodeId, (u64, u64)>,
-    /// The same at the beginning of this wait for those that say nothing, and its end.
+    /// The same for the current wait for silent nodes, and the end of that wait.
     waited: BTreeMap<NodeId, (u64, u64)>,
     pub(super) until: Time,
     /// Since the last ring that worked.
@@ -60,7 +60,7 @@ pub(super) struct Search {
 }
 
 impl Ring {
-    /// Gives up the ring there is or was to be, and looks for the next one.
+    /// Gives up the current or forming ring, and looks for the next one.
     pub(super) fn gather(&mut self, now: Time, why: &'static str) {
         if self.phase == Phase::Operational {
             self.outbox.rewind();
@@ -95,7 +95,7 @@ impl Ring {
     fn own_row(&mut self) -> Row {
         self.calls += 1;
         let forming = self.next.as_ref().map(|n| n.id.seq);
-        // What this node believes in is the ring it was in last; see `quorum_lease`.
+        // This node's quorum lease is for the ring that it was last in; see `quorum_lease`.
         let free = if self.quorum_lease.until().is_some() || self.phase == Phase::Operational {
             self.home.id.seq.saturating_sub(1)
         } else {
@@ -133,7 +133,7 @@ impl Ring {
         }
     }
 
-    /// Calls soon; not more often than packets need to arrive.
+    /// Schedules a call soon, but no more often than packets can arrive.
     pub(super) fn want_call(&mut self, now: Time) {
         let at = now.max(self.paths.called + self.settings.timing.call() / 8);
         self.paths.call_at = Some(self.paths.call_at.map_or(at, |c| c.min(at)));
@@ -198,7 +198,8 @@ impl Ring {
         let mut newer = NodeSet::new();
         for said in &call.said {
             if said.node == self.me() && said.stamp > (self.boot, self.calls) {
-                // What this node said before it lost its disk: others would not believe it again.
+                // This node sent that row before it lost its disk. Others would ignore older
+                // stamps.
                 (self.boot, self.calls) = said.stamp;
                 self.want_call(now);
             }
@@ -260,10 +261,9 @@ impl Ring {
         paths.visited = now;
     }
 
-    /// In a ring that works: whether there is a better one to form. The paths must have said so for
-    /// a moment, and the token must have gone round for longer: when a member only pauses, its
-    /// links look cut until a little after it goes on, and it is for the token timeout to give it
-    /// up.
+    /// In a working ring: whether a better ring can be formed. The paths must have shown that for a
+    /// moment, and the token must have circulated for longer. The reason: if a member only pauses,
+    /// its links look cut until shortly after it resumes. Only the token timeout should give it up.
     pub(super) fn better_ring(&self, now: Time) -> bool {
         let (paths, settle) = (&self.paths, self.settings.timing.settle());
         let settled = (now >= paths.since + settle || now >= paths.first + settle * 4)
@@ -271,14 +271,15 @@ impl Ring {
         !paths.part.iter().eq(&self.home.members) && paths.visits >= 2 && settled
     }
 
-    /// Whether a member of the ring is in it no more: it has begun a later one, or looks for one.
+    /// Whether a member has left the ring: it has started a later one, or is looking for one.
     fn has_left(&self, ring: RingId, node: NodeId) -> bool {
         self.paths.rows.get(&node).is_some_and(|r| {
             r.left || r.seq > ring.seq || (r.seq == ring.seq && r.proposal.is_some())
         })
     }
 
-    /// Takes a newer row, if it is not out of date; says whether it changes who belongs together.
+    /// Stores a row unless it is outdated. Returns whether that changes which nodes belong
+    /// together.
     fn merge(&mut self, row: Row) -> Option<bool> {
         let node = row.node;
         // Sent before the ring was formed, and late.
@@ -302,7 +303,7 @@ impl Ring {
         }
     }
 
-    /// In search of a ring: whether it is time to give somebody up, or to begin.
+    /// While looking for a ring: gives up silent nodes, or starts the ring, when it is time.
     pub(super) fn search(&mut self, now: Time) {
         if now >= self.search.until {
             let silent = |n: &NodeId| {
@@ -322,7 +323,7 @@ impl Ring {
             && self.quorum_lease.until().is_some()
             && !self.would_be_quorate(&self.paths.part)
         {
-            // The others need not wait until this belief ends by itself.
+            // The others need not wait for this lease to expire.
             self.lose_quorum(Why::TooFewVotes);
             self.want_call(now);
         }
@@ -357,7 +358,7 @@ impl Ring {
         if !part.iter().all(agrees) || !self.hears().into_iter().all(|n| self.heard(n)) {
             return false;
         }
-        // Somebody near is left out: perhaps not everybody has said what it hears.
+        // A reachable node is left out. Perhaps some nodes have not yet said whom they hear.
         let near = |a: &Row, b: &Row| a.hears.contains(&b.node) && b.hears.contains(&a.node);
         let leaves_out = part.iter().any(|n| {
             rows.values().any(|r| !r.left && !part.contains(&r.node) && near(&rows[n], r))
@@ -365,7 +366,7 @@ impl Ring {
         if leaves_out && now < self.paths.since + timing.settle() {
             return false;
         }
-        // At the start of a site links need a moment; nobody begins with half of it.
+        // When a site starts, the links need a moment. Do not form a ring with half of it.
         let new = part.iter().all(|n| rows[n].ring.seq == rows[n].stamp.0);
         !new || part.len() == self.nodes.len() || now >= self.started + timing.token
     }
@@ -396,7 +397,7 @@ impl Ring {
         self.counters.begun += 1;
     }
 
-    /// Whether these nodes have a quorum by what they called.
+    /// Whether these nodes would have quorum, according to their calls.
     fn would_be_quorate(&self, members: &NodeSet) -> bool {
         let voter = |n: &NodeId| {
             let row = self.paths.rows.get(n)?;

@@ -68,7 +68,7 @@ impl Ring {
         self.complain();
     }
 
-    /// What the members called before is old news: they are here now.
+    /// The members' earlier calls are outdated, because they are in this ring now.
     fn know_members(&mut self) {
         for n in &self.home.members {
             if let Some(row) = self.paths.rows.get_mut(n) {
@@ -209,8 +209,8 @@ impl Ring {
         self.judge_voters(&Self::voters(home, &home.marks), &self.last, home.verdict)
     }
 
-    /// Whether a ring that is as good as formed should wait until votes are free: it would be
-    /// quorate then, and its members need not see it without quorum before.
+    /// Whether an almost formed ring should wait until its votes are free. It would then be
+    /// quorate, and its members would not see a view without quorum first.
     pub(super) fn waits_for_votes(&self, token: &Token) -> bool {
         let Some(next) = self.next.as_ref().filter(|_| token.stage == Stage::Closing) else {
             return false;
@@ -244,7 +244,7 @@ impl Ring {
         if self.quorum.quorate {
             self.last = self.home.members.iter().copied().collect();
             self.waiting = false;
-            // One member that has seen all speaks for the ring.
+            // It is enough that one member has seen all nodes.
             self.home.states.values_mut().for_each(|s| s.waiting = false);
             self.shrink_at = self.settings.votes.last_man_standing.map(|window| now + window);
         } else {
@@ -255,7 +255,7 @@ impl Ring {
         }
     }
 
-    /// `last_man_standing`: the votes that are here are all that is expected from now on.
+    /// `last_man_standing`: lowers the expected votes to those that are present.
     pub(super) fn shrink(&mut self, now: Time) {
         if self.shrink_at.take_if(|at| *at <= now).is_none() || self.phase != Phase::Operational {
             return;

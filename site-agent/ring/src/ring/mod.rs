@@ -51,7 +51,7 @@ pub struct Ring {
     /// Number of this start, unique and growing; calls sent since.
     boot: u64,
     calls: u64,
-    /// The highest ring that this node has begun to form, what is durable, and what was asked for.
+    /// The highest ring number that this node has used, the durable one, and the requested one.
     floor: u64,
     reserved: u64,
     asked: u64,
@@ -63,12 +63,12 @@ pub struct Ring {
     /// Submissions; and what is sent again while a ring is being formed.
     outbox: Outbox,
     recovery: Outbox,
-    /// Whose messages of `home` this node must deliver even behind a loss (`install`).
+    /// The senders whose messages in `home` must be delivered even after a gap (`install`).
     obliged: NodeSet,
     groups: Groups,
     card: Bytes,
     quorum_lease: QuorumLease,
-    /// Until when somebody believes whom this node has told, and in a ring of which number.
+    /// The end of the quorum lease that this node has lent, and the number of its ring.
     lent: Option<(Time, u64)>,
     quorum: Quorum,
     view: Option<View>,
@@ -81,7 +81,7 @@ pub struct Ring {
     shrink_at: Option<Time>,
     leaving: Option<Time>,
     complained: Option<Alarm>,
-    /// The deadline told last: a step long after it means that the process stood still.
+    /// The last deadline that we gave. A step long after it means that the process was paused.
     due: Option<Time>,
     now: Time,
     counters: Counters,
@@ -143,7 +143,7 @@ impl Ring {
         self.settings.me
     }
 
-    /// Votes of the whole site, as this node has it.
+    /// The total votes of the site, as this node counts them.
     fn expected(&self) -> u32 {
         let all = || self.settings.nodes.iter().map(|n| n.1).sum::<u32>();
         let rules = &self.settings.votes;
@@ -162,7 +162,7 @@ impl Ring {
         if late > self.settings.timing.token / 2 {
             self.effects.push_back(Effect::Alarm(Alarm::Paused(late)));
         }
-        // Before anything else: who stood still must not act on what it believed.
+        // Do this first: a node that was paused must not act on an expired lease.
         if self.believes_until().is_some_and(|until| until <= now) {
             self.lose_quorum(Why::NoRing);
         }
@@ -210,7 +210,7 @@ impl Ring {
                 self.waiting = false;
                 self.home.states.values_mut().for_each(|s| s.waiting = false);
                 if self.phase == Phase::Operational {
-                    // The others learn it as they learn everything: with the next ring.
+                    // The next ring tells the other nodes.
                     self.gather(now, "an operator ended the waiting for all");
                 }
             }
@@ -302,7 +302,7 @@ impl Ring {
         }
     }
 
-    /// Leaves when what was sent has arrived, or did not in time.
+    /// Leaves once the sent messages have arrived, or the time for that is up.
     fn leave_when_done(&mut self, now: Time) {
         let Some(until) = self.leaving else { return };
         let told = self.outbox.is_empty() && self.home.buffer.stable() >= self.home.mine;
@@ -310,13 +310,13 @@ impl Ring {
             self.lose_quorum(Why::Left);
             self.phase = Phase::Left;
             self.next = None;
-            // Three, for one may be lost, and without any the others wait for the token.
+            // Send three, in case some are lost. Without any, the others would wait for the token.
             (0..3).for_each(|_| self.call(now));
             self.effects.push_back(Effect::Left);
         }
     }
 
-    /// The token is here: what this node believes goes on, and its vote is bound.
+    /// The token is here. That extends this node's quorum lease, and binds its vote.
     fn bind(&mut self, now: Time) {
         let timing = self.settings.timing;
         let quorate = self.next.as_ref().map_or(self.quorum.quorate, |next| next.carries);
@@ -336,9 +336,9 @@ impl Ring {
         Some(if let Why::Arbitrator(end) = self.quorum.why { until.min(end) } else { until })
     }
 
-    /// Until when this node may be taken for a member of a quorate ring, and of which, by somebody
-    /// who would not hear that this has ended before: the other nodes wait for it as for this
-    /// node's own belief.
+    /// Lends the quorum lease to a process that would not hear if it ended early. Returns the ring
+    /// and the end of the lease. The other nodes wait for that time, as they do for this node's own
+    /// lease.
     pub fn lend(&mut self, now: Time) -> Option<(RingId, Time)> {
         let until = self.quorate_until(now)?;
         self.lent = Some((until, self.home.id.seq));
@@ -376,8 +376,8 @@ impl Ring {
         all.into_iter().flatten().min()
     }
 
-    /// Whether this node may take itself for a member of a quorate ring at this moment: the last
-    /// view said so, and news of the other members is recent enough.
+    /// Whether this node is in a quorate ring right now: the last view said so, and the news from
+    /// the other members is recent enough.
     pub fn quorate(&self, now: Time) -> bool {
         self.quorate_until(now).is_some()
     }

@@ -49,7 +49,7 @@ impl Ring {
                 && !circle.echoed
                 && let Some((at, ..)) = &mut circle.copy
             {
-                // Whoever sent it again misses the token: it may have been lost behind this node.
+                // The sender is missing the token. It may have been lost after this node.
                 *at = now;
                 circle.echoed = true;
                 self.watch(now);
@@ -156,7 +156,7 @@ impl Ring {
         }
     }
 
-    /// One stage on the way to a new ring; whether this node is through with it.
+    /// Does one stage of forming a ring. Returns whether this node has finished that stage.
     fn form(&mut self, token: &mut Token, frames: &mut Vec<Frame>, room: &mut usize) -> bool {
         match token.stage {
             Stage::Entering => true,
@@ -213,8 +213,8 @@ impl Ring {
         }
     }
 
-    /// Queues frames of the old ring that somebody may lack. One member sends what it has without a
-    /// gap; what is behind gaps, everybody who has it.
+    /// Queues the frames of the old ring that some member may lack. One member sends the frames up
+    /// to its first gap. Frames after a gap are sent by every member that has them.
     fn queue_old(&mut self) {
         let Some(next) = &self.next else { return };
         let old = self.home.id;
@@ -403,7 +403,7 @@ impl Ring {
         }
     }
 
-    /// Without a sign of the token: send it again, and in the end give the ring up.
+    /// If there is no sign of the token, retransmits it, and finally gives the ring up.
     pub(super) fn watch(&mut self, now: Time) {
         if !matches!(self.phase, Phase::Operational | Phase::Forming) {
             return;

@@ -31,7 +31,7 @@ pub(crate) struct State {
     pub(crate) has: u64,
     /// and knows that every member there has them up to this one.
     pub(crate) stable: u64,
-    /// Whose messages it must deliver even behind a loss (see `install`).
+    /// The senders whose messages it must deliver even after a gap (see `install`).
     pub(crate) obliged: NodeSet,
     pub(crate) votes: u32,
     pub(crate) expected: u32,

@@ -36,8 +36,8 @@ pub(crate) enum Packet {
     Wake(RingId),
 }
 
-/// Who hears whom; the sender's own row is the first. Sets of nodes are bits here: most rows that
-/// come in are known already, and are never written out.
+/// Which nodes hear each other. The sender's own row is first. Sets of nodes stay as bits here,
+/// because most incoming rows are already known and never need decoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Call {
     /// Which bit is whose.
@@ -74,7 +74,7 @@ pub(crate) struct Row {
     pub(crate) ring: RingId,
     /// The highest number of a ring that it has begun to form.
     pub(crate) seq: u64,
-    /// It does not take itself for quorate in any ring up to this number, and never will again.
+    /// It has no quorum lease on any ring up to this number, and never will again.
     pub(crate) free: u64,
     pub(crate) votes: u32,
     pub(crate) expected: u32,
@@ -86,7 +86,7 @@ pub(crate) struct Row {
 pub(crate) enum Stage {
     /// The first round: everybody comes in, nobody sends.
     Entering,
-    /// Everybody tells its state, then what others lack of the old rings.
+    /// Every node sends its state, and then the frames of old rings that others lack.
     Exchange,
     /// Nothing more is sent; everybody confirms to have all.
     Closing,

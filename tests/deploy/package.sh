@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# The Debian package as its users meet it: installed into a clean system, configured, upgraded while it serves, removed,
-# purged. The system is made for it from Debian's mirror, and ends with this test. Needs root.
+# Tests the Debian package as a user would meet it: installed into a clean system, configured,
+# upgraded while it serves, removed and purged. The test builds that system from Debian's mirror,
+# and deletes it afterwards. Needs root.
 #
 #   tests/deploy/package.sh PACKAGE.deb
 set -euo pipefail
@@ -14,7 +15,7 @@ fail() {
 	printf 'FAILED: %s\n' "$*"
 }
 
-# The smallest Debian: no manager of services, no apt, nothing that the package does not ask for.
+# A minimal Debian: no service manager, no apt, and nothing that the package does not depend on.
 make_root() {
 	local sources
 	mount -t tmpfs none /mnt

@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# The tutorial, the README and the tour, as somebody follows them: each block runs on the machine that
-# it is for, in the order of the page, and must succeed. A machine is a network, processes and files of
-# its own above this system's files. What a block prints is what the reader pastes into the next one.
-# Needs root, nginx, curl, and what a lab needs.
+# Follows the tutorial, the README and the tour as a reader would. Each block runs on its machine,
+# in the order of the page, and must succeed. A machine has its own network, processes and overlay
+# of this system's files. The output of a block is what the reader pastes into the next one. Needs
+# root, nginx, curl, and what a lab needs.
 #
 #   tests/deploy/pages.sh PACKAGE.deb [PAGE..]
 #
-# A block names its machine in its first line ("# at paris") or in a comment above it ("<!-- at paris -->");
-# "home" is where this test runs, and "home/paris" the node paris of the lab there. "<!-- tests/run PART -->" says who runs it instead.
+# A block names its machine in its first line ("# at paris"), or in a comment above it ("<!-- at
+# paris -->"). "home" is where this test runs, and "home/paris" is the node paris of the lab there.
+# "<!-- tests/run PART -->" means that another test runs the block.
 set -euo pipefail
 
 MACHINES=(paris london third desk)

@@ -1,6 +1,6 @@
 # shellcheck shell=sh
-# What a reader of the README has already, and does besides typing its commands. Read before each block, with the name of
-# the machine.
+# What a reader of the README already has, and what they do besides typing its commands. It is
+# sourced before each block, with the name of the machine.
 
 tierce() {
 	case "$*" in

@@ -22,7 +22,7 @@ pub(crate) struct BootMarker {
 }
 
 impl BootMarker {
-    /// Reads and keeps the note. Nothing when it cannot be had, or the place outlives a reboot.
+    /// Opens and reads the marker. `None` if that fails, or if the folder survives a reboot.
     pub(crate) fn open(dir: &Path, store: StoreId) -> Option<Self> {
         let mark = Self::try_open(dir, store);
         if let Err(e) = &mark {
@@ -53,7 +53,7 @@ impl BootMarker {
         Ok(Self { path, file, noted: None, seen })
     }
 
-    /// Notes the last record that is durable, in a store in which nothing is missing.
+    /// Records the last durable record. Call it only for a store that is known to be complete.
     pub(crate) fn note(&mut self, record: u64) -> std::io::Result<()> {
         if self.noted.replace(record) == Some(record) {
             return Ok(());

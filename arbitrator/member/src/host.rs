@@ -44,7 +44,7 @@ pub(crate) const RECORD_KIND: u8 = 1;
 
 /// A refused connection is logged again after this long.
 const REFUSAL_AGAIN: Duration = Duration::from_mins(5);
-/// Refused connections that are remembered for that; strangers cannot fill the memory.
+/// The most refused connections that we remember, so that strangers cannot fill the memory.
 const REFUSALS_KNOWN: usize = 256;
 
 /// What follows from an older copy, and what to do.
@@ -60,8 +60,8 @@ pub struct HostOptions {
     pub listen: SocketAddr,
     /// Settings of the link.
     pub link: Settings,
-    /// A directory that a reboot empties and a backup does not hold, for marks of how far stores
-    /// have come (R5). Without one a member that starts again waits for the word of all others.
+    /// The directory for boot markers (R5). A reboot must empty it, and no backup may contain it.
+    /// Without one, a member that restarts waits for the confirmation of all others.
     pub marks: Option<PathBuf>,
 }
 
@@ -89,11 +89,11 @@ pub struct MemberOptions {
     pub store_dir: PathBuf,
     /// Directory of its certificate.
     pub pki_dir: PathBuf,
-    /// Digest of the equal part of the sites' files; zero at arbitrators.
+    /// The digest of the settings that all sites must share. It is zero at arbitrators.
     pub digest: [u8; 16],
     /// How the cluster begins; arbitrators have none.
     pub plan: Option<FoundingPlan>,
-    /// Whom to dial until the ledger says better; arbitrators dial nobody.
+    /// The peers to dial until the ledger has newer addresses. Arbitrators dial nobody.
     pub peers: Vec<PeerAddress>,
     /// What the tenant may use of the socket.
     pub quota: TenantQuota,
@@ -108,7 +108,7 @@ pub enum HostError {
     /// The store.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The store is sound, its records do not make a member.
+    /// The store is intact, but its records do not form a valid member.
     #[error(transparent)]
     Inconsistent(#[from] Inconsistent),
     /// Names.
@@ -248,8 +248,8 @@ impl Host {
         Ok(self.begin(&options, member, identity, journal, Written::Disk(completions)))
     }
 
-    /// The same for a member whose journal the nodes of its site keep. It answers nobody before it
-    /// is told until when it may ([`tierce_ticket::member::Input::Until`], R19).
+    /// The same for a member whose journal is kept by the nodes of its site. It answers nobody
+    /// until it is told for how long it may ([`tierce_ticket::member::Input::Until`], R19).
     pub fn add_member_of_site(
         &self,
         options: &MemberOptions,
@@ -279,7 +279,7 @@ impl Host {
 
     /// Shows the member's certificate, which must be its own.
     fn show(&self, options: &MemberOptions, identity: &Identity) -> Result<(), HostError> {
-        // A folder without a key is the link's to complain about.
+        // If the folder has no key, the link reports that.
         if let Err(e) = secret::check(&options.pki_dir.join(KEY_FILE))
             && e.kind() == std::io::ErrorKind::PermissionDenied
         {
@@ -317,7 +317,7 @@ impl Host {
             Task::new(member, identity, self.link.clone(), journal, &options.peers);
         let (inputs_route, completions_route) = (self.inputs.clone(), self.completions.clone());
         let (tenant, link) = (options.tenant.clone(), self.link.clone());
-        // An arbitrator has many members, and what is said of one must not be taken for another's.
+        // An arbitrator has many members, so each log line must name its tenant.
         let span = match options.role {
             Role::Arbitrator => tracing::info_span!(target: "tierce_member", "member", tenant),
             Role::Site => tracing::Span::none(),
@@ -353,8 +353,8 @@ impl Host {
     }
 }
 
-/// Hands what the link brings to the member concerned. What finds no room is dropped: every
-/// message of the protocol may be lost.
+/// Routes the link's events to their members. If a queue is full, the message is dropped. The
+/// protocol tolerates the loss of any message.
 async fn route(mut events: mpsc::Receiver<LinkEvent>, inputs: Routes<String, TaskInput>) {
     let mut refusals = Refusals::default();
     while let Some(event) = events.recv().await {
@@ -396,8 +396,8 @@ async fn route(mut events: mpsc::Receiver<LinkEvent>, inputs: Routes<String, Tas
     }
 }
 
-/// What was said of refused connections. A member that is down is dialled twice a second, perhaps
-/// for days: the log has it once in a while.
+/// The refused connections that were logged. A member that is down is dialled twice a second,
+/// perhaps for days, so the log mentions it only now and then.
 #[derive(Debug, Default)]
 struct Refusals(HashMap<(String, Refusal), Instant>);
 

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::boot_marker::BootMarker;
 
-/// A journal that the nodes of a site keep together, so that the member can go on on any of them.
+/// A journal that the nodes of a site keep together, so that the member can run on any of them.
 #[derive(Debug)]
 pub struct SiteJournal {
     /// Its identity.
@@ -28,7 +28,7 @@ pub struct SiteJournal {
 /// What a member says to the nodes of its site.
 #[derive(Debug)]
 pub enum ToSite {
-    /// Keep these, and say when all have them. Without records it proves that they can.
+    /// Store these records, and report when all nodes have them. An empty write is only a test.
     Write {
         /// Its number.
         number: u64,
@@ -50,7 +50,7 @@ pub struct SiteWritten {
     pub last: u64,
 }
 
-/// Number of the writes that only prove something; others count from one.
+/// The number of test writes. Real writes count from one.
 const PULSE: u64 = 0;
 
 /// The end of a journal that the member's task holds.
@@ -146,8 +146,8 @@ impl Journal {
         }
     }
 
-    /// Notes how far it has come, before anything leaves that says so; the member takes part, so
-    /// nothing is missing.
+    /// Updates the boot marker, before any message reveals the new age. The member takes part, so
+    /// its store is complete.
     pub(crate) fn note(&mut self, records: u64) {
         match self {
             Self::Disk { mark, .. } => {

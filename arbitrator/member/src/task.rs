@@ -32,7 +32,7 @@ use crate::host::{PeerAddress, RECORD_KIND, peer_identity};
 use crate::journal::{Done, Journal};
 use crate::key::Key;
 
-/// Writes of one member that may be under way; more means a disk that does not keep up.
+/// The most outstanding writes of one member. More means that the disk cannot keep up.
 pub(crate) const MAX_OUTSTANDING_WRITES: usize = 1_024;
 /// Events that may wait for the process: two for each of 16,384 tickets, and room.
 const EVENT_QUEUE: usize = 40_960;
@@ -65,7 +65,7 @@ pub enum MemberEvent {
     Leader(Option<MemberName>),
     /// Voters, addresses or lease times changed.
     Reconfigured,
-    /// Another member refuses this one's certificate as taken back: ask the authority.
+    /// Another member says that our certificate is revoked. Ask the authority.
     SaidToBeRevoked,
     /// The registry was replaced by a snapshot.
     RegistryReplaced,
@@ -212,8 +212,8 @@ impl MemberHandle {
         outcome.await.unwrap_or_else(|_| ended())
     }
 
-    /// Looks at the member; `None` when it has ended. Do not call it from where the member's events
-    /// are taken without spawning: the member never waits, but this does.
+    /// Reads the member's state. `None` if it has ended. This call waits, although the member never
+    /// does. So spawn it if you call it from the task that receives the member's events.
     pub async fn read<R: Send + 'static>(
         &self,
         look: impl FnOnce(&Member, Now) -> R + Send + 'static,
@@ -231,7 +231,7 @@ impl MemberHandle {
         self.input.try_send(TaskInput::Core(input)).map_err(|_| Busy)
     }
 
-    /// Where the own file says that the others are, read again.
+    /// Passes on the peers' addresses after the configuration file was reloaded.
     pub fn addresses(&self, peers: Vec<PeerAddress>) -> Result<(), Busy> {
         self.input.try_send(TaskInput::Addresses(peers)).map_err(|_| Busy)
     }
@@ -241,8 +241,8 @@ impl MemberHandle {
         self.stats.view()
     }
 
-    /// Ends the member's task after its last write; leases run out by themselves. If it leads, it
-    /// hands the lead over first: the others would miss it for a while.
+    /// Ends the member's task after its last write. Its leases expire by themselves. A leader first
+    /// transfers leadership, so that the others need not wait for an election.
     pub async fn shutdown(&self) {
         let hands_over = |m: &Member, _| m.ledger().is_some_and(Ledger::hands_over);
         if self.input(Input::HandOver).is_ok() {
@@ -275,7 +275,7 @@ pub(crate) struct Task {
     stats: Arc<Stats>,
     versions: BTreeMap<MemberName, Version>,
     links: links::Links,
-    /// Where the own file says that members are: tried first, for the ledger may not know yet.
+    /// The addresses in our own file. They are tried first, because the ledger may be outdated.
     in_file: Vec<PeerAddress>,
     dialled: BTreeMap<MemberName, Vec<String>>,
     requests: HashMap<RequestId, oneshot::Sender<Outcome>>,
@@ -343,8 +343,8 @@ impl Task {
         self.note();
     }
 
-    /// Notes how far the store has come, before anything leaves that says so. One that nobody has
-    /// confirmed yet may be an older copy: what is written to it proves nothing.
+    /// Updates the boot marker, before any message reveals the new age. It skips a store that is
+    /// not confirmed yet, because that may be an older copy.
     fn note(&mut self) {
         if *self.member.standing() == Standing::TakingPart {
             self.journal.note(self.member.durable_records());
@@ -419,7 +419,7 @@ impl Task {
         let decoded = match tierce_wire::decode(bytes) {
             Ok(d) => d,
             Err(e) => {
-                // Whoever sends one may send thousands: each is counted, ever fewer are logged.
+                // A peer that sends one may send thousands. Count each, but log fewer and fewer.
                 let before = self.stats.malformed.fetch_add(1, Ordering::Relaxed);
                 if (before + 1).is_power_of_two() {
                     tracing::warn!(peer = %from, malformed = before + 1, "{e}");
@@ -624,7 +624,8 @@ impl Task {
         let tenant = &self.identity.tenant;
         let sent = match lane {
             Lane::Datagram => match self.link.send_datagram(tenant, &name, bytes.clone()) {
-                // An answer that names very many tickets may not fit: the stream takes it.
+                // An answer that names very many tickets may not fit into a datagram, so use the
+                // stream.
                 Err(SendError::TooLarge { .. }) => self.link.send_frame(tenant, &name, bytes),
                 other => other,
             },
@@ -635,7 +636,7 @@ impl Task {
 
     // ----- dialling ----------------------------------------------------------------------
 
-    /// Dials whom the own file names, and whom the ledger names.
+    /// Dials the addresses in our own file and those in the ledger.
     fn read_addresses(&mut self, peers: Vec<PeerAddress>) {
         self.in_file = peers;
         for p in self.in_file.clone() {

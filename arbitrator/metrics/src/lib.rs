@@ -49,7 +49,7 @@ pub struct Metric {
 }
 
 impl Metric {
-    /// In what it is counted; none: it is a number, or 1 for yes and 0 for no.
+    /// Its unit. `None` for a plain number, or for a flag that is 1 for yes and 0 for no.
     pub fn unit(&self) -> Option<&'static str> {
         let name = self.name.strip_suffix("_total").unwrap_or(self.name);
         ["seconds", "bytes"].into_iter().find(|unit| name.ends_with(unit))

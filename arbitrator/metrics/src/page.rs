@@ -51,7 +51,7 @@ impl Page {
         self.add(metric, labels, u8::from(yes).into());
     }
 
-    /// A sample for each of `words`, the last label; 1 for the one that it is.
+    /// Adds a sample for each of `words`, as the last label. The current one is 1, the others 0.
     pub fn one_of(&mut self, metric: &'static Metric, labels: &[&str], words: &[&str], is: &str) {
         for word in words {
             self.flag(metric, &[labels, &[word]].concat(), *word == is);

@@ -115,7 +115,7 @@ fn decode_fields(tag: u64, fields: &mut Unpacker<'_>) -> Option<Control> {
 
 fn read_one(dir: &Path, name: &str) -> Result<Finding, StoreError> {
     let path = dir.join(name);
-    // A pipe in its place would keep us waiting for ever.
+    // If somebody has put a pipe here, opening it must not block.
     let mut options = OpenOptions::new();
     let file = match options.read(true).custom_flags(libc::O_NONBLOCK).open(&path) {
         Ok(file) => file,
@@ -132,7 +132,7 @@ fn read_one(dir: &Path, name: &str) -> Result<Finding, StoreError> {
     match read_up_to(&file, &mut sector, 0) {
         Ok(SECTOR_BYTES) => Ok(decode(&sector)),
         Ok(_) => Ok(Finding::NotWhole("it is cut off")),
-        // A sector that the disk cannot read is a lost copy, and there are two.
+        // An unreadable sector loses only one of the two copies.
         Err(e) if e.raw_os_error() == Some(libc::EIO) => Ok(Finding::NotWhole("it is unreadable")),
         Err(e) => Err(failed("reading", &path, e)),
     }
@@ -193,7 +193,7 @@ pub(crate) fn write_both(dir: &Path, control: &mut Control) -> Result<(), StoreE
 }
 
 fn write_in_place(path: &PathBuf, sector: &[u8; SECTOR_BYTES]) -> Result<(), StoreError> {
-    // `create`: a lost copy is made again, and the one beside it is whole meanwhile.
+    // `create`: a lost copy is recreated, while the other one stays intact.
     let file = OpenOptions::new()
         .write(true)
         .create(true)

@@ -26,13 +26,13 @@ pub(crate) fn failed(doing: &'static str, file: &Path, source: io::Error) -> Sto
     StoreError::Io { doing, file: file.to_path_buf(), source: Arc::new(source) }
 }
 
-/// Whether there is room to go on in a store's directory, or where it will be made. To be asked
-/// before a store is opened for use: one that a full disk has stopped would be stopped again by
-/// its next decision, and a voter that comes and goes is worse than one that is away.
+/// Checks that there is enough free space in a store's directory, or where it will be created. Call
+/// it before opening a store. On a full disk, the next decision would stop the voter again, and a
+/// voter that comes and goes is worse than one that is away.
 ///
-/// It only looks. To try by writing would take the last room from somebody who needs it just then.
-/// What it cannot see (a user's quota, a file system that does not tell) counts as room: the next
-/// write says more.
+/// It does not write, because a test write could take the last space from another program. It
+/// cannot see a user's quota, and some file systems report nothing. It then assumes that there is
+/// space, and the next write will show.
 pub fn check_room(dir: &Path) -> Result<(), StoreError> {
     let there = dir.ancestors().map(statvfs).find(|told| !matches!(told, Err(Errno::ENOENT)));
     let Some(Ok(told)) = there else { return Ok(()) };
@@ -59,11 +59,11 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
     opened.sync_all().map_err(|e| failed("syncing the directory", dir, e))
 }
 
-/// Makes the kernel read from the disk what it will be asked for next.
+/// Makes the kernel serve the next reads from the disk.
 ///
-/// After a failed sync the kernel keeps the pages, marks them clean and shows them to readers,
-/// although the disk never got them. Whoever recovers from such pages believes in records that the
-/// next power cut takes away. So: first push what is dirty, then drop what is clean, then read.
+/// After a failed sync, the kernel keeps the pages, marks them clean and shows them to readers,
+/// although they never reached the disk. Recovery from such pages would trust records that the next
+/// power cut destroys. So we first flush the dirty pages, then drop the clean ones, then read.
 pub(crate) fn settle(file: &File, path: &Path) -> Result<(), StoreError> {
     file.sync_data().map_err(|e| failed("syncing", path, e))?;
     posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)
@@ -119,7 +119,7 @@ impl Packer {
     }
 }
 
-/// Its counterpart: total, returns `None` at the first thing that does not fit.
+/// The matching reader. It never panics, and returns `None` if the input is too short.
 pub(crate) struct Unpacker<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Unpacker<'a> {

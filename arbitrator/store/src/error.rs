@@ -48,7 +48,7 @@ pub enum StoreError {
         /// Newest version read.
         newest: u32,
     },
-    /// Something is wrong that no crash of a sound disk can leave behind.
+    /// The store has damage that no crash of a healthy disk can cause.
     #[error("{file} is damaged at byte {offset}: {what}", file = .file.display())]
     Damaged {
         /// Which file.
@@ -164,7 +164,8 @@ impl StoreError {
         }
     }
 
-    /// True when the process must stop (R6): going on could answer from memory that no disk has.
+    /// True if the process must stop (R6). Otherwise it could answer from state that is not on
+    /// disk.
     pub fn must_stop(&self) -> bool {
         !matches!(self, StoreError::TooLarge { .. } | StoreError::BadName { .. })
     }

@@ -33,7 +33,7 @@ impl fmt::Debug for StoreId {
     }
 }
 
-/// Whose truth a store is. Opening under another name is refused as foreign.
+/// The owner of a store. A store refuses to open for another owner.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Owner {
     /// The tenant.

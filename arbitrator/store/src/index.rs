@@ -171,7 +171,7 @@ impl Index {
             Some((State::Open, _)) => Expected::Used,
             _ => Expected::Anything,
         };
-        // An error of the system, such as a lock that is still held, is no death.
+        // A system error, such as a lock that is still held, does not count as a crash.
         let opened = open_sled(dir, expected)
             .inspect_err(|_| drop(session.note(State::Opening(attempts - 1))));
         let trees = match opened? {
@@ -201,7 +201,7 @@ impl Index {
         Ok(OpenedIndex { index, needs_rebuild: !trusted, set_aside })
     }
 
-    /// Makes everything durable and closes in order: the next opening trusts it.
+    /// Syncs everything and closes cleanly, so that the next opening can trust it.
     pub fn close(self) -> Result<(), IndexError> {
         self.sync()?;
         let Index { dir, session, db, history, attributes, status, marks } = self;
@@ -238,8 +238,8 @@ enum Expected {
     Whole,
 }
 
-/// One number for all files of the database, names included. sled makes empty or shorter databases
-/// of some damaged files and panics over others, so it is not shown files that have changed.
+/// One checksum over all files of the database, including their names. With damaged files, sled
+/// either panics or silently loses data. So it never sees files that have changed.
 fn checksum_of(dir: &Path) -> io::Result<u32> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -266,8 +266,8 @@ fn checksum_of(dir: &Path) -> io::Result<u32> {
     Ok(sum)
 }
 
-/// Without an orderly end there is no checksum, and sled finds damage in the middle only when it
-/// is read. So everything is read once, here, where dying of it is counted.
+/// After an unclean shutdown there is no checksum, and sled finds damage only when it reads that
+/// part. So we read everything once here, where a crash is counted.
 fn verify(trees: &Trees, expected: Expected) -> sled::Result<Result<(), String>> {
     match (trees.db.get(FORMAT_KEY)?, expected) {
         (Some(found), _) if *found != limits::FORMAT_VERSION.to_le_bytes() => {
@@ -318,7 +318,7 @@ fn open_sled(dir: &Path, expected: Expected) -> Result<Result<Trees, String>, In
     }
 }
 
-/// An error of the system carries its number; sled makes up its own for what it cannot read.
+/// A system error has an error number. The errors that sled creates for bad data do not.
 fn is_the_systems(error: &io::Error) -> bool {
     error.raw_os_error().is_some() || error.to_string().contains("acquire lock")
 }
@@ -466,8 +466,8 @@ impl Index {
         Ok(())
     }
 
-    /// Makes everything durable. sled's own flush does not: it never calls fsync, so its file is
-    /// synced here. Worth doing every minute or so: it bounds what a power cut makes us rebuild.
+    /// Makes everything durable. sled's own flush never calls fsync, so we sync its file here. Call
+    /// it about once a minute, to limit what a power cut forces us to rebuild.
     pub fn sync(&self) -> Result<(), IndexError> {
         self.met(self.db.flush())?;
         let synced = File::open(self.dir.join(SLED).join("db")).and_then(|file| file.sync_data());
@@ -495,7 +495,7 @@ impl Index {
         noted.map_err(|source| IndexError::Io { doing: "noting its session", dir, source })
     }
 
-    /// Takes sled's word; damage is noted, so that the next opening sets it aside.
+    /// Converts sled's result. Damage is recorded, so that the next opening sets the index aside.
     fn met<T>(&self, result: sled::Result<T>) -> Result<T, IndexError> {
         let dir = self.dir.clone();
         match result {

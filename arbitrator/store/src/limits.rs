@@ -18,14 +18,14 @@ pub const SEGMENT_ALIGN_BYTES: u64 = 64 * 1024;
 /// The largest step by which a segment grows: bounds both the pause and the waste.
 pub const SEGMENT_GROWTH_MAX_BYTES: u64 = 1024 * 1024;
 
-/// A store is opened on a disk with this much room: the largest growth, and as much for whatever
-/// else is written there. (A snapshot that needs more stops the member once more, which is safe.)
+/// The free space that a store needs to open: its largest growth, and as much again for other
+/// files. A snapshot that needs more stops the member again, which is safe.
 pub const ROOM_BYTES: u64 = 2 * SEGMENT_GROWTH_MAX_BYTES;
 
 /// A segment larger than this needs a checkpoint first: bounds recovery to about a second.
 pub const SEGMENT_MAX_BYTES: u64 = 256 * 1024 * 1024;
 
-/// A caller does well to checkpoint when the live segment has passed this size.
+/// The caller should checkpoint once the live segment exceeds this size.
 pub const CHECKPOINT_HINT_BYTES: u64 = 4 * 1024 * 1024;
 
 /// One record; a snapshot of 10,000 tickets is about 2 MiB, so this is eight of those.
@@ -49,7 +49,7 @@ pub const GROUP_MAX_COMMANDS: usize = 1024;
 /// Payload bytes that the writer merges into one write: beyond this, waiting costs more than syncs.
 pub const GROUP_MAX_BYTES: usize = 4 * 1024 * 1024;
 
-/// Damaged indexes that are kept for a look; the oldest beyond this is deleted.
+/// How many damaged indexes are kept for inspection. Older ones are deleted.
 pub const INDEX_DAMAGED_KEPT: usize = 3;
 
 /// Attempts to open an index that may die half-way before it is set aside.

@@ -123,7 +123,7 @@ fn beats(file: &File) -> io::Result<[Option<Beat>; 2]> {
         match read_up_to(file, &mut sector, slot * BLOCK_BYTES) {
             Ok(SECTOR_BYTES) => *found = decode(slot, &sector),
             Ok(_) => {}
-            // A block that the disk cannot read is a lost copy, and there are two.
+            // An unreadable block loses only one of the two copies.
             Err(e) if e.raw_os_error() == Some(libc::EIO) => {}
             Err(e) => return Err(e),
         }

@@ -8,8 +8,8 @@ use std::path::Path;
 /// Longer than any secret.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// Refuses a file that others may read. A folder on the way that only its owner enters keeps them
-/// out, too.
+/// Refuses a file that others may read. It is also enough if only the owner may enter one of its
+/// parent folders.
 pub fn check(path: &Path) -> io::Result<()> {
     judge(fs::metadata(path)?, path)
 }
@@ -23,8 +23,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Makes a file that others may not read. One that is there already stays as it is,
-/// and is an error.
+/// Creates a file that others may not read. If it exists, it is left unchanged and this fails.
 pub fn make(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
@@ -34,8 +33,7 @@ pub fn make(path: &Path, bytes: &[u8]) -> io::Result<()> {
     written
 }
 
-/// Opens a file that is locked, or makes it. Who can open it can hold the lock,
-/// so it is its owner's alone.
+/// Opens or creates a lock file. Anybody who can open it can hold the lock, so only its owner may.
 pub fn lock_file(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     let file =

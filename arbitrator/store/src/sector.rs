@@ -38,7 +38,7 @@ pub(crate) enum Sector<'a> {
     Bad,
 }
 
-/// The seal of one kind of sector in one place: a checksum that has already seen where it is.
+/// The seal for one kind of sector in one place: a checksum that is seeded with that place.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seal(u32);
 

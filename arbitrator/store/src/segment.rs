@@ -100,8 +100,8 @@ pub(crate) fn create(dir: &Path, header: &Header, checkpoint: &[u8]) -> Result<F
     Ok(Fresh { file, path, end, size })
 }
 
-/// Lengthens a segment with zeros. The length is set first, in one step: whatever happens in
-/// between, the size stays a multiple of the alignment, and any other size is a truncation.
+/// Extends a segment with zeros. The length is set first, in one step. So even after a crash the
+/// size is a multiple of the alignment, and any other size means truncation.
 pub(crate) fn grow(file: &File, path: &Path, from: u64, to: u64) -> Result<(), StoreError> {
     assert!(to.is_multiple_of(SEGMENT_ALIGN_BYTES) && to >= from);
     file.set_len(to).map_err(|e| failed("growing", path, e))?;
@@ -278,7 +278,8 @@ impl Reader {
             }
         }
         let torn = (written * SECTOR_BYTES as u64).saturating_sub(self.end);
-        // Space is there before a batch is written into it, so a batch never runs out of the file.
+        // Space is allocated before a batch is written, so a batch never runs past the end of the
+        // file.
         if torn > 0 && !holes {
             return Err(damaged(&self.path, self.end, "a batch is cut off by the end of the file"));
         }

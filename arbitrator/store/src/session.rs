@@ -44,12 +44,12 @@ impl Session {
             Err(TryLockError::WouldBlock) => return Ok(None),
             Err(TryLockError::Error(e)) => return Err(e),
         }
-        // Without a boot id every session looks like one before a power cut: that only costs time.
+        // Without a boot id, every start looks like one after a power cut. That only costs time.
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         Ok(Some(Session { file, boot: boot.trim().to_owned() }))
     }
 
-    /// The state it was left in, and whether the machine has run on since. Unreadable: `None`.
+    /// Its last state, and whether that is from the current boot. `None` if it is unreadable.
     pub(crate) fn last(&mut self) -> io::Result<Option<(State, bool)>> {
         let mut text = String::new();
         match self.file.read_to_string(&mut text) {

@@ -50,8 +50,8 @@ impl Default for Retention {
 pub struct Recovered {
     /// Identity of the store.
     pub store_id: StoreId,
-    /// How often it was opened, this time included; durable. Peers are told, because an older copy
-    /// of a directory cannot be seen from inside: a number that repeats or goes back is one.
+    /// How often it was opened, including this time. It is durable. Peers are told, because only
+    /// they can recognize an older copy: its number repeats or goes back.
     pub incarnation: u64,
     /// Cluster generation under which the live segment was begun.
     pub generation: Generation,
@@ -123,7 +123,7 @@ impl Store {
             return Err(StoreError::NotEmpty { dir: dir.to_path_buf() });
         }
 
-        // The lock comes before anything of an earlier, unfinished attempt is removed.
+        // Take the lock before removing anything that an unfinished attempt has left.
         let mut pulse = Pulse::create(dir)?;
         for number in segment::list(dir)? {
             remove(&segment::path_of(dir, number))?;
@@ -373,9 +373,9 @@ impl Store {
         self.guarded(|store| store.append_batch(records))
     }
 
-    /// Begins a new segment with a set of records that says everything that recovery needs; they
-    /// are on the disk when it returns. Earlier segments become audit and are deleted beyond the
-    /// retention. Returns the number of the last record.
+    /// Starts a new segment with records that contain everything that recovery needs. They are on
+    /// disk when it returns. Earlier segments are kept for audits, within the retention limit.
+    /// Returns the number of the last record.
     pub fn checkpoint(&mut self, records: &[RecordRef<'_>]) -> Result<Seq, StoreError> {
         self.guarded(|store| store.begin_segment(records))
     }
@@ -406,7 +406,7 @@ impl Store {
         }
     }
 
-    /// Runs one change; a failure that may have lost something poisons the store for good.
+    /// Runs one change. A failure that may have lost data poisons the store for good.
     fn guarded<T>(
         &mut self,
         change: impl FnOnce(&mut Store) -> Result<T, StoreError>,

@@ -57,7 +57,7 @@ pub struct Completion {
 /// Why a submission was not taken; the records come back.
 #[derive(Debug, thiserror::Error)]
 pub enum SubmitError {
-    /// The queue has reached its bound: the disk is slower than what is asked of it.
+    /// The queue is full, because the disk cannot keep up.
     #[error("the journal's queue is full; nothing was taken, so wait for completions")]
     QueueFull(Vec<OwnedRecord>),
     /// The thread has ended.
@@ -170,7 +170,7 @@ impl Drop for Writer {
 }
 
 fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic elsewhere cannot leave the map half changed: insert and remove are its only uses.
+    // A panic elsewhere cannot leave the map half changed, because we only insert and remove.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -212,7 +212,7 @@ impl Worker {
             (Some(store), What::Pulse) => store.pulse().map(|()| store.last_seq()),
         };
 
-        // Of the records after this one in the write, each took one number.
+        // Each later record in this write took one sequence number.
         let mut behind = records.len() as u64;
         drop(records);
         for command in commands {
@@ -237,8 +237,8 @@ impl Worker {
     }
 }
 
-/// How many commands from the front can share one write: appends up to a bound, or pulses. A
-/// batch that is itself over a bound stays alone, so that its error is not its neighbours'.
+/// How many commands at the front can share one write: appends up to a limit, or pulses. An
+/// oversized batch is written alone, so that its error does not affect others.
 fn run_length(group: &VecDeque<Command>) -> usize {
     let Some(first) = group.front() else { return 0 };
     match first.what {

@@ -16,8 +16,8 @@ impl Clock {
         Self { wall_offset_ns: 0 }
     }
 
-    /// The machine's clocks with the wall clock wrong by so many seconds: labs and tests use it
-    /// to show that order survives it.
+    /// The machine's clocks, with the wall clock off by this many seconds. Labs and tests use it to
+    /// show that the order of records survives that.
     pub const fn with_wall_error(seconds: i64) -> Self {
         Self { wall_offset_ns: seconds.saturating_mul(1_000_000_000) }
     }
@@ -33,7 +33,7 @@ impl Clock {
     }
 }
 
-/// A clock that cannot be read (an old kernel, a sandbox) reads zero: a recorder must go on.
+/// An unreadable clock (old kernel, sandbox) gives zero, because recording must continue.
 fn read_ns(id: ClockId) -> u64 {
     clock_gettime(id).map_or(0, |t| {
         (t.tv_sec() as u64).wrapping_mul(1_000_000_000).wrapping_add(t.tv_nsec() as u64)

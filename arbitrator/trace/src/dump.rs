@@ -91,7 +91,7 @@ fn remove_oldest(dir: &Path, prefix: &str, just_written: &Path) {
     }
 }
 
-/// A dump's name goes on with a date after the process: "agent@paris-2" has dumps of its own.
+/// A date must follow the process name, because "agent@paris-2" has its own dumps.
 fn is_dump_of(path: &Path, prefix: &str) -> bool {
     let Some(name) = path.file_name().and_then(|n| n.to_str()) else { return false };
     let Some(rest) = name.strip_prefix(prefix).and_then(|r| r.strip_suffix(".tfr")) else {
@@ -113,7 +113,7 @@ impl DumpBudget {
         Self { left: DUMP_BURST, refilled: Duration::ZERO }
     }
 
-    /// Takes one out, or says how long until there is one. `now` is time since boot.
+    /// Takes a token, or returns the time until there is one. `now` is the time since boot.
     fn take(&mut self, now: Duration) -> std::result::Result<(), Duration> {
         let elapsed = now.saturating_sub(self.refilled);
         let earned = elapsed.as_secs() / DUMP_REFILL.as_secs();

@@ -239,7 +239,7 @@ fn unzigzag(v: u64) -> i64 {
     (v >> 1).cast_signed() ^ -((v & 1).cast_signed())
 }
 
-/// A payload as its kind and fields. Total: stops where the bytes stop making sense.
+/// Decodes a payload into its kind and fields. It never fails, but stops at invalid bytes.
 pub(crate) fn decode(payload: &[u8]) -> (String, Vec<(String, Value)>) {
     let mut input = Input(payload);
     let kind = input.short().map(text).unwrap_or_default();

@@ -37,8 +37,8 @@ impl Value {
         if let Self::U64(n) = self { Some(*n) } else { None }
     }
 
-    /// For people: control characters are escaped, since values may come from a peer and must
-    /// not steer a terminal.
+    /// Writes it for people. Control characters are escaped, because values may come from a peer
+    /// and must not control a terminal.
     fn write_plain(&self, out: &mut String) {
         let _ = match self {
             Self::Bool(v) => write!(out, "{v}"),
@@ -151,7 +151,8 @@ impl Serialize for Entry {
             fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
                 let mut map = s.serialize_map(None)?;
                 for (i, (key, value)) in self.0.iter().enumerate() {
-                    // A JSON object has each name once: the first one is the event's own.
+                    // A JSON object can have each name only once. Keep the first, which is the
+                    // event's own.
                     if !self.0[..i].iter().any(|(earlier, _)| earlier == key) {
                         map.serialize_entry(key, value)?;
                     }

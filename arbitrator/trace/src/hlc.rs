@@ -52,7 +52,7 @@ impl fmt::Display for Hlc {
 pub enum Observed {
     /// Taken over: everything recorded from now on sorts after it.
     Merged,
-    /// Taken over, but the sender's wall clock is more than a minute behind ours.
+    /// Adopted, but the sender's wall clock is more than a minute behind ours.
     Behind,
     /// Refused: the sender's clock is more than a minute ahead of our wall clock.
     Ahead,
@@ -82,7 +82,7 @@ impl HlcClock {
         let wall = Hlc::at(wall_ms).0;
         let mut last = self.0.load(Ordering::Relaxed);
         loop {
-            // Saturation is out of reach: stamps lead the wall by at most a minute.
+            // This never saturates, because stamps lead the wall clock by at most a minute.
             let next = wall.max(last.saturating_add(1));
             match self.0.compare_exchange_weak(last, next, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => return Hlc(next),

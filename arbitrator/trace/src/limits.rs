@@ -30,10 +30,10 @@ pub const DUMP_REFILL: Duration = Duration::from_secs(10);
 pub const MAX_PARCEL_BYTES: usize = 512 << 20;
 /// Files in a parcel.
 pub const MAX_PARCEL_FILES: usize = 4096;
-/// How far a received hybrid stamp may lead the local wall clock and still be taken over. Clocks
-/// kept by any time service agree much better; a wild stamp must not drag all others with it.
+/// How far a received stamp may be ahead of the local wall clock and still be adopted. Synchronized
+/// clocks agree much better, and one wrong stamp must not drag all others with it.
 pub const HLC_MAX_LEAD: Duration = Duration::from_mins(1);
-/// Senders whose messages wait to be noted in the next record; more make a record of their own.
+/// The most senders whose messages wait to be noted in the next record. More get their own record.
 pub const MAX_HEARD: usize = 16;
 /// How long a reading of the wall clock serves for further records.
 pub const WALL_REUSE: Duration = Duration::from_micros(500);

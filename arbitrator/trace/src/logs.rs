@@ -54,7 +54,7 @@ pub struct Options {
     pub recorder: RecorderAt,
     /// Size of the ring in bytes.
     pub recorder_bytes: usize,
-    /// Where panics and violations leave their dump; `dumps` beside the ring when none.
+    /// Where panics and violations leave their dump. The default is `dumps` beside the ring.
     pub dump_dir: Option<PathBuf>,
 }
 
@@ -78,7 +78,7 @@ impl Options {
     }
 }
 
-/// Stands for running log and recorder; a clean end is recorded when it is dropped.
+/// Keeps the log and the recorder running. Dropping it records a clean shutdown.
 #[derive(Debug)]
 #[must_use = "dropping it records the end of the process"]
 pub struct Guard {

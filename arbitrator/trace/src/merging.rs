@@ -62,8 +62,8 @@ fn streams(recordings: &[Recording]) -> Vec<Stream<'_>> {
         .collect()
 }
 
-/// The stream whose head comes next: the earliest of those that wait for nothing. Should all
-/// wait for each other (a damaged or forged recording), the earliest of all.
+/// Chooses the stream whose head comes next: the earliest that waits for no other. If all wait for
+/// each other, as in a damaged or forged recording, it chooses the earliest of all.
 fn choose(streams: &[Stream<'_>]) -> Option<usize> {
     let heads = || streams.iter().enumerate().filter_map(|(i, s)| Some((i, s.head()?)));
     let earliest = |free_only: bool| {
@@ -75,10 +75,10 @@ fn choose(streams: &[Stream<'_>]) -> Option<usize> {
     earliest(true).or_else(|| earliest(false))
 }
 
-/// Whether the sender of the message heard before still has entries from before the sending.
+/// Whether the sender of the last received message still has entries from before it sent that.
 fn waits(streams: &[Stream<'_>], own: usize, entry: &Entry) -> bool {
     let Some(heard) = entry.heard else { return false };
-    // An unnamed sender is known where only one other can be meant.
+    // With only two streams, an unnamed sender must be the other one.
     let only_one = streams.len() == 2;
     let meant = |s: &Stream<'_>| match heard.sender {
         Sender::UNKNOWN => only_one,

@@ -44,8 +44,8 @@ impl Parcel {
         self.files.extend(files.map(|(name, bytes)| (format!("{folder}/{name}"), bytes)));
     }
 
-    /// The recordings of these folders, the newest first, as far as there is room; the names of
-    /// others are told. `ours` says by process and owner which may be seen, `keep` which of their
+    /// Adds the recordings in these folders, newest first, while there is room. The rest are only
+    /// listed by name. `ours` selects recordings by process and owner, and `keep` selects their
     /// records.
     pub fn add_recordings(
         &mut self,
@@ -91,7 +91,7 @@ impl Parcel {
         }
     }
 
-    /// Takes out of all texts, of recordings too, what is not known to be harmless.
+    /// Removes whatever is not known to be harmless from all texts, including recordings.
     pub fn redact(&mut self, redactor: &mut Redactor) {
         for (name, bytes) in &self.files {
             // Logs say where a recording was kept.
@@ -108,7 +108,7 @@ impl Parcel {
         self.each_text(&mut |_, text| sought.without(text));
     }
 
-    /// Puts another text in the place of each, which may have a name.
+    /// Replaces each text with the result of `change`, which also gets the text's name, if any.
     fn each_text(&mut self, change: &mut dyn FnMut(&str, &str) -> String) {
         for (name, bytes) in &mut self.files {
             let kind = Path::new(name).extension().and_then(OsStr::to_str).unwrap_or_default();
@@ -224,7 +224,7 @@ fn each_string(view: &mut Json, key: &str, change: &mut dyn FnMut(&str, &str) ->
     }
 }
 
-/// Names of things, which may look like secrets in other texts.
+/// Learns the names of things, which could look like secrets in other texts.
 fn learn(view: &Json, key: &str, redactor: &mut Redactor) {
     match view {
         Json::String(text) => redactor.learn(key, text),

@@ -28,7 +28,7 @@ pub fn default_volatile_dir() -> Option<PathBuf> {
     places().into_iter().find(|place| prepare_dir(place).is_ok() && is_volatile(place))
 }
 
-/// Whether a directory is on a tmpfs: what is there goes with the power.
+/// Whether a directory is on a tmpfs, and so does not survive a reboot.
 pub fn is_volatile(dir: &Path) -> bool {
     statfs(dir).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC)
 }
@@ -42,8 +42,8 @@ fn places() -> Vec<PathBuf> {
     places
 }
 
-/// Makes a directory of mode 0700 or checks the one that is there: a directory of somebody else
-/// in a world-writable place would let them choose what we overwrite.
+/// Creates a directory with mode 0700, or checks the existing one. If somebody else owned it, they
+/// could choose which files we overwrite.
 pub(crate) fn prepare_dir(dir: &Path) -> std::io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).recursive(true).create(dir) {
         Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => return Err(e),
@@ -61,7 +61,7 @@ pub(crate) fn prepare_dir(dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Opens a file of a folder in which others write. A pipe there would keep us waiting for ever.
+/// Opens a regular file in a folder that others can write to. A pipe would block us for ever.
 pub(crate) fn open_regular(path: &Path) -> std::io::Result<File> {
     let flags = OFlag::O_NONBLOCK.bits();
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;

@@ -140,8 +140,8 @@ fn entry(process: &Arc<str>, run: u64, stamp: &Stamp, payload: &[u8]) -> Entry {
     }
 }
 
-/// The recording with what `change` makes of its records, and nothing else in its ring; nothing
-/// when none is left.
+/// A copy of the recording that has only the records that `change` returns. `None` if no record is
+/// left.
 pub(crate) fn rewritten(
     bytes: &[u8],
     change: &mut dyn FnMut(Entry) -> Option<Entry>,

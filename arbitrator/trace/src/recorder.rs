@@ -47,14 +47,14 @@ static BARE_HLC: HlcClock = HlcClock::new();
 pub struct RecorderOptions {
     /// Who records: "agent@paris". Also the file's name.
     pub process: String,
-    /// Whose it is: a report takes only what is its cluster's. A tenant, or the socket of a site's
-    /// node.
+    /// Its owner: a tenant, or the socket of a site's node. A report includes only the recordings
+    /// of its own cluster.
     pub owner: String,
     /// Directory of the ring, on tmpfs; made when missing.
     pub dir: PathBuf,
     /// Size of the ring in bytes.
     pub bytes: usize,
-    /// Where panics and safety violations leave their dump; `dir/dumps` when none.
+    /// Where panics and safety violations leave their dump. The default is `dir/dumps`.
     pub dump_dir: Option<PathBuf>,
     /// Source of time.
     pub clock: Clock,
@@ -192,7 +192,7 @@ impl Recorder {
         }
     }
 
-    /// Appends, after bare records for what the record itself cannot note.
+    /// Appends a record. Received messages that it cannot note itself get their own records first.
     fn store(&self, mut ring: MutexGuard<'_, Ring>, payload: Payload<'_>) {
         while ring.heard_more_than_one() {
             self.append(&mut ring, HEARD_NOTE);
@@ -230,7 +230,7 @@ impl Recorder {
             ring.copy_to(&mut bytes);
             return Ok((bytes, ring.sequence()));
         }
-        // Somebody died with the lock: take what the file has; torn records are told apart.
+        // The lock's holder has died. Read the file as it is; the reader detects torn records.
         File::open(&self.path)?.take(MAX_RECORDER_BYTES as u64 * 2).read_to_end(&mut bytes)?;
         Ok((bytes, 0))
     }
@@ -244,9 +244,9 @@ impl Recorder {
         self.hlc.tick(self.clock.wall_ns() / 1_000_000)
     }
 
-    /// Takes over the stamp of a received message. The next record notes the message, so that
-    /// `merge` keeps the order even when the clocks disagree and the stamp is refused. `sender`
-    /// is the sending process as it names itself, or empty when unknown.
+    /// Adopts the stamp of a received message. The next record notes the message, so that `merge`
+    /// keeps the order even if the clocks disagree and the stamp is refused. `sender` is the name
+    /// of the sending process, or empty if it is unknown.
     pub fn hlc_observe_from(&self, stamp: Hlc, sender: &str) -> Observed {
         let heard = Heard { sender: Sender::of(sender), stamp: stamp.0 };
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
@@ -291,12 +291,12 @@ pub fn hlc_now() -> u64 {
     }
 }
 
-/// Takes over the stamp of a received message of an unknown sender.
+/// Adopts the stamp of a message from an unknown sender.
 pub fn hlc_observe(stamp: u64) -> Observed {
     hlc_observe_from(stamp, "")
 }
 
-/// Takes over the stamp of a message received from the process of that name ("agent@paris").
+/// Adopts the stamp of a message from the process with that name ("agent@paris").
 pub fn hlc_observe_from(stamp: u64, sender: &str) -> Observed {
     match recorder() {
         Some(recorder) => recorder.hlc_observe_from(Hlc(stamp), sender),

@@ -15,13 +15,13 @@ use data_encoding::BASE64;
 pub use self::keywords::is_secret_key;
 use self::keywords::{Secret, cut, is_kind, is_name, is_trivial, secret_after};
 
-/// Shorter values are in too many words to be looked for.
+/// We do not search for shorter values, because they occur in too many words.
 const SOUGHT_CHARS: usize = 4;
 /// Shorter ones are only found as whole words.
 const WHOLE_CHARS: usize = 8;
-/// Longer values are not looked into for parts; longer words have none that would help.
+/// Longer values are not split into parts, and longer words have no useful parts.
 const LOOKED_INTO: usize = 4096;
-/// Where a JSON text of ours has the names of things.
+/// The keys under which our JSON texts have the names of things.
 const NAMING_KEYS: &[&str] = &[
     "cluster", "host", "member", "name", "node", "process", "resource", "site", "tenant", "ticket",
 ];
@@ -29,8 +29,8 @@ const NAMING_KEYS: &[&str] = &[
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub struct Redactor {
-    /// Names of the cluster. They are shown even where somebody has one as a password: nobody can
-    /// tell.
+    /// The cluster's names. They are shown even if one is also a password, because a reader cannot
+    /// tell that.
     names: HashSet<String>,
     /// Words that look like secrets and are none.
     words: HashSet<String>,
@@ -41,7 +41,7 @@ pub struct Redactor {
 }
 
 impl Redactor {
-    /// Takes this for the name of something that operators see anyway.
+    /// Registers a name that operators see anyway.
     pub fn name(&mut self, name: &str) {
         if !name.is_empty() {
             self.names.insert(name.to_owned());
@@ -49,7 +49,7 @@ impl Redactor {
         }
     }
 
-    /// Takes this for harmless, unless somebody has it as a password.
+    /// Registers a word as harmless, unless it is also used as a password.
     pub fn word(&mut self, word: &str) {
         let parts = word.split([':', '/', '@', '=']).map(str::to_owned);
         self.words.extend(parts.chain([word.to_owned()]));
@@ -62,8 +62,8 @@ impl Redactor {
         }
     }
 
-    /// A value that nobody vouches for. Only what is a secret to nobody (yes, no, 20s, 10.0.0.1) is
-    /// shown.
+    /// Redacts an unknown value. It is shown only if it cannot be a secret (yes, no, 20s,
+    /// 10.0.0.1).
     pub fn value(&mut self, value: &str) -> String {
         if is_trivial(value) || self.names.contains(value) {
             return value.to_owned();
@@ -71,8 +71,8 @@ impl Redactor {
         self.remove(value, true)
     }
 
-    /// The value of a setting whose name says that it is a secret. It is removed even where it is a
-    /// word that stands everywhere.
+    /// Redacts the value of a setting whose name marks it as a secret. It is removed even if it is
+    /// a common word.
     pub fn secret(&mut self, name: &str, value: &str) -> Option<String> {
         let everywhere = !is_trivial(value) && !self.names.contains(value);
         if !is_secret_key(name) {
@@ -208,7 +208,7 @@ impl Redactor {
         if everywhere && value.len() >= SOUGHT_CHARS && !is_trivial(value) {
             self.sought.insert(value.to_owned());
         }
-        // A log has a part of it alone: the password of a line of options.
+        // A log may contain just a part of it, such as the password in a line of options.
         if new
             && value.len() <= LOOKED_INTO
             && value.contains(|c: char| c.is_whitespace() || "=:,;&".contains(c))
@@ -307,7 +307,7 @@ fn parts(value: &str) -> Vec<String> {
     strings
 }
 
-/// A value as it is, and as programs write it into texts of their own.
+/// A value as it is, and in the encodings in which programs print it.
 fn forms(value: &str) -> HashSet<String> {
     let json = |text: &str| {
         let quoted = serde_json::Value::from(text).to_string();
@@ -331,7 +331,7 @@ fn forms(value: &str) -> HashSet<String> {
         xml,
         value.replace('\'', r"'\''"),
     ]);
-    // In a longer text it begins at any of three places of a group.
+    // Within a longer text, it can start at any of the three offsets of a base64 group.
     for skipped in 0..3 {
         let rest = value.as_bytes().get(skipped..).unwrap_or_default();
         let whole = &rest[..rest.len() / 3 * 3];

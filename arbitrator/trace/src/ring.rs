@@ -159,8 +159,8 @@ pub(crate) struct Times {
     pub(crate) hlc: u64,
 }
 
-/// The last reading of the wall clock. Within a burst of records it is carried on by the time
-/// since boot, which saves a quarter of a record's cost; a step of the wall clock shows after at
+/// The last reading of the wall clock. Within a burst of records, it is extrapolated from the time
+/// since boot, which saves a quarter of a record's cost. A jump of the wall clock shows after at
 /// most `WALL_REUSE`.
 #[derive(Default)]
 struct WallReading {

@@ -16,7 +16,7 @@ mod real {
     pub(crate) use std::thread::yield_now;
     pub(crate) use std::thread_local;
 
-    /// A place where a reader in another process may come in between; nothing to do here.
+    /// Marks a point at which a reader in another process may intervene. It does nothing here.
     #[inline(always)]
     #[allow(clippy::inline_always)] // it stands between two copies of every record
     pub(crate) fn between() {}

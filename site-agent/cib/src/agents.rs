@@ -19,22 +19,23 @@ pub struct Parameter {
     pub name: String,
     /// Nothing works without it.
     pub required: bool,
-    /// The older name that it has taken the place of; both are taken.
+    /// The older name that it replaces. Both are accepted.
     pub obsoletes: Option<String>,
 }
 
 /// The agents of one machine, by their full names (`ocf:heartbeat:IPaddr2`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Installed {
-    /// All that there are of the classes that were looked for.
+    /// All installed agents of the classes that were searched.
     pub names: BTreeSet<String>,
     /// What those that were asked have said of their parameters.
     pub parameters: BTreeMap<String, Vec<Parameter>>,
 }
 
 impl Installed {
-    /// The agent whose name was meant: of the same family with a letter or two changed, or of the
-    /// same name in another family. Another version's unit is none: that one is just not here.
+    /// The agent that was probably meant: one of the same family with a similar name, or one with
+    /// the same name in another family. A unit of another version does not count, because the named
+    /// one may just be missing on this machine.
     fn near(&self, agent: &str) -> Option<&str> {
         let letters = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
         let (family, kind) = agent.rsplit_once(':')?;
@@ -47,7 +48,7 @@ impl Installed {
                 (far <= 1 + own.len() / 8 && letters(kind) != letters(other)).then_some((far, name))
             });
         let alike = alike.min().map(|(_, name)| name);
-        // A provider that is not here at all says nothing of the name.
+        // If the whole provider is missing here, we cannot judge the name.
         let is_here = !family.contains(':') || others().any(|(_, (other, _))| other == family);
         let elsewhere = || others().find(|(_, (_, other))| is_here && *other == kind);
         alike.or_else(|| elsewhere().map(|(name, _)| name)).map(String::as_str)
@@ -59,7 +60,7 @@ impl Installed {
 pub struct Fit {
     /// What does not fit, as warnings.
     pub problems: Vec<Problem>,
-    /// Agents that are not on this machine, and have no neighbour whose name was meant.
+    /// Agents that are not on this machine, and have no similar name to suggest.
     pub absent: BTreeSet<String>,
 }
 
@@ -69,7 +70,7 @@ const CLASSES: [&str; 5] = ["ocf", "lsb", "systemd", "service", "stonith"];
 const BUILT_IN: [&str; 2] = ["ocf:pacemaker:remote", "stonith:fence_watchdog"];
 /// What the shell library takes for every OCF agent.
 const OF_EVERY_AGENT: [&str; 2] = ["trace_ra", "trace_file"];
-/// Parameters of fence devices that are the cluster's, `ACTION` standing for each of them.
+/// Parameters of fence devices that the cluster handles. `ACTION` stands for any action.
 const OF_DEVICES: [&str; 11] = [
     "pcmk_host_argument",
     "pcmk_host_map",

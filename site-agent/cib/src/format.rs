@@ -13,7 +13,7 @@ pub(crate) fn name_of(element: Element<'_>) -> String {
     format!("<{name}>")
 }
 
-/// The nearest of the known words, if it is near enough to be what was meant.
+/// The most similar known word, if it is similar enough to suggest.
 pub(crate) fn nearest<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let far = 1 + word.chars().count() / 4;
     known

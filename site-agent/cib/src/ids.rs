@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 /// Elements by their id.
 type Table<'a> = BTreeMap<&'a str, Vec<Element<'a>>>;
 
-/// The elements of one document's configuration by id. The table is made when it is first asked:
-/// many documents refer to nothing.
+/// The elements of a document's configuration, by id. The table is built on first use, because many
+/// documents have no references.
 #[derive(Clone, Debug)]
 pub struct Ids<'a> {
     doc: &'a Document,

@@ -26,14 +26,14 @@ pub struct Pairs<'a> {
 }
 
 impl<'a> Pairs<'a> {
-    /// The pairs of an element's child sets of one kind that count in a situation.
+    /// The pairs that apply in a situation, from an element's sets of one kind.
     pub fn of(parent: Element<'a>, kind: &'a str, ids: &Ids<'a>, at: &Situation<'_>) -> Pairs<'a> {
         let mut pairs = Pairs::default();
         pairs.add(parent.children_named(kind), ids, at);
         pairs
     }
 
-    /// Adds what sets say of names that have no value yet.
+    /// Adds the values of these sets, for names that have no value yet.
     pub fn add(
         &mut self,
         sets: impl Iterator<Item = Element<'a>>,
@@ -62,7 +62,7 @@ impl<'a> Pairs<'a> {
         self.pairs.iter().find(|pair| pair.0 == name).map(|pair| pair.1)
     }
 
-    /// All pairs, those of the sets with the first word first.
+    /// All pairs, in the order of precedence of their sets.
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, &'a str)> + '_ {
         self.pairs.iter().copied()
     }
@@ -78,7 +78,7 @@ impl<'a> Pairs<'a> {
     }
 }
 
-/// Sets with their references resolved, the one with the first word first.
+/// The sets in the order of precedence, with their references resolved.
 pub fn in_order<'a>(sets: impl Iterator<Item = Element<'a>>, ids: &Ids<'a>) -> Vec<Element<'a>> {
     let mut ordered: Vec<(bool, i32, Element<'a>)> = sets
         .filter_map(|set| ids.resolve(set))

@@ -132,7 +132,7 @@ pub(crate) fn check(pair: Element<'_>) -> Option<Problem> {
     if set.name() == "meta_attributes" && matches!(value, "default" | "#default") {
         return None;
     }
-    // What is said of a resource and is no boolean is not true.
+    // In a resource's setting, an invalid boolean counts as false.
     let counts = match takes {
         Takes::Boolean if set.name() == "meta_attributes" => "false",
         _ => "the default",

@@ -100,7 +100,7 @@ fn node_names(configuration: Element<'_>) -> Vec<String> {
     listed.chain(remote_names(configuration)).collect()
 }
 
-/// The names of nodes that are no members: resources bring them, as connections or in containers.
+/// The names of remote and guest nodes, which resources create.
 pub fn remote_names(configuration: Element<'_>) -> Vec<String> {
     let mut names = Vec::new();
     for element in configuration.descendants() {
@@ -113,7 +113,8 @@ pub fn remote_names(configuration: Element<'_>) -> Vec<String> {
             }
             "docker" | "podman" | "rkt" => {
                 let bundle = element.parent().and_then(Element::id).unwrap_or("");
-                // As many as a bundle can have is not known here; more than these is no name.
+                // The real limit of a bundle is not known here. Higher numbers do not count as
+                // names.
                 let most = replicas(element);
                 names.extend((0..most).map(|number| format!("{bundle}-{number}")));
             }

@@ -97,7 +97,7 @@ impl Action {
         }
     }
 
-    /// Whether members of a group come to it from the first to the last.
+    /// Whether the members of a group do it from the first to the last.
     fn up(self) -> bool {
         matches!(self, Self::Start | Self::Promote)
     }
@@ -105,7 +105,7 @@ impl Action {
 
 type Step<'a> = (&'a str, Action, Side);
 
-/// What waits for what; an edge that an ordering asks for has its place among the constraints.
+/// The graph of what waits for what. An ordering's edge has the index of its constraint.
 #[derive(Default)]
 struct Waits<'a> {
     graph: DiGraph<(), Option<usize>>,
@@ -123,7 +123,7 @@ impl<'a> Waits<'a> {
         self.graph.add_edge(first, then, None);
     }
 
-    /// A resource begins before it is done, and what is in it is done in between.
+    /// A resource's action begins before those of its members, and ends after them.
     fn nest(&mut self, resource: &Resource<'a>, ids: &Ids<'a>) {
         let id = resource.id();
         let mut inside = resource.children(ids);
@@ -189,7 +189,7 @@ impl<'a> Waits<'a> {
             if let Some((firsts, first)) = before {
                 self.order(at, both, (&firsts, first), (&members, action));
             }
-            // Where one of several is enough, nobody waits for a certain one.
+            // If one of several is enough, nothing waits for a particular one.
             let all = flag("require-all").unwrap_or(true);
             before = all.then_some((members, action));
         }
@@ -208,7 +208,7 @@ impl<'a> Waits<'a> {
         }
     }
 
-    /// All of the ones before any of the others: by a step between, for sets may be long.
+    /// Orders all of one set before all of the other, through one extra step, as sets may be long.
     fn gate(
         &mut self,
         at: usize,
@@ -226,8 +226,8 @@ impl<'a> Waits<'a> {
         }
     }
 
-    /// The constraints of each ring, each constraint once, and each set of constraints once: a ring
-    /// of starts is one of stops as well.
+    /// The constraints of each cycle, without duplicates. Each set of constraints is listed once,
+    /// although a cycle of starts is also a cycle of stops.
     fn rings(&self) -> Vec<Vec<usize>> {
         let mut part = vec![0; self.graph.node_count()];
         let parts = kosaraju_scc(&self.graph);

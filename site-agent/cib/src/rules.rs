@@ -42,7 +42,7 @@ pub struct Operation<'s> {
     pub interval_ms: u64,
 }
 
-/// What a rule is evaluated for. What is absent can not be asked about.
+/// What a rule is evaluated for. A condition on something that is absent is false.
 #[derive(Clone, Default)]
 pub struct Situation<'s> {
     /// The moment, with the offset of the cluster's local time.
@@ -59,9 +59,8 @@ pub struct Situation<'s> {
     pub agent: Option<Agent<'s>>,
     /// The operation.
     pub operation: Option<Operation<'s>>,
-    /// Where it is noted when the answer of a date that was asked may change next: seconds since
-    /// 1970, the earliest of all. Dates given as a `date_spec` are not foreseen; the cluster's
-    /// recheck interval is for them.
+    /// Receives the earliest time at which a date condition may change its result, in seconds
+    /// since 1970. A `date_spec` does not set it. The cluster's recheck interval covers those.
     pub next_change: Option<&'s Cell<Option<i64>>>,
 }
 
@@ -267,7 +266,7 @@ fn compare(left: &str, right: &str, kind: Kind) -> Ordering {
     })
 }
 
-/// Versions are numbers between points; what is missing or no number counts as zero.
+/// Versions are numbers separated by dots. A missing or invalid number counts as zero.
 fn compare_versions(left: &str, right: &str) -> Ordering {
     let parts = |text: &str| -> Vec<i64> {
         text.split('.').map(|part| part.trim().parse().unwrap_or(0)).collect()

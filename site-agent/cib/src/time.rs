@@ -93,8 +93,8 @@ impl Moment {
         Some(Moment(PrimitiveDateTime::new(date, time).assume_offset(offset)))
     }
 
-    /// The moment that lies a span later: years and months by the calendar (a day that the month
-    /// does not have becomes its last), the rest by length.
+    /// The moment that is a span later. Years and months follow the calendar, and a day that the
+    /// month lacks becomes its last day. The other units have a fixed length.
     pub fn plus(self, span: &Span) -> Option<Moment> {
         let months = span.years.checked_mul(12)?.checked_add(span.months)?;
         let here = i64::from(self.0.year()) * 12 + i64::from(u8::from(self.0.month())) - 1;

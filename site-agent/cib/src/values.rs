@@ -59,9 +59,9 @@ pub fn boolean(text: &str) -> Option<bool> {
 
 /// A duration in milliseconds: "10s", "1min", "2h", "500ms", "10" (seconds) or "PT5M".
 ///
-/// A fraction is read over, and so is what follows the unit. A result is at most `u32::MAX`,
-/// because Pacemaker keeps intervals in 32 bits. Days and longer exist only in the ISO form; a
-/// month counts as the first of 1970 and a year as 1970 itself.
+/// A fraction is ignored, and so is any text after the unit. The result is at most `u32::MAX`,
+/// because Pacemaker stores intervals in 32 bits. Days and longer units exist only in the ISO form.
+/// A month has the length of January 1970, and a year that of 1970.
 pub fn duration_ms(text: &str) -> Option<u64> {
     let text = text.trim_start();
     let limit = |ms: u64| ms.min(u64::from(u32::MAX));

@@ -16,13 +16,13 @@ pub struct Report {
     pub schema: Schema,
     /// The older one that it declares, and from which it was translated.
     pub older: Option<String>,
-    /// All problems in the order of the text, after what keeps everything from starting.
+    /// All problems in the order of the text. One that keeps everything from starting is first.
     pub problems: Vec<Problem>,
 }
 
 impl Report {
-    /// The errors for which a site does not take the configuration. A missing fence device is none
-    /// of them: it may come with the next change.
+    /// The errors for which a site refuses the configuration. A missing fence device is not one of
+    /// them, because the next change may add it.
     pub fn refused(&self) -> impl Iterator<Item = &Problem> {
         let errors = self.problems.iter().filter(|problem| problem.severity == Severity::Error);
         errors.filter(|problem| problem.what != fencing::MISSING)
@@ -43,7 +43,7 @@ pub fn verify(doc: &Document) -> Result<Report, SchemaError> {
     };
     let ids = Ids::of(doc);
     let mut problems = refs::check(doc, &ids);
-    // Both find an id that nothing has: the check of references knows more about it.
+    // Both checks find a missing id, but the check of references gives more detail.
     let told = |problem: &Problem| {
         let reference = |other: &Problem| {
             let (what, _) = other.what.split_once(" names ")?;

@@ -55,7 +55,7 @@ struct Step {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Test {
     Position(usize),
-    /// The path leads to something; with a value, to that value (or to another one).
+    /// The path matches something. With a value, it must equal (or differ from) that value.
     Path(Path, Option<(bool, String)>),
     And(Box<Test>, Box<Test>),
     Or(Box<Test>, Box<Test>),

@@ -50,8 +50,8 @@ fn ocf(
     (command, Status::from_ocf)
 }
 
-/// On Debian the script itself may hand over to systemd, which is right: what it starts then lives
-/// in a unit of its own.
+/// On Debian, the script may hand over to systemd. That is fine: the service then runs in its own
+/// unit.
 fn init_script(
     settings: &Settings,
     spec: &ResourceSpec,
@@ -71,7 +71,7 @@ fn init_script(
     Ok((command, read))
 }
 
-/// Some agents run parts of themselves with it, and need more of it than `sh` has everywhere.
+/// Some agents run parts of themselves with this shell, and need more than POSIX `sh` offers.
 fn shell() -> &'static str {
     if Path::new("/bin/bash").exists() { "/bin/bash" } else { "/bin/sh" }
 }

@@ -86,9 +86,9 @@ impl Executor {
         })))
     }
 
-    /// The same for the next process of a node: actions that the one before has left behind end
-    /// before anything else is done with their resources, at their timeout or after `patience` at
-    /// the latest. Who interrupts what waits for one, ends it.
+    /// The same for a node's process after a restart. Actions that the previous process left behind
+    /// end before anything else touches their resources. They get their timeout, but at most
+    /// `patience`. Interrupting an action that waits for one also ends that one.
     pub fn resume(settings: Settings, patience: Duration) -> Result<Self> {
         let orphans = Orphan::all(&settings.rsctmp, &settings.node, patience);
         let executor = Self::new(settings)?;
@@ -111,7 +111,7 @@ impl Executor {
         // Dropped together with this future, which the task sees.
         let (_asker, asker_gone) = oneshot::channel::<()>();
         let (this, spec, context) = (self.clone(), spec.clone(), context.clone());
-        // The place in the queue is that of the asking, not of the task's first turn to run.
+        // Take the place in the queue now, not when the task first runs.
         let place = this.queue(&spec.id, action);
         let task = tokio::spawn(async move {
             let outcome = this.run_in_turn(&place, asker_gone, &spec, action, &context).await;
@@ -125,7 +125,7 @@ impl Executor {
         task.await.unwrap_or_else(|e| Outcome::told(Status::Error, format!("not run: {e}")))
     }
 
-    /// Whether it has run since this node booted, and was not seen to have ended.
+    /// Whether it has run since this node booted, and has not been seen to stop.
     pub fn has_run(&self, resource: &str) -> bool {
         Ran::look(&self.0.settings, resource).before
     }
@@ -154,7 +154,7 @@ impl Executor {
         Metadata::parse(&outcome.stdout).map_err(refuse)
     }
 
-    /// The same, asked once for as long as the agent's file stays as it is. None: it does not say.
+    /// The same, cached for as long as the agent's file is unchanged. `None` if it gives none.
     pub async fn described(&self, spec: &ResourceSpec) -> Option<Arc<Metadata>> {
         let Class::Ocf { provider } = &spec.agent.class else { return None };
         let kind = &spec.agent.agent_type;
@@ -169,7 +169,7 @@ impl Executor {
             }
             entry.said.clone()
         };
-        // In a queue of its own, not behind what the resource does.
+        // Use a separate queue, so that this does not wait for the resource's actions.
         let apart = ResourceSpec { id: format!("meta-data-of-{kind}"), ..spec.clone() };
         let ask = async || self.metadata(&apart).await.map(Arc::new);
         said.get_or_try_init(ask).await.ok().cloned()
@@ -285,9 +285,8 @@ impl Executor {
         Some(orphans.swap_remove(place))
     }
 
-    /// Whether systemd is asked. `service:` means the init script where there is one: that is the
-    /// order in which existing clusters resolve it. Of what a script has started systemd knows
-    /// nothing.
+    /// Whether to use systemd. `service:` means the init script if there is one, because existing
+    /// clusters resolve it that way. systemd knows nothing of what a script has started.
     fn is_unit(&self, spec: &ResourceSpec, ran: &Ran) -> bool {
         match spec.agent.class {
             Class::Systemd => true,

@@ -27,7 +27,7 @@ pub const MAX_NAME_BYTES: usize = 255;
 pub const MAX_PARAMETERS: usize = 1000;
 /// Time to reach the system bus.
 pub const BUS_CONNECT: Duration = Duration::from_secs(5);
-/// Pause between two looks at a unit that is on its way to another state.
+/// The polling interval for a unit that is changing its state.
 pub const UNIT_POLL: Duration = Duration::from_millis(100);
 
 /// Processes that one search looks at.

@@ -44,7 +44,7 @@ pub struct Parameter {
     pub name: String,
     /// The agent cannot do without.
     pub required: bool,
-    /// No two resources have the same value. In agents older than OCF 1.1 also: it takes a restart.
+    /// No two resources have the same value. Before OCF 1.1, it also means that a change restarts.
     pub unique: bool,
     /// It can be changed while the resource runs.
     pub reloadable: bool,
@@ -95,8 +95,8 @@ impl Metadata {
         })
     }
 
-    /// None: each change takes a restart. So it does where no parameter is said to need one,
-    /// because then nobody has thought about it.
+    /// `None` means that every change needs a restart. That is also so if no parameter is marked as
+    /// needing one, because then the agent's author has not considered it.
     pub fn reload(&self) -> Option<Reload<'_>> {
         let old = self.standard < (1, 1);
         let action = if old { Action::ReloadOld } else { Action::Reload };
@@ -113,7 +113,7 @@ impl Metadata {
         Timeouts { start: of("start"), stop: of("stop"), monitor: of("monitor") }
     }
 
-    /// The advised timeout of an action; of the longest where it is there several times.
+    /// The advised timeout of an action. If it is listed several times, the longest.
     pub fn timeout(&self, action: &str) -> Option<Duration> {
         self.actions.iter().filter(|a| a.name == action).filter_map(|a| a.timeout).max()
     }

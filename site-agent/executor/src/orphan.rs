@@ -35,7 +35,7 @@ const STAT_BYTES: usize = 1 << 10;
 pub(crate) struct Mark(PathBuf);
 
 impl Mark {
-    /// The program of this command will have one. `within` is the time that it may take.
+    /// Prepares a marker for this command's program. `within` is the time that it may take.
     pub(crate) fn on(
         command: &mut Command,
         folder: &Path,
@@ -53,7 +53,7 @@ impl Mark {
         // neither allocate nor take locks, and the file is owned by the closure.
         unsafe {
             command.pre_exec(move || {
-                // Without a mark it runs all the same: a stop must not fail because a disk is full.
+                // It runs even without a marker, because a stop must not fail on a full disk.
                 let _ = complete(&file);
                 Ok(())
             });
@@ -72,7 +72,7 @@ fn complete(mark: &File) -> nix::Result<usize> {
 
 impl Drop for Mark {
     fn drop(&mut self) {
-        // One that stays names a process that has ended, which whoever reads it sees.
+        // If the file stays, it names a process that has ended, and readers notice that.
         let _ = fs::remove_file(&self.0);
     }
 }
@@ -89,8 +89,8 @@ pub(crate) struct Orphan {
 }
 
 impl Orphan {
-    /// All of this node, whose marks lie there; each may go on for so long.
-    /// Marks without a process are removed.
+    /// All orphans of this node with a marker in the folder. Each may run for `patience` at most.
+    /// Markers without a process are removed.
     pub(crate) fn all(folder: &Path, node: &str, patience: Duration) -> Vec<Self> {
         let Ok(marks) = fs::read_dir(folder.join(FOLDER)) else { return Vec::new() };
         let (mut all, most) = (Vec::new(), uptime().saturating_add(patience));
@@ -123,10 +123,10 @@ impl Orphan {
         began(&stat) == Some(self.began)
     }
 
-    /// Lets it end. When its time is up, or `cancel` is, it is ended, as its own process would have
-    /// done. Whether it was cancelled.
+    /// Waits for it to end. At its timeout, or when `cancel` resolves, it is killed as its own
+    /// parent would have done. Returns whether it was cancelled.
     pub(crate) async fn ends(self, grace: Duration, cancel: impl Future<Output = ()>) -> bool {
-        // In this order the number is that of the process that was meant.
+        // This order ensures that the pid still belongs to the right process.
         let Ok(exit) = exit_of(self.pid) else { return false };
         if !self.runs() {
             return false;
@@ -152,8 +152,8 @@ impl Orphan {
     }
 }
 
-/// When the process of this `/proc/PID/stat` began, the 22nd field; none if it has ended and is not
-/// fetched yet. The second field, its name, may have blanks and parentheses.
+/// The start time in this `/proc/PID/stat`, which is the 22nd field. `None` for a zombie. The
+/// second field is the name, which may contain blanks and parentheses.
 fn began(stat: &str) -> Option<u64> {
     let (_, behind) = stat.rsplit_once(") ")?;
     let lives = !behind.starts_with(['Z', 'X']);

@@ -20,8 +20,8 @@ pub enum Status {
     Unimplemented,
     /// 4: not allowed.
     InsufficientPermissions,
-    /// 5: the agent, or what it manages, is not on this node. What has run since the node booted
-    /// may still do so: a probe or a stop of it ends in `Error` instead.
+    /// 5: the agent, or what it manages, is not installed on this node. A resource that has run
+    /// since the node booted may still be running, so its probe or stop gives `Error` instead.
     NotInstalled,
     /// 6: the configuration is wrong on every node.
     NotConfigured,
@@ -120,8 +120,8 @@ impl fmt::Display for Status {
 /// What became of an action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// The result. After a timeout or a cancellation it is `Error`: what the resource does now is
-    /// not known, whatever the agent's last words were.
+    /// The result. It is `Error` after a timeout or a cancellation, because the resource's state is
+    /// then unknown, whatever the agent reported.
     pub status: Status,
     /// Ended because its time was up.
     pub timed_out: bool,
@@ -139,7 +139,7 @@ pub struct Outcome {
     pub stdout: String,
     /// End of what it wrote to stderr, likewise.
     pub stderr: String,
-    /// Something it started still held its output when it ended; it writes to nobody now.
+    /// A process that it started still had its output open when it ended. Nobody reads that now.
     pub output_held: bool,
     /// One sentence where the result is not the agent's own; empty otherwise.
     pub reason: String,

@@ -146,7 +146,7 @@ impl Running {
         outcome
     }
 
-    /// What is still in the pipes, and what stragglers of a pipeline are just writing.
+    /// Reads what is left in the pipes, and what the rest of a pipeline is still writing.
     async fn finish_output(&mut self, outcome: &mut Outcome) {
         let (stdout, stderr) = (&mut self.stdout, &mut self.stderr);
         let both = async { tokio::join!(stdout.read_all(), stderr.read_all()) };
@@ -166,7 +166,7 @@ fn note_exit(
         Ok(exit) => {
             outcome.exit_code = exit.code();
             outcome.signal = exit.signal();
-            // The last words of a program that was told to die say nothing of the resource.
+            // The exit code of a program that we killed says nothing about the resource.
             if let (Some(code), Phase::Running) = (exit.code(), phase) {
                 outcome.status = read_code(code);
             }
@@ -183,7 +183,7 @@ impl Group {
         Pid::from_raw(self.0.as_ref().map_or(0, |c| c.id().cast_signed()))
     }
 
-    /// To all processes of the group. The leader is not reaped yet, so the number is still ours.
+    /// Signals the whole group. The leader is not reaped yet, so the group id is still ours.
     fn signal(&self, signal: Signal) {
         if self.pid().as_raw() > 1 {
             // ESRCH: the child has not made its group yet or all are gone; nothing to tell.
@@ -206,7 +206,7 @@ impl Drop for Group {
         if let Some(mut child) = self.0.take()
             && !matches!(child.try_wait(), Ok(Some(_)))
         {
-            // One short-lived thread, so that neither a zombie stays nor the caller waits.
+            // A short-lived thread reaps it, so no zombie stays and the caller does not wait.
             let waiting = std::thread::Builder::new().name("reaper".to_owned());
             if let Err(e) = waiting.spawn(move || child.wait()) {
                 tracing::warn!(error = %e, "no thread to reap a killed agent; a zombie stays");

@@ -74,7 +74,7 @@ impl Ran {
 
     pub(crate) fn look(settings: &Settings, resource: &str) -> Self {
         let path = folder(settings).join(resource);
-        // The folder may outlive the boot, where there is no right to one that does not.
+        // The folder may survive a reboot, if we have no access to a volatile one.
         let text = fs::read_to_string(&path).unwrap_or_default();
         let (of, start) = text.split_once('\n').unwrap_or((&text, ""));
         let before = !of.is_empty() && of == boot();
@@ -89,9 +89,9 @@ impl Ran {
         }
     }
 
-    /// What an action is told. Who ends what runs, or looks whether anything does, is told what it
-    /// was started with. Recurring monitors may have parameters of their own. What the cluster adds
-    /// for its agents is told as it is now.
+    /// The parameters for an action. A stop or a probe gets those with which the resource was
+    /// started. Recurring monitors may have their own. The values that the cluster adds for its
+    /// agents are always the current ones.
     pub(crate) fn told<'a>(
         &self,
         settings: &Settings,
@@ -104,8 +104,7 @@ impl Ran {
             return Cow::Borrowed(spec);
         };
         let agent = before.agent.parse().unwrap_or_else(|_| spec.agent.clone());
-        // One that was replaced and is not installed any more can tell nothing:
-        // the new one is asked.
+        // If the old agent was replaced and is no longer installed, ask the new one.
         let gone = settings.program(&agent).is_some_and(|program| !program.exists());
         if gone && agent != spec.agent {
             return Cow::Borrowed(spec);
@@ -117,8 +116,8 @@ impl Ran {
         Cow::Owned(ResourceSpec { agent, params: params.collect(), ..spec.clone() })
     }
 
-    /// After it: what its outcome says of the resource, and what that is worth. A probe is what
-    /// others take for an answer to "may it run elsewhere?".
+    /// After an action: records what its outcome says about the resource. Other nodes treat a probe
+    /// as the answer to "may it run elsewhere?".
     pub(crate) fn end(
         self,
         spec: &ResourceSpec,
@@ -136,7 +135,7 @@ impl Ran {
             }
             (Action::Reload, Status::Ok) => self.set(spec, context),
             (Action::Stop, Status::NotRunning | Status::Ok) => self.clear(),
-            // With other parameters than those of the start it was asked about something else.
+            // With other parameters than those of the start, it has checked a different thing.
             (Action::Monitor, Status::NotRunning) if probe || self.is_as_started(spec) => {
                 self.clear();
             }

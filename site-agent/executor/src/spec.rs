@@ -199,7 +199,7 @@ impl Action {
         }
     }
 
-    /// Asks only: may be interrupted for a stop, and leaves nothing running.
+    /// Whether it only queries. Such an action starts nothing, and a stop may interrupt it.
     pub const fn only_asks(self) -> bool {
         matches!(self, Self::Monitor | Self::ValidateAll | Self::MetaData)
     }
@@ -222,7 +222,7 @@ pub struct Context {
     pub probe: bool,
     /// Instead of the resource's own timeout.
     pub timeout: Option<Duration>,
-    /// A person has given parameters: they count, whatever the resource was started with.
+    /// An operator has given the parameters. They override those of the start.
     pub by_hand: bool,
 }
 

@@ -109,7 +109,7 @@ fn unit_name(name: &str) -> String {
     if name.contains('.') { name.to_owned() } else { format!("{name}.service") }
 }
 
-/// Properties are always asked for: a remembered state is what this must not act on.
+/// Properties are never cached, because we must not act on an old state.
 async fn proxy(
     connection: &Connection,
     path: &str,
@@ -124,7 +124,7 @@ async fn proxy(
         .await
 }
 
-/// The outcome where there is no such unit. One that is not there is stopped all right.
+/// The outcome if there is no such unit. Stopping a missing unit succeeds.
 async fn not_usable(
     unit: &str,
     state: &Proxy<'_>,
@@ -169,7 +169,7 @@ fn already(error: zbus::Error) -> zbus::Result<()> {
     }
 }
 
-/// The unit's state once it is not on its way to another; the caller's timeout bounds the wait.
+/// Waits until the unit's state is stable, and returns it. The caller's timeout bounds the wait.
 async fn settled(state: &Proxy<'_>) -> zbus::Result<String> {
     loop {
         let active: String = state.get_property("ActiveState").await?;

@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 /// Pause between two tries: `flock` cannot be awaited.
 const AGAIN: Duration = Duration::from_millis(10);
 
-/// The lock at this path, as soon as it is free. The one who holds it may be frozen, and what has
-/// to stop cannot wait for that: after `patience` it goes on without the lock, as it does where the
-/// file cannot be made.
+/// Takes the lock at this path as soon as it is free. Its holder may be frozen, and a stop cannot
+/// wait for that. So after `patience`, or if the file cannot be made, it returns `None` and the
+/// caller continues without the lock.
 pub async fn turn(path: &Path, patience: Duration) -> Option<Flock<File>> {
     let until = Instant::now() + patience;
     let mut options = OpenOptions::new();

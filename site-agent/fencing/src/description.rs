@@ -12,7 +12,7 @@ use roxmltree::{Document, Node, ParsingOptions};
 use crate::limits::MAX_DESCRIPTION_NODES;
 use crate::request::Verb;
 
-/// The parameter by which an agent says that it looks itself.
+/// The parameter by which an agent declares that it checks the power state itself.
 pub const STATUS_AFTER: &str = "status_after";
 
 /// An agent's description, as far as it is used.
@@ -24,12 +24,12 @@ pub struct Description {
     pub about: String,
     /// What it can be told.
     pub verbs: BTreeSet<Verb>,
-    /// It cuts nodes off from storage or network instead of switching their power: a node has to be
-    /// let in again when it joins.
+    /// It cuts nodes off from storage or the network, instead of switching their power. Such a node
+    /// must be unfenced when it joins.
     pub cuts_off: bool,
     /// Only the node itself can let itself in.
     pub on_target: bool,
-    /// It looks at the power after an order and says what it saw.
+    /// It checks the power state after a command, and reports it.
     pub status_after: bool,
     /// Its parameters.
     pub parameters: BTreeSet<String>,
@@ -60,8 +60,8 @@ impl Description {
         })
     }
 
-    /// Reads the output of a heartbeat plug-in's `getinfo-xml`, which tells parameters alone. Each
-    /// plug-in knows the same actions, and none of them is a look at a node's power.
+    /// Parses a heartbeat plug-in's `getinfo-xml`, which lists only parameters. All plug-ins have
+    /// the same actions, and none of them reads a node's power state.
     pub(crate) fn of_external(name: &str, text: &str) -> Result<Self, String> {
         let document = parse(text)?;
         let parameters = parameters(document.root_element());
@@ -81,7 +81,7 @@ impl Description {
 }
 
 fn parse(text: &str) -> Result<Document<'_>, String> {
-    // Agents may name a DTD, which is not read: nothing outside the text is.
+    // Agents may name a DTD. We never load it, or anything else outside the text.
     let options = ParsingOptions {
         allow_dtd: true,
         nodes_limit: MAX_DESCRIPTION_NODES,

@@ -66,7 +66,7 @@ pub struct Device {
     delay: BTreeMap<String, Duration>,
     delay_base: Duration,
     delay_max: Duration,
-    /// Orders that it can carry out at once; nothing: any number.
+    /// How many commands it can carry out at once. `None` means no limit.
     pub(crate) at_once: Option<usize>,
     /// A reboot ends with power.
     pub(crate) gives_power_back: bool,
@@ -96,7 +96,7 @@ struct Orders {
 pub(crate) struct Outlet {
     pub(crate) device: Arc<Device>,
     pub(crate) plug: String,
-    /// The configuration says that it is the node's; otherwise the device's list has to.
+    /// The configuration assigns it to the node. Otherwise the device's own list must have it.
     pub(crate) assigned: bool,
 }
 
@@ -129,7 +129,7 @@ impl Device {
         for (name, value) in parameters {
             let (name, value) = (name.into(), value.into());
             match name.as_str() {
-                // They are read when everything is known that they depend on.
+                // These are parsed later, when all parameters that they depend on are known.
                 "pcmk_host_list" | "pcmk_host_map" => drop(hosts.insert(name, value)),
                 _ => device.set(name, value)?,
             }
@@ -283,7 +283,7 @@ impl Device {
         self.assign_fixed_plug(&separator)
     }
 
-    /// A plug among the agent's own parameters is that of the one node that the device has.
+    /// If the agent's parameters name a plug, it belongs to the device's only node.
     fn assign_fixed_plug(&mut self, separator: &str) -> Result<(), FencingError> {
         let names = match &self.plug_argument {
             PlugArgument::Named(name) => vec![name.clone()],
@@ -309,7 +309,7 @@ impl Device {
         Ok(())
     }
 
-    /// Faults of shipped agents that end with the wrong machine switched off.
+    /// Refuses settings with which a shipped agent would switch off the wrong machine.
     fn check_known_faults(&self) -> Result<(), FencingError> {
         let is = |name: &str| self.agent == Agent::Fence(name.to_owned());
         if is("fence_redfish") && !self.parameters.contains_key("systems_uri") {
@@ -326,7 +326,7 @@ impl Device {
 
     /// Its plugs for a node; nothing when it is not for this node.
     pub(crate) fn outlets(self: &Arc<Self>, node: &str) -> Vec<Outlet> {
-        // A gate is for everybody whom it is not kept from, and has no plugs to list.
+        // A gate applies to all nodes unless it has a host list, and it has no plugs to list.
         let assigned = !self.hosts.listed || self.worth == Worth::Gate;
         let outlet = |plug| Outlet { device: Arc::clone(self), plug, assigned };
         self.hosts.plugs_of(node).into_iter().map(outlet).collect()
@@ -342,7 +342,7 @@ impl Device {
         self.orders.get(&verb).and_then(|o| o.tries).unwrap_or(ORDER_TRIES)
     }
 
-    /// The word for an order where the configuration has one of its own.
+    /// The name of the action for a command, if the configuration overrides it.
     pub(crate) fn word_for(&self, verb: Verb) -> Option<&str> {
         self.orders.get(&verb)?.word.as_deref()
     }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::MAX_SAID;
 
-/// Kind of a failure. Shipped agents end with the same code whatever went wrong; the kind is then
-/// read from their words, and [`FailureKind::NoReading`] is where those say nothing.
+/// The kind of a failure. Shipped agents use the same exit code for every failure, so the kind is
+/// read from their output. If that does not help, it is [`FailureKind::NoReading`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FailureKind {
@@ -27,9 +27,9 @@ pub enum FailureKind {
     VerifyFailed,
     /// The agent could not read the power state and does not say why.
     NoReading,
-    /// "Off" from an agent that says so of machines that live, too; or it cannot look at all.
+    /// The agent says "off", but it also says that of running machines, or cannot check at all.
     Unproven,
-    /// A heuristic of this node says that it had better not fence anybody.
+    /// A heuristic says that this node should not fence anybody.
     HeldBack,
     /// The agent has no such action.
     Unsupported,
@@ -104,7 +104,7 @@ impl FailureKind {
         }
     }
 
-    /// Trying again, or looking whether it worked all the same, is a waste of time.
+    /// Whether it is pointless to retry, or to check if the command worked anyway.
     pub(crate) const fn is_final(self) -> bool {
         matches!(
             self,
@@ -127,7 +127,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure; what was said is cut to a bearable length.
+    /// A failure. A long message is truncated.
     pub fn new(kind: FailureKind, said: impl AsRef<str>) -> Self {
         Self { kind, said: said.as_ref().trim().chars().take(MAX_SAID).collect() }
     }

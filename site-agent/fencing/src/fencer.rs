@@ -35,8 +35,8 @@ pub struct Settings {
     pub world: World,
 }
 
-/// Switches nodes off and says what proves it. Clones are the same fencer; it ends with the last,
-/// when what it has begun is done: a node that was switched off gets its power back.
+/// Switches nodes off, and says what proves it. Clones share one fencer. When the last is dropped,
+/// the fencer finishes its running work, so a node that was switched off gets its power back.
 #[derive(Clone, Debug)]
 pub struct Fencer {
     asks: mpsc::Sender<Ask>,
@@ -83,14 +83,15 @@ impl Fencer {
         Ok(Self { asks, layout, history })
     }
 
-    /// Fences a node, or looks at it. Ends within the time that the request gives; after a reboot
-    /// the power comes back later. A fencing that has begun goes on when this future is dropped.
+    /// Fences a node, or checks its power state. Returns within the request's timeout. After a
+    /// reboot, the power comes back later. A fencing that has started continues if this future is
+    /// dropped.
     pub async fn fence(&self, request: Request) -> Outcome {
         self.ask(request, None).await
     }
 
-    /// The same, with every step on the way. Steps that nobody fetches are lost,
-    /// the outcome is not.
+    /// The same, but also reports each step. Steps that nobody reads are lost, but the outcome is
+    /// not.
     pub async fn fence_and_tell(&self, request: Request, steps: mpsc::Sender<Step>) -> Outcome {
         self.ask(request, Some(steps)).await
     }
@@ -124,7 +125,8 @@ impl Fencer {
         })
     }
 
-    /// Whether a device is well. It gives way to a fencing, and then says so.
+    /// Whether a device is healthy. A fencing can interrupt this check, and the result then says
+    /// so.
     pub async fn monitor(&self, device: &str) -> Result<Result<(), Failure>, FencingError> {
         Ok(self.question(device, Verb::Monitor).await?.map(|_| ()))
     }
@@ -152,7 +154,7 @@ impl Fencer {
         }))
     }
 
-    /// A person says that a node is down. Every request that waits for that has its proof then.
+    /// An operator confirms that a node is off. That is the proof for every request that waits.
     pub async fn confirm(&self, said: Confirmation) -> Result<Proof, FencingError> {
         let (tell, told) = oneshot::channel();
         let ask = Ask::Confirm(said, tell);
@@ -218,7 +220,7 @@ impl Driver {
         let far = Instant::now() + Duration::from_hours(1);
         let mut timer = std::pin::pin!(sleep_until(deadline.unwrap_or(far)));
         let (running, orders, left) = (&mut self.running, &mut self.orders, self.left);
-        // An agent's answer first: it may be the proof that somebody waits for.
+        // Handle agents' answers first, because one may be the proof that somebody waits for.
         poll_fn(|cx| {
             while let Poll::Ready(Some(ended)) = running.poll_join_next_with_id(cx) {
                 // A task fails only with the runtime, or by a defect of ours.

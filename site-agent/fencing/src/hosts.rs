@@ -65,7 +65,7 @@ fn is_gap(c: char) -> bool {
     c == ';' || c.is_ascii_whitespace()
 }
 
-/// Nodes in lower case, and what is written behind them: plugs, or times.
+/// The nodes in lower case, each with its value: plugs or times.
 pub(crate) fn map(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut map = BTreeMap::new();
     for part in parts(text)? {
@@ -98,7 +98,7 @@ pub(crate) fn map(text: &str) -> Result<BTreeMap<String, String>, String> {
     Ok(map)
 }
 
-/// A character, and whether a backslash has taken its meaning away.
+/// A character, and whether it was escaped with a backslash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mark {
     Bare(char),
@@ -148,8 +148,8 @@ fn check_node(node: &str) -> Result<(), String> {
 /// "2,3" are two power supplies of one node.
 pub(crate) fn plugs(text: &str, separator: &str) -> Result<Vec<String>, String> {
     let whole = |plug: &str| {
-        // An agent reads a line for each parameter, without the blanks at its end and without
-        // quotes around the value: what is left could be the name of another machine.
+        // An agent strips trailing blanks and surrounding quotes from each value. The rest could be
+        // the name of another machine.
         let quote = |c: Option<char>| matches!(c, Some('"' | '\''));
         let bare = plug.trim() == plug && !plug.contains(char::is_control);
         !plug.is_empty() && bare && !quote(plug.chars().next()) && !quote(plug.chars().last())

@@ -51,7 +51,7 @@ pub enum Order {
     On,
 }
 
-/// Whether a machine has power, after an order was obeyed and seen to be.
+/// Whether a machine has power, as checked after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Powered(pub bool);
 
@@ -125,7 +125,7 @@ impl Program {
         Ok(self.of_lines(&text))
     }
 
-    /// The last of equal names counts; names of later versions are nothing to us.
+    /// If a name repeats, the last one counts. Unknown names from later versions are ignored.
     pub(crate) fn of_lines(&'static self, text: &str) -> Options {
         let lines = text.lines().map(str::trim_start).filter(|line| !line.starts_with('#'));
         let pairs = lines.filter_map(|line| line.split_once('='));
@@ -269,7 +269,7 @@ fn act(
         }
         _ => {
             obey(Order::Off)?;
-            // It was off, which is what a reboot is asked for; a failure now is told and no more.
+            // The machine was off, which is the point of a reboot. A failure now is only reported.
             if let Err(failure) = obey(Order::On) {
                 eprintln!("WARNING: it was off and does not get its power back: {}", failure.said);
             }

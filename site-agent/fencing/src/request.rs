@@ -11,11 +11,11 @@ use serde::Serialize;
 pub enum Action {
     /// Off, and it stays off.
     Off,
-    /// Off, and on again once it was seen off. The answer comes with the proof, not with the power.
+    /// Off, and on again once it was seen off. The answer does not wait for the power to return.
     Reboot,
     /// On.
     On,
-    /// On at each device that wants it when a node joins: those that cut it off from storage.
+    /// Lets a joining node back in, at each device that cuts nodes off from storage.
     Unfence,
     /// Nothing; only a look.
     Status,
@@ -33,7 +33,7 @@ impl fmt::Display for Action {
     }
 }
 
-/// How long to wait before the first order, so that of two nodes that fence each other one wins.
+/// The delay before the first command, so that one of two nodes that fence each other wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delay {
     /// What the devices say, and this much more (`priority-fencing-delay`).
@@ -65,7 +65,7 @@ impl Request {
     }
 }
 
-/// What an agent can be told. Agents of either family have words of their own for it.
+/// The commands for an agent. Each family has its own names for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verb {
@@ -81,7 +81,7 @@ pub enum Verb {
     Off,
     /// Switch it on.
     On,
-    /// Off and on in one, unseen. Only for devices that cannot tell the power state.
+    /// Off and on in one command, without a check. Only for devices that cannot report the power.
     Reboot,
 }
 

@@ -12,8 +12,8 @@ use crate::error::FencingError;
 use crate::limits::{MAX_DEVICES, MAX_LEVEL, MAX_NAME};
 use crate::worth::Worth;
 
-/// For whom a level is. Levels by node attribute belong to whoever reads the cluster's
-/// configuration: they become levels by node there.
+/// The nodes to which a level applies. The code that reads the cluster's configuration converts
+/// levels by node attribute into levels by node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
     /// This node.
@@ -152,23 +152,23 @@ impl Layout {
         self.devices.iter().find(|device| device.name() == name)
     }
 
-    /// What to switch for a node, level by level. Without a topology each device is a level of its
-    /// own, those that were given the node by name first.
+    /// The outlets to switch for a node, level by level. Without a topology, each device is its own
+    /// level, and those that list the node by name come first.
     pub(crate) fn levels(&self, node: &str) -> Vec<Vec<Outlet>> {
         let by_pattern = || self.patterns.iter().find(|pattern| pattern.whole.is_match(node));
         let levels = self.nodes.get(&node.to_lowercase());
         if let Some(levels) = levels.or_else(|| by_pattern().map(|pattern| &pattern.levels)) {
             let of_level = |devices: &Vec<Arc<Device>>| {
                 let outlets: Vec<_> = devices.iter().map(|device| device.outlets(node)).collect();
-                // A device that is not for this node leaves the level incomplete: without all of
-                // them the node may go on.
+                // A device that does not cover this node makes the level incomplete, and the node
+                // might keep running.
                 let whole = outlets.iter().all(|outlets| !outlets.is_empty());
                 whole.then(|| outlets.concat())
             };
             return levels.values().filter_map(of_level).collect();
         }
         let mut levels = self.devices.iter().map(|device| device.outlets(node)).collect::<Vec<_>>();
-        // A gate is for the level that somebody puts it in.
+        // A gate applies only to a level in which it is configured.
         let gate = |outlet: &Outlet| outlet.device.worth == Worth::Gate;
         levels.retain(|outlets| outlets.first().is_some_and(|first| !gate(first)));
         levels.sort_by_key(|outlets| !outlets[0].assigned);
@@ -190,7 +190,7 @@ impl Layout {
         }
     }
 
-    /// What a node that joins may have to be let in at: everything that is for it.
+    /// All outlets of a node. Any of them may have to unfence it when it joins.
     pub(crate) fn every_outlet(&self, node: &str) -> Vec<Outlet> {
         self.devices.iter().flat_map(|device| device.outlets(node)).collect()
     }

@@ -12,9 +12,9 @@ use crate::request::{Action, Verb};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// It does nothing any more. The only value that releases anything.
+    /// It has stopped. Only this verdict lets its resources start elsewhere.
     Dead(Proof),
-    /// It has power, as a device says that was asked last.
+    /// It has power, according to the last device that was asked.
     Alive(Seen),
     /// Neither is known.
     Unknown(Why),
@@ -40,8 +40,8 @@ pub enum Proof {
         /// What was seen.
         seen: Vec<Seen>,
     },
-    /// It was seen to be cut off from shared storage or network. It may still compute, and may
-    /// still hold an address: enough for its data, not for a ticket.
+    /// It was seen to be cut off from shared storage or the network. It may still run and hold an
+    /// address. That protects its data, but is not enough to move a ticket.
     #[non_exhaustive]
     CutOff {
         /// What was seen.
@@ -58,7 +58,7 @@ pub enum Proof {
 }
 
 impl Proof {
-    /// Whether the machine itself has stopped, and not only its way to the data.
+    /// Whether the machine itself has stopped, and not only its access to the data.
     pub fn stops_everything(&self) -> bool {
         !matches!(self, Self::CutOff { .. })
     }

@@ -12,16 +12,16 @@ use crate::device::Agent;
 /// What an agent's word is worth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Worth {
-    /// It knows "off" from everything else, whoever has switched the machine.
+    /// It says "off" only if the machine is off, whoever switched it.
     Knows,
-    /// It takes these for "off", too. What it has itself switched off is off: it was on before.
+    /// It also says "off" for these states. That counts only if it switched a running machine off.
     Confuses(&'static str),
-    /// As before, and what it switches is an outlet: one that seems to be off can be given power
-    /// for a moment, so that it is seen to lose it. A machine would go on where it was suspended.
+    /// Like the previous case, but it switches an outlet. An outlet that seems to be off can be
+    /// switched on for a moment, to see it go off. A suspended machine would resume instead.
     Outlet(&'static str),
-    /// It does not switch the machine. It has to succeed in its level, and others have the proof.
+    /// It does not switch the machine. It must succeed, but other devices give the level's proof.
     Aside,
-    /// As before, and nothing in its level is touched until it has succeeded.
+    /// Like the previous case, and nothing else in its level runs until it has succeeded.
     Gate,
     /// Nobody has looked at how it reads the power.
     Unknown,
@@ -31,7 +31,7 @@ const SUSPENDED: Worth = Worth::Confuses("is suspended");
 const UNKNOWN_STATE: Worth = Worth::Confuses("is in any state but \"on\"");
 const PENDING: Worth = Worth::Outlet("has an outlet that the device cannot read");
 
-/// Sorted by name. docs/fencing.md has the same for people, and a test that it has all of it.
+/// Sorted by name. docs/fencing.md has the same table, and a test checks that it is complete.
 const AGENTS: &[(&str, Worth)] = &[
     ("fence_aliyun", Worth::Knows),
     ("fence_alom", Worth::Knows),
@@ -140,7 +140,7 @@ impl Worth {
     }
 }
 
-/// Whether a switch among an agent's parameters is on; agents take both ways of writing its name.
+/// Whether a flag among an agent's parameters is set. Agents accept both spellings of its name.
 pub(crate) fn is_set(parameters: &BTreeMap<String, String>, name: &str) -> bool {
     let on = |value: &str| matches!(value.to_lowercase().as_str(), "1" | "yes" | "on" | "true");
     parameters.iter().any(|(one, value)| one.replace('-', "_") == name && on(value.trim()))

@@ -20,7 +20,7 @@ pub(super) fn is_whole(bytes: &[u8]) -> bool {
     bytes.windows(4).any(|end| end == b"\r\n\r\n") || bytes.windows(2).any(|end| end == b"\n\n")
 }
 
-/// Reads a whole head. `here`: the address at which it came; `names`: what else we are called.
+/// Parses a complete head. `here` is the address that it came to, and `names` are our other names.
 pub(super) fn read(bytes: &[u8], here: IpAddr, names: &[String]) -> Result<Request, Answer> {
     if !is_whole(bytes) {
         return Err(Answer::plain(431, format!("a request has {MAX_REQUEST} bytes at most\n")));
@@ -36,7 +36,7 @@ pub(super) fn read(bytes: &[u8], here: IpAddr, names: &[String]) -> Result<Reque
         let (name, value) = line.split_once(':')?;
         name.eq_ignore_ascii_case("host").then(|| value.trim())
     });
-    // Every browser says a host. Health checks of balancers often do not.
+    // Every browser sends a host, but the health checks of load balancers often do not.
     let host = hosts.next();
     if hosts.next().is_some() {
         return Err(bad("the request names two hosts"));
@@ -59,8 +59,8 @@ const WRONG_NAME: &str = "error: this address is not served under that name\n\
                           inspect: the address in the browser, or the Host that a proxy sends\n\
                           safer: use the IP address or localhost; tierce web takes --host NAME, too\n";
 
-/// Whether somebody who asks for this host was sent here by an address or a name of ours. Any other
-/// name may belong to a stranger who made it lead here, so that a browser shows him what we say.
+/// Whether this host is one of our addresses or names. Any other name may belong to an attacker who
+/// has pointed it here, to read our answers through a browser (DNS rebinding).
 fn is_ours(host: &str, here: IpAddr, names: &[String]) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split_once(']').map_or("", |(name, _)| name),

@@ -29,7 +29,7 @@ const CONNECTIONS: usize = 128;
 const GRACE: Duration = Duration::from_millis(50);
 /// A request has to be here after this time.
 const READ: Duration = Duration::from_secs(2);
-/// An answer has to be made and taken after this time; a part of one that goes on has as long.
+/// The time to produce and send an answer. Each part of a streamed answer gets the same.
 const WRITE: Duration = Duration::from_secs(10);
 /// Answers that are made at once.
 const ANSWERS: usize = 8;
@@ -38,7 +38,7 @@ const MAX_REQUEST: usize = 16 * 1024;
 /// Descriptors may be free again after this time.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// For every answer: it is nobody else's, and it is what it says.
+/// Headers for every answer: other sites may not use it, and its content type is binding.
 const ALWAYS: &str = "X-Content-Type-Options: nosniff\r\nX-Frame-Options: DENY\r\n\
                       Referrer-Policy: no-referrer\r\nCache-Control: no-store\r\n\
                       Cross-Origin-Resource-Policy: same-origin\r\n\
@@ -117,8 +117,8 @@ impl Answer {
     }
 }
 
-/// Serves until it is dropped, and every connection with it. `names`: what browsers may call us
-/// beside `localhost` and our addresses.
+/// Serves until it is dropped, which also closes all connections. `names` are the host names that
+/// browsers may use, besides `localhost` and our addresses.
 pub async fn serve<A>(
     listener: TcpListener,
     names: Vec<String>,
@@ -165,7 +165,7 @@ impl Default for Places {
 }
 
 impl Places {
-    /// Waits for a place. The oldest connection that has asked nothing yet gives up its own.
+    /// Waits for a free slot. The oldest connection that has not sent a request yet is closed.
     async fn one(&mut self) -> Option<OwnedSemaphorePermit> {
         while self.tasks.try_join_next().is_some() {}
         self.taken.retain(|one| !one.task.is_finished());

@@ -43,7 +43,7 @@ const SECRET_PARTS: &[&str] = &[
     "secret",
     "token",
 ];
-/// Whoever has one of these as a word of its name is secret.
+/// A setting is secret if its name contains one of these words.
 const SECRET_WORDS: &[&str] =
     &["auth", "kg", "otp", "pass", "pin", "psk", "pw", "pwd", "salt", "sig", "signature"];
 /// After "password", they are no password.
@@ -82,15 +82,15 @@ const PROSE: &[&str] = &[
 ];
 /// Longer than any key in PEM's form.
 const KEY_BYTES: usize = 16 << 10;
-/// Random letters change more often between small and capital ones than names do.
+/// Random letters switch between lower and upper case more often than names do.
 const CHANGES: usize = 5;
 
-/// What follows a word and is secret: a part of the text that begins with that word.
+/// A secret that follows a keyword, as a part of the text that starts with that keyword.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Secret {
     pub(super) from: usize,
     pub(super) to: usize,
-    /// It is a value, not perhaps a word of a sentence.
+    /// It is certainly a value, and not just the next word of a sentence.
     pub(super) certain: bool,
 }
 
@@ -102,7 +102,7 @@ fn ends_value(c: char) -> bool {
     c.is_whitespace() || "\"'`‘’“”<>\\".contains(c)
 }
 
-/// What stands before the first word, the word, and what follows.
+/// Splits a text into what precedes the first word, that word, and the rest.
 pub(super) fn cut(text: &str) -> (&str, &str, &str) {
     let (between, rest) = text.split_at(text.find(|c| !ends_word(c)).unwrap_or(text.len()));
     let end = |ends: fn(char) -> bool| rest.find(ends).unwrap_or(rest.len());
@@ -193,7 +193,7 @@ fn extent<'t>(value: &'t str, key: &str) -> (&'t str, usize) {
     (value, value.find(ends).unwrap_or(value.len()))
 }
 
-/// Where a quoted value ends: its quotes have so many backslashes, those in it have others.
+/// Where a quoted value ends. Its closing quote has `slashes` backslashes; inner quotes differ.
 fn closing(inside: &str, quote: char, slashes: usize) -> usize {
     let mut before = 0;
     for (at, c) in inside.char_indices() {

@@ -5,7 +5,7 @@ use crate::canonical;
 use crate::version::{NoVersion, Version};
 use crate::xml::{Document, Element, Node, NodeId, is_name};
 
-/// Why a patch is not applied. The document is then as it was.
+/// Why a patch was not applied. The document is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// The patch is in another format.
@@ -92,7 +92,7 @@ fn malformed(change: Element<'_>, what: impl Into<String>) -> ApplyError {
     ApplyError::Malformed { line: change.line(), what: what.into() }
 }
 
-/// What is put in its place once deletions and modifications are done.
+/// What is inserted after the deletions and modifications.
 enum Placed<'p> {
     Create { parent: NodeId, node: Node<'p> },
     Move { parent: NodeId, node: NodeId },
@@ -112,7 +112,7 @@ fn change_all(doc: &mut Document, patch: Element<'_>) -> Result<(), ApplyError> 
         let operation = change.attr("operation").unwrap_or("");
         let found = match find(doc, path, position) {
             Some(found) => found,
-            // What is to go and is not there is gone already; Pacemaker takes it so, too.
+            // Deleting a missing element is no error, as in Pacemaker.
             None if operation == "delete" && path.starts_with('/') => continue,
             None => {
                 let (line, path) = (change.line(), path.to_owned());
@@ -143,7 +143,7 @@ fn change_all(doc: &mut Document, patch: Element<'_>) -> Result<(), ApplyError> 
             other => return Err(malformed(change, format!("operation {other:?}"))),
         }
     }
-    // All that moves is taken out before the first is put in its place: positions are final ones.
+    // Take out all moved elements before inserting any, because positions refer to the result.
     for (_, what) in &placed {
         if let Placed::Move { node, .. } = what {
             doc.remove(*node);
@@ -180,8 +180,8 @@ fn parent_of(doc: &Document, node: NodeId) -> Option<NodeId> {
     doc.element(node).parent().map(Element::node_id)
 }
 
-/// Gives an element the attributes of the change's result, in that order; or, without a result,
-/// does what its list says.
+/// Gives an element the attributes of the change's result, in that order. If there is no result, it
+/// applies the change's list.
 fn modify(doc: &mut Document, id: NodeId, change: Element<'_>) -> Result<(), ApplyError> {
     if let Some(result) = change.child("change-result").and_then(|result| result.children().next())
     {

@@ -23,7 +23,7 @@ pub enum MakeError {
     Nameless(String),
 }
 
-/// The patch that makes `new` of `old`. It has no changes if they are equal.
+/// The patch that turns `old` into `new`. It has no changes if they are equal.
 pub fn make(old: &Document, new: &Document) -> Result<Document, MakeError> {
     let (from, to) = (old.root(), new.root());
     if Key::of(from) != Key::of(to) {
@@ -137,10 +137,10 @@ enum Child {
     Nameless(String),
 }
 
-/// The changes from one element to another of the same key; none if a part of them has no name.
+/// The changes between two elements with the same key. `None` if no path can name one of them.
 fn compare<'a>(from: Element<'a>, to: Element<'a>, path: &str) -> Option<Changes<'a>> {
     let mut changes = Changes::default();
-    // Most of a large CIB is equal: that is seen much faster than compared child by child.
+    // Most of a large CIB is unchanged, and a test for equality is much faster than a diff.
     if same(from, to) {
         return Some(changes);
     }
@@ -207,7 +207,7 @@ fn same(one: Element<'_>, other: Element<'_>) -> bool {
 
 type Children<'a> = Vec<(Child, Node<'a>)>;
 
-/// The children of both, each as a path can name it in either.
+/// The children of both elements, each with a key that identifies it in either.
 fn children<'a>(from: Element<'a>, to: Element<'a>) -> (Children<'a>, Children<'a>) {
     let mut counts: BTreeMap<Key, (usize, usize)> = BTreeMap::new();
     let mut names: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
@@ -225,8 +225,9 @@ fn children<'a>(from: Element<'a>, to: Element<'a>) -> (Children<'a>, Children<'
             Node::Comment(_, text) => Child::Nameless(format!("<!--{text}-->")),
             Node::Element(element) => {
                 let key = Key::of(element);
-                // Without an id a path means the first of that name, so there may be only one; and
-                // with one, no other may have both. A quote or slash in an id breaks the path.
+                // A path without an id means the first element of that name, so there must be only
+                // one. With an id, no other element may have the same name and id. A quote or slash
+                // in an id breaks the path.
                 let alone = match &key.id {
                     None => one(names.get(element.name())) && !mixed(from, to, element.name()),
                     Some(id) => one(counts.get(&key)) && !id.contains(['\'', '/']),
@@ -246,8 +247,8 @@ fn mixed(from: Element<'_>, to: Element<'_>, name: &str) -> bool {
     all.any(|child| Some(child.id().is_some()) != first)
 }
 
-/// The deletions, creations and moves among the children of one element; none if one would have to
-/// touch an element that no path names.
+/// The deletions, creations and moves among the children of one element. `None` if they would
+/// affect an element that no path can name.
 fn arrange<'a>(
     old: &Children<'a>,
     new: &Children<'a>,
@@ -263,7 +264,7 @@ fn arrange<'a>(
     let only_comments = old
         .iter()
         .all(|(child, node)| matches!(child, Child::Named(_)) || matches!(node, Node::Comment(..)));
-    // First with what is nameless left where it is; if that does not do, with comments made anew.
+    // First try to leave nameless nodes where they are. If that fails, recreate the comments.
     if before == after
         && let Some(mut found) = plan(old, new, path, stays)
     {
@@ -281,7 +282,7 @@ fn arrange<'a>(
     Some(())
 }
 
-/// Goes through the new children in order and puts each in its place among the old ones that stay.
+/// Goes through the new children in order, and places each among the old ones that stay.
 fn plan<'a>(
     old: &Children<'a>,
     new: &Children<'a>,

@@ -40,7 +40,7 @@ impl Key {
         }
     }
 
-    /// Whether this key, as a path has it, means an element: without an id, any of that name.
+    /// Whether this key of a path matches an element. Without an id, it matches any of that name.
     fn means(&self, element: Element<'_>) -> bool {
         element.name() == self.name && self.id.as_deref().is_none_or(|id| element.id() == Some(id))
     }

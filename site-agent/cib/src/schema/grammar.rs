@@ -186,8 +186,8 @@ impl Reader {
         all
     }
 
-    /// Items up to a bar or bracket, one after the other or mixed. An alternative of which nothing
-    /// is of this version is none; elsewhere the items of other versions just fall away.
+    /// Parses the items up to a bar or bracket, as a sequence or interleaved. Items of other schema
+    /// versions are dropped. An alternative is dropped if none of its items remains.
     fn sequence(&mut self, cursor: &mut Cursor<'_>, mixed: bool) -> Id {
         let (mut all, mut kept, mut left_out) = (EMPTY, 0, 0);
         while let Some(token) = cursor.peek() {

@@ -56,7 +56,7 @@ pub enum SchemaError {
 pub enum Severity {
     /// The configuration can not be taken.
     Error,
-    /// It can be taken, but is likely not what was meant.
+    /// It is accepted, but is probably not what was meant.
     Warning,
 }
 
@@ -184,7 +184,7 @@ impl Schema {
     }
 }
 
-/// A configuration of a schema before 3.0 as one of schema 3, or what is in the way.
+/// Translates a configuration of a schema before 3.0 to schema 3, or says what prevents that.
 pub fn upgrade(doc: &Document) -> Result<Document, Vec<Problem>> {
     crate::upgrade::upgrade(doc).map(|upgraded| upgraded.doc)
 }
@@ -294,7 +294,7 @@ impl<'a> Check<'a> {
         self.problem(element, what, format!("allowed: {}", allowed.join(", or ")));
     }
 
-    /// Notes an id, and says so if another element has it; or notes a reference to one.
+    /// Records an id and reports a duplicate, or records a reference to an id.
     fn note_id(&mut self, element: Element<'a>, left: Id, number: u32, value: &'a str) {
         let arena = &self.grammar.arena;
         let kind = arena.parts(left).into_iter().find_map(|part| match part {
@@ -349,7 +349,7 @@ impl<'a> Check<'a> {
                 stack.push((child, rule));
             }
         }
-        // The first child is checked first: of two with one id, the second is in the wrong.
+        // Check the first child first, so that the second of two equal ids gets the error.
         stack[first..].reverse();
         if !self.grammar.arena.nullable(left) {
             let missing = self.grammar.arena.needed(left).join(", ");

@@ -138,7 +138,7 @@ impl Arena {
         if a == NEVER || a == EMPTY { a } else { self.add(Pattern::OneOrMore(a)) }
     }
 
-    /// What is left after an attribute; `value` none: whatever its value.
+    /// The pattern that remains after an attribute. If `value` is `None`, any value matches.
     pub(super) fn after_attr(&mut self, id: Id, name: u32, value: Option<&str>) -> Id {
         match self.get(id) {
             Pattern::Attr { name: own, kind } if own == name => {
@@ -173,8 +173,8 @@ impl Arena {
         }
     }
 
-    /// What is left when no more attributes come. With `forgive`, those that are missing are taken
-    /// as if they were there.
+    /// The pattern that remains after the last attribute. With `forgive`, missing attributes are
+    /// treated as present.
     pub(super) fn without_attrs(&mut self, id: Id, forgive: bool) -> Id {
         match self.get(id) {
             Pattern::Attr { .. } if forgive => EMPTY,
@@ -253,7 +253,7 @@ impl Arena {
         found
     }
 
-    /// What has to be there yet, in words; alternatives are joined by "or".
+    /// Describes what is still required. Alternatives are joined by "or".
     pub(super) fn needed(&self, id: Id) -> Vec<String> {
         match self.get(id) {
             Pattern::Attr { name, .. } => vec![format!("attribute {}", self.text(name))],

@@ -90,7 +90,7 @@ impl Kind {
     }
 }
 
-/// Whether a number is negative and whether it is zero; nothing if it is none.
+/// Whether a number is negative, and whether it is zero. `None` if it is not a number.
 fn integer(text: &str) -> Option<(bool, bool)> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     let number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());

@@ -6,8 +6,8 @@ use crate::xml::{Document, Element, NodeId};
 /// Rights of schema 1 by their element's name.
 const KINDS: [&str; 3] = ["read", "write", "deny"];
 
-/// The document with the rights of schema 2. Whoever had rights of its own gets a role that has
-/// them.
+/// The document with the access rights of schema 2. A user with rights of its own gets a role that
+/// has them.
 pub(super) fn translated(old: &Document) -> Document {
     let mut doc = old.clone();
     let Some(acls) = configuration(old).and_then(|c| c.child("acls")) else { return doc };

@@ -23,17 +23,17 @@ use crate::xml::{Document, Element, NodeId};
 pub struct Upgraded {
     /// The document; its schema is the oldest that accepts it.
     pub doc: Document,
-    /// What was said before and is said no more, as warnings.
+    /// Warnings about settings that the translation has dropped.
     pub lost: Vec<Problem>,
 }
 
-/// Translates a configuration; otherwise all that no schema of today accepts in it.
+/// Translates a configuration, or lists everything in it that no current schema accepts.
 pub fn upgrade(doc: &Document) -> Result<Upgraded, Vec<Problem>> {
     let plain = Upgraded { doc: acls::translated(doc), lost: Vec::new() };
     let named = names::translated(&plain.doc);
     let mut ways = [plain, named];
     let mut fewest: Option<Vec<Problem>> = None;
-    // It may say more than the schema that it names: somebody has edited it since.
+    // It may use features of a later schema than it declares, if somebody has edited it.
     for schema in Schema::of_series_3() {
         for way in 0..ways.len() {
             let doc = &mut ways[way].doc;

@@ -153,7 +153,7 @@ struct Translation {
 }
 
 impl Translation {
-    /// Gives a pair its name and value of today. Whether it stays where it is.
+    /// Gives a pair its current name and value. Returns whether it stays where it is.
     fn pair(&mut self, pair: Element<'_>, (_, which, now): Row) -> bool {
         let node = pair.node_id();
         let (name, value) = match now {
@@ -188,7 +188,7 @@ impl Translation {
         let config = configuration.child("crm_config");
         let sets: Vec<Element<'_>> =
             config.into_iter().flat_map(|c| c.children_named("cluster_property_set")).collect();
-        // A set with a rule can not be moved: what is wrong in it is told by its line.
+        // A set with a rule cannot be moved. Its errors are reported with their lines.
         for pair in sets.iter().filter(|set| !has_rule(**set)).flat_map(|set| set.children()) {
             let Some(row) = row(OPTIONS, pair) else { continue };
             if self.pair(pair, row) {
@@ -218,7 +218,7 @@ impl Translation {
             .collect();
         let into = match (there, sets.first()) {
             (_, Some(set)) => Some(set.node_id()),
-            // Pacemaker loses them there, and what it does with the file is what counts.
+            // Pacemaker drops them there, and we follow what it does.
             (Some(_), None) => None,
             (None, None) => {
                 let section_node = self.doc.create(top.node_id(), section);

@@ -38,7 +38,7 @@ pub(super) fn translate(doc: &mut Document, resource: Element<'_>) {
     }
 }
 
-/// Sets without a rule. One with a rule can not be moved: what is wrong in it is told by its line.
+/// The sets without a rule. A set with a rule cannot be moved, so its errors are just reported.
 fn sets_of<'a>(of: Element<'a>, name: &'a str) -> impl Iterator<Item = Element<'a>> {
     of.children_named(name).filter(|set| !has_rule(*set))
 }
@@ -67,8 +67,8 @@ fn meta_of(doc: &mut Document, op: Element<'_>) -> NodeId {
     set
 }
 
-/// `requires` goes from the operations to the resource: of what begins it, the last one counts, an
-/// attribute before a pair of `meta_attributes`, and that before a parameter.
+/// Moves `requires` from the operations to the resource. Of the operations that start it, the last
+/// one counts. An attribute wins over a pair in `meta_attributes`, and that wins over a parameter.
 fn requires(doc: &mut Document, resource: Element<'_>, ops: &[Element<'_>]) {
     let begins = |op: &Element<'_>| BEGIN.contains(&op.attr("name").unwrap_or_default());
     let in_sets = |name: &'static str| {

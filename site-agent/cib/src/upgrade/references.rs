@@ -47,7 +47,7 @@ pub(super) fn unfold(old: &Document) -> (Document, Vec<Unfolded>) {
     (doc, found)
 }
 
-/// What still says the same as its set becomes a reference again.
+/// Turns each copy that still equals its set back into a reference.
 pub(super) fn fold(doc: &mut Document, unfolded: &[Unfolded], original: &Document) {
     for Unfolded { copy, of } in unfolded {
         let (element, set) = (doc.element(*copy), doc.element(*of));

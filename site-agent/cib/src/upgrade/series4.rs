@@ -9,7 +9,7 @@ use crate::xml::{Document, Element, NodeId};
 
 const NEW: &str = "pcmk__3_10_upgrade";
 
-/// Options that have another name now; without one they are gone.
+/// Options that were renamed. Those without a new name were removed.
 const OPTIONS: &[(&str, Option<&str>)] = &[
     ("crmd-finalization-timeout", Some("join-finalization-timeout")),
     ("crmd-integration-timeout", Some("join-integration-timeout")),
@@ -17,7 +17,7 @@ const OPTIONS: &[(&str, Option<&str>)] = &[
     ("remove-after-stop", None),
 ];
 
-/// Translates a configuration of schema 3. What schema 4.0 has no words for at all stays.
+/// Translates a configuration of schema 3. Anything that schema 4.0 cannot express is kept.
 pub fn to_series_4(old: &Document) -> Upgraded {
     let mut all = Translation { ids: Ids::of(old), doc: old.clone(), lost: Vec::new() };
     for element in configuration(old).into_iter().flat_map(Element::descendants) {
@@ -95,7 +95,7 @@ impl<'a> Translation<'a> {
         }
     }
 
-    /// A node that only answered pings is a member now, on which nothing may run.
+    /// A ping node becomes a member on which nothing may run.
     fn ping(&mut self, node: Element<'a>) {
         self.doc.set(node.node_id(), "type", "member");
         let section = configuration(node.document()).and_then(|part| part.child("constraints"));
@@ -194,7 +194,7 @@ impl<'a> Translation<'a> {
         rule
     }
 
-    /// Moves an element, or refers to it where it has been moved before.
+    /// Moves an element, or refers to it if it has already been moved.
     fn put(&mut self, what: Element<'a>, parent: NodeId, first: bool) {
         if first {
             return self.doc.relocate(what.node_id(), parent, None);

@@ -26,7 +26,7 @@ pub struct Ending<'a> {
     pub resources: Vec<&'a str>,
     /// How long the longest chain of stops and demotions may take.
     pub time: Duration,
-    /// Orders wait for each other: the time is the sum of all.
+    /// The orderings form a cycle, so the time is the sum of all steps.
     pub in_a_ring: bool,
 }
 
@@ -65,8 +65,7 @@ pub fn endings<'a>(doc: &'a Document) -> BTreeMap<&'a str, Ending<'a>> {
         for (ticket, hold) in tied.tickets {
             let (names, steps) = steps.entry(ticket).or_default();
             names.insert(tied.top);
-            // What a policy freezes is not stopped by the cluster,
-            // but ends with the ticket all the same.
+            // The cluster does not stop a frozen resource, but it still has to end with the ticket.
             let acts =
                 if hold == Hold::Promoted { &[Act::Demote][..] } else { &[Act::Demote, Act::Stop] };
             steps.extend(acts.iter().map(|act| (id, *act)).filter(|s| all.times.contains_key(s)));
@@ -84,7 +83,7 @@ pub fn endings<'a>(doc: &'a Document) -> BTreeMap<&'a str, Ending<'a>> {
 struct All<'i, 'a> {
     doc: &'a Document,
     ids: &'i Ids<'a>,
-    /// What has an agent in each resource, and in what is made of a template.
+    /// The resources with an agent inside each resource, and those that use each template.
     within: BTreeMap<&'a str, Vec<&'a str>>,
     /// All that can be done, with its time.
     times: BTreeMap<Step<'a>, Duration>,
@@ -136,7 +135,7 @@ impl<'a> All<'_, 'a> {
         above.pop();
     }
 
-    /// What the resource, its template and the defaults say; an attribute before a set.
+    /// From the resource, its template and the defaults. An attribute wins over a set.
     fn time(&self, resource: &Resource<'a>, name: &'static str) -> Duration {
         let agent = Agent {
             class: resource.attr("class").unwrap_or_default(),
@@ -156,7 +155,7 @@ impl<'a> All<'_, 'a> {
         found.filter(|ms| *ms > 0).map_or(DEFAULT_TIMEOUT, Duration::from_millis)
     }
 
-    /// All steps that one of a resource, a template or a tag stands for.
+    /// All steps for which a step of a resource, a template or a tag stands.
     fn steps(&self, (id, act): Step<'a>) -> Vec<Step<'a>> {
         let named = tagged(id, self.ids).unwrap_or_else(|| vec![id]);
         let within = named.into_iter().filter_map(|id| self.within.get(id)).flatten();
@@ -196,7 +195,7 @@ impl<'a> All<'_, 'a> {
         }
     }
 
-    /// What comes up in one order goes down in the other.
+    /// Resources stop in the reverse of their start order.
     fn pair(&mut self, first: Role<'a>, then: Role<'a>, both_ways: bool) {
         let act = |role: Role<'a>, up: &str, down: &str| match role.role.unwrap_or("start") {
             word if word == up => Some((role.id, Act::Stop)),
@@ -215,7 +214,7 @@ impl<'a> All<'_, 'a> {
         }
     }
 
-    /// How long the longest chain takes; none: there is a ring.
+    /// How long the longest chain takes. `None` if there is a cycle.
     fn longest(&self, steps: &BTreeSet<Step<'a>>) -> Option<Duration> {
         let next = |step: &Step<'a>| {
             self.next.get(step).into_iter().flatten().filter(|next| steps.contains(*next))

@@ -113,10 +113,10 @@ impl<'a> Resource<'a> {
     }
 }
 
-/// The attribute sets of a kind that a resource has, after those of its template.
+/// A resource's attribute sets of one kind, after those of its template.
 ///
-/// They are one list for [`crate::nvset::Pairs::add`]: the highest score of all counts, and with
-/// the same score the last, so the resource's own.
+/// They are one list for [`crate::nvset::Pairs::add`]. The highest score wins. With equal scores
+/// the last set wins, which is the resource's own.
 pub fn sets<'a>(
     own: Element<'a>,
     template: Option<Element<'a>>,

@@ -114,8 +114,8 @@ impl<'a> View<'_, 'a> {
         above.pop();
     }
 
-    /// What has an agent in a resource, in those that a tag names, or in those that are made of a
-    /// template.
+    /// The resources with an agent inside a resource, inside those that a tag names, or among those
+    /// that use a template.
     fn within(&self, id: &'a str) -> Vec<&'a str> {
         let tagged = tagged(id, self.ids).unwrap_or_else(|| vec![id]);
         tagged.into_iter().filter_map(|id| self.within.get(id)).flatten().copied().collect()
@@ -175,7 +175,7 @@ impl<'a> View<'_, 'a> {
         }
     }
 
-    /// `forth`: later sets need earlier ones; else it is the other way.
+    /// With `forth`, later sets need earlier ones. Otherwise earlier sets need later ones.
     fn chain(&mut self, sets: &[Set<'a>], forth: bool) {
         for set in sets.iter().filter(|set| set.element.attr("sequential") != Some("false")) {
             let members: Vec<Role<'a>> = roles(set).collect();

@@ -17,8 +17,8 @@ impl Document {
         self.insert(Record::created(name, NONE), parent, before)
     }
 
-    /// A new comment as a child of `parent`. Two hyphens in a row can not stand in a comment and
-    /// are written with a space between.
+    /// Adds a comment as a child of `parent`. A comment cannot contain two hyphens in a row, so a
+    /// space is put between them.
     pub fn create_comment(&mut self, parent: NodeId, before: Option<NodeId>, text: &str) -> NodeId {
         let mut text = text.to_owned();
         while text.contains("--") {
@@ -188,8 +188,8 @@ impl Document {
         Attr { name: name | IN_EXTRA, start, len: value.len() as u32 }
     }
 
-    /// Adds an attribute. Attributes of a node are one run of the arena: a run that does not end
-    /// where the arena ends is first copied there.
+    /// Adds an attribute. A node's attributes are contiguous in the arena. If they are not at its
+    /// end, they are copied there first.
     fn append_attr(&mut self, node: u32, attr: Attr) {
         let record = self.record(node);
         let start = record.attr_start as usize;

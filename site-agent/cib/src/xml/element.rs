@@ -180,7 +180,7 @@ impl Document {
         }
     }
 
-    /// The text of a comment: of the source, or (created) of its one nameless value.
+    /// The text of a comment. It is in the source, or for a new comment in its one nameless value.
     fn comment_text(&self, node: u32) -> &str {
         let record = self.record(node);
         if record.has(flag::CREATED) {

@@ -1,6 +1,6 @@
 //! Parse errors.
 
-/// A text that is not read, and where it went wrong.
+/// Why a text could not be parsed, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {reason}")]
 pub struct ParseError {

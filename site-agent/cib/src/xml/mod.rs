@@ -50,7 +50,7 @@ impl NodeId {
 mod flag {
     /// A comment, not an element.
     pub(super) const COMMENT: u16 = 1;
-    /// Made by an edit: nothing of it stands in the source.
+    /// Made by an edit, so it is not in the source.
     pub(super) const CREATED: u16 = 2;
     /// Its attributes are not those of the source.
     pub(super) const ATTRIBUTES: u16 = 4;
@@ -73,7 +73,7 @@ struct Record {
     attr_start: u32,
     attr_count: u16,
     flags: u16,
-    /// Where the white space (or text) before the node begins: the end of what stands before it.
+    /// Where the white space or text before the node begins: the end of the previous node.
     lead: u32,
     start: u32,
     /// Where its last child ends and the white space before its end tag begins.
@@ -101,7 +101,7 @@ const IN_EXTRA: u32 = 1 << 31;
 #[derive(Clone, Debug)]
 pub struct Document {
     source: Arc<String>,
-    /// Values that are not in the source as they are: decoded ones and those that were set.
+    /// Values that differ from the source: decoded ones, and those that were set.
     extra: String,
     names: Names,
     nodes: Vec<Record>,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub(super) struct Names {
     list: Vec<Box<str>>,
     index: BTreeMap<Box<str>, u32>,
-    /// What came after each name when it last stood in a text.
+    /// For each name, the name that followed it last time.
     after: Vec<u32>,
 }
 
@@ -27,7 +27,7 @@ impl Names {
         number
     }
 
-    /// The number of a known name that stands after the name `before` in a text.
+    /// The number of a known name that follows the name `before` in a text.
     pub(super) fn follow(&mut self, before: u32, name: &str) -> Option<u32> {
         let guess = self.after.get(before as usize).copied();
         if let Some(guess) = guess
@@ -40,7 +40,7 @@ impl Names {
         Some(known)
     }
 
-    /// The number for a new name that stands after the name `before` in a text.
+    /// The number for a new name that follows the name `before` in a text.
     pub(super) fn learn(&mut self, before: u32, name: &str) -> u32 {
         let number = self.intern(name);
         self.remember(before, number);

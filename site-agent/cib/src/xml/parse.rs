@@ -61,7 +61,7 @@ struct Parser<'t> {
     text: &'t str,
     bytes: &'t [u8],
     at: usize,
-    /// Where the last node ended: what a next one leads with begins here.
+    /// Where the last node ended. The next node's leading text begins here.
     lead: usize,
     /// The element that is open, or none.
     open: u32,
@@ -78,9 +78,9 @@ struct Parser<'t> {
 impl<'t> Parser<'t> {
     fn new(text: &'t str) -> Parser<'t> {
         let bytes = text.as_bytes();
-        // Upper bounds, so that the arenas never move: no node without '<', no attribute without
-        // '='. A CIB has fewer for its size than the second bounds; of what has more,
-        // not all is reserved.
+        // Reserve upper bounds, so that the arenas never move: each node has a '<' and each
+        // attribute a '='. The reservation is also capped by the text's size, at more than a CIB
+        // needs.
         let (mut nodes, mut attrs) = (0, 0);
         for byte in bytes {
             nodes += usize::from(*byte == b'<');
@@ -200,7 +200,7 @@ impl<'t> Parser<'t> {
         Ok(character.len_utf8())
     }
 
-    /// The character that the reference here stands for; goes on behind it.
+    /// Decodes the character reference at the current position, and moves past it.
     fn reference(&mut self) -> Result<char, Reason> {
         let rest = &self.text[self.at + 1..];
         // The longest that means something is "#x10FFFF" with some zeros before the digits.
@@ -270,7 +270,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    /// A processing instruction: kept in the source, otherwise of no meaning.
+    /// A processing instruction. It stays in the source, but is otherwise ignored.
     fn instruction(&mut self) -> Result<(), Reason> {
         let target = &self.text[self.at + 2..];
         let length = target.bytes().position(|byte| !is_name_byte(byte)).unwrap_or(target.len());
@@ -413,7 +413,7 @@ impl<'t> Parser<'t> {
         Ok(Attr { name, start: start as u32, len: (end - start) as u32 })
     }
 
-    /// Decodes a value with references or line breaks into the extra text; goes on behind it.
+    /// Decodes a value with references or line breaks into the extra text, and moves past it.
     fn decode(&mut self, name: u32, start: usize, end: usize) -> Result<Attr, Reason> {
         let begin = self.extra.len();
         self.at = start;
@@ -521,7 +521,7 @@ fn numbered(number: &str) -> Option<char> {
     allowed.then_some(character)
 }
 
-/// Bytes that names are made of; whether their characters may be there is for [`is_name`] to say.
+/// The bytes that can occur in names. [`is_name`] checks the characters that they form.
 const NAME_BYTE: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;

@@ -10,7 +10,7 @@ struct Frame {
     node: u32,
     /// The child to write next.
     next: u32,
-    /// What stands before each created child: a line break and blanks, or nothing.
+    /// The text before each new child: a line break and blanks, or nothing.
     lead: Option<String>,
 }
 
@@ -150,7 +150,7 @@ impl Document {
         text
     }
 
-    /// What stands before a created child of `node`, whose own lead is `lead`.
+    /// The text before a new child of `node`, whose own leading text is `lead`.
     fn child_lead(&self, node: u32, lead: Option<String>) -> Option<String> {
         let mut child = self.record(node).first;
         while child != NONE {
@@ -199,7 +199,7 @@ fn break_of(gap: &str) -> Option<String> {
     blank.then(|| gap[at..].to_owned())
 }
 
-/// A value as it stands between double quotes. Characters that XML can not carry at all are
+/// Escapes a value for use between double quotes. Characters that XML cannot carry at all are
 /// replaced.
 pub fn escape(out: &mut String, value: &str) {
     let mut plain = 0;

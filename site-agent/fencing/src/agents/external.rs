@@ -30,7 +30,7 @@ pub(super) fn call(folders: &Folders, name: &str, order: &Order) -> Result<Call,
     if matches!(order.verb, Verb::Off | Verb::On | Verb::Reboot) {
         call.arguments.push(order.plug.clone());
     }
-    // Their log helper writes where we read, instead of looking for a daemon.
+    // Make their log helper write to our pipe, instead of looking for a log daemon.
     let log = [("HA_LOGD", "no"), ("HA_LOGFACILITY", "none"), ("HA_LOGFILE", "/dev/stderr")];
     call.environment.extend(log.map(|(name, value)| (name.to_owned(), value.to_owned())));
     if order.description.as_ref().is_some_and(|d| d.status_after) {

@@ -30,7 +30,7 @@ const PHRASES: &[(&str, FailureKind)] = &[
     ("no such file or directory", FailureKind::NotInstalled),
 ];
 
-/// The kind of a failure by its words. Our own agents say it themselves: "ERROR: \[kind\] …".
+/// Classifies a failure by its message. Our own agents name the kind: "ERROR: \[kind\] …".
 pub(super) fn kind(said: &str) -> FailureKind {
     let own = said.strip_prefix('[').and_then(|rest| rest.split_once(']'));
     if let Some(kind) = own.and_then(|(word, _)| FailureKind::of_word(word)) {

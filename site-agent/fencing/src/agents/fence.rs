@@ -14,7 +14,7 @@ use crate::request::Verb;
 
 pub(super) fn call(folders: &Folders, name: &str, order: &Order) -> Call {
     let mut input = String::new();
-    // The last of equal names counts, so what is asked for stands at the end.
+    // If a name repeats, the last one counts. So the request goes at the end.
     let mut tell = |name: &str, value: &str| {
         let _ = writeln!(input, "{name}={value}");
     };
@@ -52,7 +52,7 @@ fn plug_arguments<'a>(
     }
 }
 
-/// The answer; nothing when the agent failed in its own words; the reason when it makes no sense.
+/// Parses the answer. `None` if the agent reported a failure, and an error if it makes no sense.
 pub(super) fn read(order: &Order, code: i32, stdout: &str) -> Result<Option<Answer>, String> {
     let says = |word: &str| stdout.lines().any(|line| line.trim() == word);
     let power = match (says("Status: ON"), says("Status: OFF")) {

@@ -24,7 +24,7 @@ pub struct Confirmation {
     pub by: String,
     /// How this person knows.
     pub note: String,
-    /// Also against a device that just said that the node has power.
+    /// Accept it even if a device has just said that the node has power.
     pub although_on: bool,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Dispatcher {
     described: Described,
     slots: Slots,
     jobs: BTreeMap<Id, Job>,
-    /// Jobs of each node in their order; the first has its turn.
+    /// The queue of jobs for each node. The first job is running.
     turns: BTreeMap<Arc<str>, VecDeque<Id>>,
     orders: BTreeMap<Id, Given>,
     /// Nodes that have power as far as was seen last, and when.
@@ -127,8 +127,8 @@ impl Dispatcher {
         id
     }
 
-    /// Whether the same is under way and has no verdict yet: what it will see is seen after this
-    /// request, too. Who only wants to know gets the verdict of a fencing.
+    /// Joins an equal job that is running and has no verdict yet. Its future observations also come
+    /// after this request. A status request can join a fencing, and gets its verdict.
     fn join(&mut self, now: Instant, request: &Request, asker: Asker, delay: Duration) -> bool {
         let looks = request.action == Action::Status;
         let same = self.jobs.iter_mut().find(|(_, job)| {
@@ -151,7 +151,8 @@ impl Dispatcher {
         if turn.len() == 1 {
             return job.start(now, delay);
         }
-        // Giving power back can wait: whoever switches the node now has a reason of its own.
+        // Restoring the power can wait, because this new request has its own reason to switch the
+        // node.
         if job.action != Action::Status
             && let Some(first) = turn.front()
             && let Some(first_job) = self.jobs.get_mut(first)
@@ -163,8 +164,8 @@ impl Dispatcher {
         self.effects.push_back(Effect::Step(id, Step::Queued));
     }
 
-    /// Between the least and the most that the first level's devices want,
-    /// and what the request adds.
+    /// A delay between the minimum and the maximum of the first level's devices, plus the request's
+    /// own delay.
     fn delay(&mut self, request: &Request, level: &[Outlet]) -> Duration {
         let takes_power = matches!(request.action, Action::Off | Action::Reboot);
         let (Delay::Plus(more), true) = (request.delay, takes_power) else { return Duration::ZERO };
@@ -178,7 +179,7 @@ impl Dispatcher {
         longest + more.min(MAX_TIME)
     }
 
-    /// SplitMix64: delays have to differ between two nodes, and to be the same in a test.
+    /// SplitMix64. Delays must differ between two nodes, but be repeatable in a test.
     fn random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
@@ -305,7 +306,8 @@ impl Dispatcher {
         }
     }
 
-    /// Verdicts to those who wait for one: all when it is there, else those whose time is over.
+    /// Sends the verdict to all waiters. If there is none yet, it answers those that have timed
+    /// out.
     fn tell(&mut self, now: Instant, job: &mut Job) {
         let decided = job.verdict.is_some();
         let mut told = job.askers.clone();
@@ -340,7 +342,7 @@ impl Dispatcher {
         }));
         let node = turn_of(&job.node);
         match &job.verdict {
-            // Who was let in again has said nothing of its power.
+            // Unfencing a node says nothing about its power.
             Some(Verdict::Alive(seen)) if job.action != Action::Unfence => {
                 self.powered.insert(Arc::clone(&node), (now, seen.clone()));
             }
@@ -361,7 +363,7 @@ impl Dispatcher {
         }
     }
 
-    /// A person says that a node is down: whoever waits for that knows it now.
+    /// An operator confirms that a node is off. That answers every request that waits for it.
     pub(crate) fn confirm(
         &mut self,
         now: Instant,
@@ -374,7 +376,7 @@ impl Dispatcher {
             return Err(refused(why, "say who you are and how you know"));
         }
         let switches = |job: &Job| matches!(job.action, Action::Off | Action::Reboot);
-        // One that has its verdict only gives the power back, and goes on with that.
+        // A job that has its verdict is only restoring the power, and continues with that.
         let its = |job: &Job| {
             job.node.eq_ignore_ascii_case(&said.node) && switches(job) && job.verdict.is_none()
         };

@@ -113,7 +113,7 @@ impl Job {
         }
     }
 
-    /// Somebody else wants to know the same, and may want it sooner.
+    /// Adds another request for the same fencing, which may want it sooner.
     pub(crate) fn join(&mut self, asker: Asker, start: Option<Instant>) {
         self.askers.push(asker);
         self.deadline = self.deadline.max(asker.until);
@@ -138,7 +138,7 @@ impl Job {
         }
     }
 
-    /// What a device said last, if that is that the node has power.
+    /// The last observation of a device, if it says that the node has power.
     pub(crate) fn seen_on(&self) -> Option<&Seen> {
         self.seen_on.as_ref()
     }
@@ -213,7 +213,8 @@ impl Job {
         self.works = works(outlets, goal, described);
     }
 
-    /// What the present level has come to, if it has: a verdict, or why there is none.
+    /// The result of the current level, once it has one: a verdict, or the reason why there is
+    /// none.
     fn judge(&self, now: Instant) -> Option<Result<Verdict, Why>> {
         let ends = || self.works.iter().filter_map(|work| work.end.as_ref());
         let wanted = match self.action {
@@ -224,7 +225,7 @@ impl Job {
             Some(End::Done) => wanted == End::Done || !work.proves(),
             end => end.as_ref() == Some(&wanted),
         };
-        // Who only lets others do it, or does something beside it, has nothing to show.
+        // Gates and auxiliary agents have no proof to show.
         let shown = wanted == End::Done || self.works.iter().any(Work::proves);
         if shown && self.works.iter().all(there) {
             return Some(Ok(self.reached(now)));
@@ -305,7 +306,7 @@ impl Job {
         wants
     }
 
-    /// A device has answered. What is to be told of it.
+    /// Handles a device's answer, and returns what to report about it.
     pub(crate) fn hear(
         &mut self,
         now: Instant,
@@ -389,8 +390,8 @@ fn works(outlets: Vec<Outlet>, goal: Goal, described: &Described) -> Vec<Work> {
     outlets.into_iter().map(work).collect()
 }
 
-/// By when an order has to be over: within the phase, within the time that all tries share, and, if
-/// it takes power away, with time left for a look.
+/// The deadline of a command. It is within the phase, and within the time that all attempts share.
+/// A command that cuts the power must also leave time for a status check.
 fn until(phase: Instant, now: Instant, work: &Work, verb: Verb) -> Instant {
     let left = phase.saturating_duration_since(now);
     let left = match verb {

@@ -79,7 +79,7 @@ pub(crate) struct Order {
 #[derive(Clone, Debug)]
 pub(crate) enum Effect {
     Run(Order),
-    /// The answer is not wanted any more; one has to come all the same.
+    /// The answer is no longer wanted, but one must still be sent.
     Stop(Id),
     /// Something that whoever asked may want to see.
     Step(Id, Step),
@@ -94,7 +94,7 @@ pub(crate) enum Effect {
 /// Progress of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The first order waits, so that of two nodes that fence each other one wins.
+    /// The first command is delayed, so that one of two nodes that fence each other wins.
     Delayed {
         /// For how long.
         ms: u64,

@@ -17,7 +17,7 @@ pub(crate) struct Slots {
 #[derive(Debug, Default)]
 struct Line {
     running: Vec<Running>,
-    /// Orders of fencings, then questions; each in the order of asking.
+    /// The commands of fencings, then queries. Each queue is in the order of arrival.
     waiting: [VecDeque<Order>; 2],
 }
 
@@ -34,7 +34,7 @@ impl Slots {
         line.waiting[usize::from(question)].push_back(order);
     }
 
-    /// Gives devices what they can take. Returns orders whose time went by while they waited.
+    /// Sends devices as many commands as they can take. Returns those that timed out in the queue.
     pub(crate) fn pump(&mut self, now: Instant, effects: &mut VecDeque<Effect>) -> Vec<Id> {
         let mut late = Vec::new();
         for line in self.devices.values_mut() {
@@ -60,7 +60,7 @@ impl Slots {
         self.devices.retain(|_, line| !line.is_idle());
     }
 
-    /// An order is not wanted any more. Whether it was still waiting, so that no answer will come.
+    /// Cancels a command. Returns whether it was still queued, in which case no answer will come.
     pub(crate) fn withdraw(&mut self, id: Id, effects: &mut VecDeque<Effect>) -> bool {
         for line in self.devices.values_mut() {
             if let Some(running) = line.running.iter_mut().find(|running| running.id == id) {

@@ -19,7 +19,7 @@ use crate::worth::Worth;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
     Off,
-    /// As off; a device that cannot be looked at does all of a reboot by itself.
+    /// Like off. A device that cannot report the power state does the whole reboot itself.
     Restart,
     On,
     /// On, where nodes have to be let in again; nothing elsewhere. Whether this is the node itself.
@@ -47,10 +47,10 @@ pub(crate) enum End {
 enum Stage {
     Describe,
     Find,
-    /// A look before the first order, for agents whose words are not known.
+    /// A status check before the first command, for agents that we do not know.
     Before,
     Order,
-    /// An outlet that seems to be off has power for a moment, so that it can be seen to lose it.
+    /// An outlet that seems to be off is switched on for a moment, so that we can see it go off.
     Revive,
     Look,
     /// It says that it is off; does it exist?
@@ -74,7 +74,7 @@ pub(crate) struct Work {
     pub(crate) since: Option<Instant>,
     /// When the device said that it had obeyed.
     obeyed: Option<Instant>,
-    /// Why the last order failed; a look may still show that it worked.
+    /// Why the last command failed. A status check may still show that it worked.
     failure: Option<Failure>,
     /// The list was read for this node.
     found: bool,
@@ -113,7 +113,7 @@ impl Work {
     }
 
     fn worth(&self) -> Worth {
-        // An agent that declares how it looks has taken on to say "off" of nothing else.
+        // An agent that declares a status check promises to say "off" only if the power is off.
         let looks = self.described.as_ref().is_some_and(|description| description.status_after);
         if looks { Worth::Knows } else { self.outlet.device.worth }
     }
@@ -123,7 +123,7 @@ impl Work {
         self.worth() == Worth::Gate && self.end != Some(End::Done)
     }
 
-    /// An answer as it is meant: a gate that fails does so because it does not open.
+    /// Interprets an answer. If a gate fails, that means that it holds the level back.
     pub(crate) fn meaning(&self, answer: Answer) -> Answer {
         match answer {
             Answer::Failed(failure) if self.holds_back() && !failure.kind.is_final() => {
@@ -193,7 +193,7 @@ impl Work {
         self.end = Some(End::Failed(Failure::new(kind, said)));
     }
 
-    /// What to ask the device now, if anything. Each answer is heard before the next question.
+    /// The next request to the device, if any. There is only one request at a time.
     pub(crate) fn next(&mut self, now: Instant) -> Option<Verb> {
         if self.asked || self.end.is_some() {
             return None;
@@ -223,7 +223,7 @@ impl Work {
         })
     }
 
-    /// Its next answer is worth only a small part of the time: an order has to follow in any case.
+    /// The next request gets only a small part of the time, because a command must follow anyway.
     pub(crate) fn only_prepares(&self) -> bool {
         matches!(self.stage, Stage::Before | Stage::Revive)
     }
@@ -363,7 +363,7 @@ impl Work {
     }
 }
 
-/// Node names differ in more than case, and so do plugs.
+/// Names of nodes and of plugs never differ in case alone.
 fn has(plugs: &std::collections::BTreeSet<String>, plug: &str) -> bool {
     plugs.contains(plug) || plugs.iter().any(|one| one.eq_ignore_ascii_case(plug))
 }

@@ -75,7 +75,7 @@ impl Cassette {
     fn note(&mut self, asked: &str, after: &str, answer: Timed) {
         let same = |track: &&mut Track| track.asked == asked && track.after == after;
         match self.tracks.iter_mut().find(same) {
-            // The last answer stays, so the same once more says nothing new.
+            // The last answer repeats on replay, so there is no need to store it twice.
             Some(track) if track.answers.last().is_some_and(|last| last.said == answer.said) => {}
             Some(track) => track.answers.push(answer),
             None => self.tracks.push(Track {
@@ -158,7 +158,7 @@ impl Player {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let of = |track: &&Track| track.asked == asked.line;
         let here = |track: &&Track| of(track) && track.after == state.after;
-        // An order that is repeated was perhaps given once on the day of the recording.
+        // A command that is repeated now may have been sent only once in the recording.
         let again = || self.cassette.tracks.iter().find(of).filter(|_| asked.switches);
         let track = self.cassette.tracks.iter().find(here).or_else(again)?;
         let played = state.played.entry((asked.line.clone(), track.after.clone())).or_default();
@@ -211,8 +211,8 @@ impl Player {
     }
 }
 
-/// What is left of a program's answer. Its code comes through the kernel, so only a garbled one
-/// differs, and then alone: no single fault changes both code and words.
+/// Damages a program's answer. The exit code comes through the kernel, so only the garbling fault
+/// changes it. No single fault changes both the code and the output.
 fn spoilt(exit: Option<i32>, stdout: String, stderr: String, fault: Option<Fault>) -> Ran {
     let Some(mut code) = exit else { return Ran::ended(End::TimedOut) };
     let mut octets = stdout.into_bytes();

@@ -24,8 +24,7 @@ pub enum World {
     Played(Player),
 }
 
-/// What is asked, as it stands on a cassette: without secrets, addresses and numbers that differ
-/// each time.
+/// A request as a cassette stores it: without secrets, addresses, or numbers that differ each time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Asked {
     pub(crate) line: String,

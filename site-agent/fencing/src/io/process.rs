@@ -108,8 +108,8 @@ pub(crate) async fn run(call: Call, until: Instant, stop: impl Future<Output = (
     let end = match early {
         None => agent.reap(),
         Some(early) => {
-            // Killed, it goes at once, unless it is stuck in the kernel;
-            // then a thread waits for it.
+            // A killed process exits at once, unless it is stuck in the kernel. Then a thread waits
+            // for it.
             if timeout(KILL_WAIT, &mut agent.gone).await.is_ok() {
                 agent.reap();
             }
@@ -125,7 +125,7 @@ struct Agent {
     input: Option<ChildStdin>,
     stdout: Option<ChildStdout>,
     stderr: Option<ChildStderr>,
-    /// Comes when it has ended. It is still to be reaped then.
+    /// Resolves when the process has ended. It still has to be reaped then.
     gone: oneshot::Receiver<()>,
 }
 
@@ -145,7 +145,7 @@ impl Agent {
         let (input, out, err) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let pid = pid(&child);
         let (tell, gone) = oneshot::channel();
-        // From here on the child ends with this value, whatever fails.
+        // From here on, dropping this value ends the child, whatever fails.
         let mut agent = Self { child: Some(child), input: None, stdout: None, stderr: None, gone };
         let waiting = std::thread::Builder::new().name("fence agent".to_owned());
         waiting.spawn(move || {
@@ -184,7 +184,7 @@ impl Drop for Agent {
         if let Some(mut child) = self.child.take()
             && !matches!(child.try_wait(), Ok(Some(_)))
         {
-            // One short-lived thread, so that neither a zombie stays nor the caller waits.
+            // A short-lived thread reaps it, so no zombie stays and the caller does not wait.
             let waiting = std::thread::Builder::new().name("reaper".to_owned());
             if let Err(e) = waiting.spawn(move || child.wait()) {
                 tracing::warn!(error = %e, "no thread to reap a killed fence agent; a zombie stays");

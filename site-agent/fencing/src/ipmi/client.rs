@@ -24,7 +24,7 @@ const APPLICATION: u8 = 6;
 const SET_PRIVILEGE: u8 = 0x3b;
 const CLOSE: u8 = 0x3c;
 
-/// The right that a session asks for. Switching needs that of an operator.
+/// The privilege that a session requests. Switching the power needs operator privilege.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Privilege {
     /// May look.
@@ -89,7 +89,7 @@ pub(super) struct Client {
     console_random: [u8; 16],
     bmc_random: [u8; 16],
     guid: [u8; 16],
-    /// Initial vectors: only that they are new matters, and whoever listens may know them.
+    /// The counter for initialization vectors. They must be new, but need not be secret.
     vectors: u64,
     keys: Option<Keys>,
     sent: u32,
@@ -162,7 +162,7 @@ impl Client {
         (self.since, self.again, self.pause) = (now + pause, now + pause, IPMI_REPEAT);
     }
 
-    /// The datagram to send now, if it is time for one. Closing is said once and not waited for.
+    /// The datagram to send now, if one is due. Close is sent once, without waiting for an answer.
     pub(super) fn next(&mut self, now: Instant) -> Option<Vec<u8>> {
         if self.stage != Stage::Close && now >= self.since + self.target.answer_time {
             if self.answers {
@@ -180,7 +180,7 @@ impl Client {
         if now < self.again {
             return None;
         }
-        // Some BMCs are silent where a suite is asked for that they do not have.
+        // Some BMCs do not answer a request for a cipher suite that they lack.
         if self.stage == Stage::Open && self.asked_to_open {
             self.suite = (self.suite + 1) % self.target.suites.len().max(1);
             self.number = (self.number + 1) % 64;
@@ -235,7 +235,7 @@ impl Client {
         }
     }
 
-    /// Takes a datagram. What was asked and answered, if it was an answer within the session.
+    /// Processes a datagram. Returns request and answer, if it was an answer within the session.
     pub(super) fn hear(&mut self, now: Instant, datagram: &[u8]) -> Option<Said> {
         if let Some(keys) = &self.keys {
             let (session, sequence, message) = packet::unsealed(keys, datagram)?;
@@ -368,7 +368,7 @@ impl Client {
                 self.go(now, Stage::Look, Duration::ZERO);
             }
             Stage::Privilege => self.go(now, Stage::Order, Duration::ZERO),
-            // A machine that is off already refuses to be switched off: the look decides.
+            // A machine that is already off refuses the command, so the status check decides.
             Stage::Order => {
                 self.refused = Some(*code).filter(|code| *code != 0);
                 self.ordered = Some(now);

@@ -30,7 +30,7 @@ use crate::io::{Asked, Recorder};
 pub use crate::program::{Order, Powered};
 use client::Client;
 
-/// Carries datagrams to one BMC and back, and has the time.
+/// Carries datagrams to and from one BMC, and provides the clock.
 pub trait Network {
     /// The present moment.
     fn now(&self) -> Instant;
@@ -81,8 +81,8 @@ impl Network for Udp {
     }
 }
 
-/// Gives an order, and looks until it is obeyed. `random` is new for each session. What the BMC
-/// answered goes to the recorder, in clear and without any secret.
+/// Sends a command, and polls until it has taken effect. `random` must be new for each session. The
+/// BMC's answers go to the recorder, decrypted and without secrets.
 pub fn obey(
     network: &mut impl Network,
     target: &Target,

@@ -146,7 +146,7 @@ pub(crate) struct Frame<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// Reads what is not protected. Nothing where it is protected, or no datagram of IPMI 2.0.
+/// Parses an unprotected datagram. `None` if it is protected, or is not IPMI 2.0.
 pub(crate) fn read(datagram: &[u8]) -> Option<Frame<'_>> {
     frame(datagram).filter(|frame| frame.kind & (ENCRYPTED | AUTHENTICATED) == 0)
 }

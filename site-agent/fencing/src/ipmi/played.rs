@@ -24,8 +24,8 @@ pub(super) struct Bmc {
     pub(super) guid: [u8; 16],
     pub(super) suites: Vec<Suite>,
     player: Player,
-    /// Its number for the session. Like its randomness it is no secret here; but no two BMCs may
-    /// have the same, or one could go on with the other's session.
+    /// Its session id. Like its random numbers, it is no secret here. But two BMCs must not share
+    /// one, or one could continue the other's session.
     session: u32,
     random: [u8; 16],
     suite: Suite,
@@ -133,7 +133,8 @@ impl Bmc {
         let asked = Asked { line: line.to_owned(), switches: matches!(line, "off" | "on") };
         let (took, data) = match self.player.next(&asked) {
             Some((took, Play::Octets(octets), _)) => (took, HEX.decode(octets.as_bytes()).ok()?),
-            // Privileges and the end of a session are the protocol's, and on no cassette.
+            // Setting privileges and closing the session are part of the protocol, and are not
+            // recorded.
             _ if request.function == 6 => {
                 (Duration::from_millis(1), [&[0], &request.data[..]].concat())
             }
@@ -165,8 +166,8 @@ const OFF: &str = r#"{"version":1,"tracks":[
     {"asked":"status","after":"","answers":[{"ms":1,"said":{"octets":"00000000"}}]}]}"#;
 
 impl Played {
-    /// Plays a cassette to whoever has this user and password; the datagrams with these numbers, in
-    /// either direction, go wrong.
+    /// Replays a cassette to a client with this user and password. The datagrams with these
+    /// numbers, in either direction, get a fault.
     pub fn new(
         cassette: Cassette,
         (user, password): (&str, &str),

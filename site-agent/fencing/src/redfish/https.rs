@@ -18,7 +18,7 @@ pub enum Trust {
     /// Those signed by an authority of this file; or, for a certificate that signs itself,
     /// this one.
     File(String),
-    /// Any: whoever is in between can read the password and answer in the BMC's place.
+    /// Any certificate. An attacker in between can read the password and impersonate the BMC.
     Anybody,
 }
 
@@ -57,7 +57,7 @@ impl Https {
                 tls.root_certs(RootCerts::new_with_certs(&certificates))
             }
         };
-        // An order that is sent elsewhere by the service would switch somebody else's machine.
+        // Do not follow redirects: they could switch somebody else's machine.
         let config = Agent::config_builder()
             .tls_config(tls.build())
             .https_only(true)

@@ -85,7 +85,7 @@ pub fn obey(
         if looked == Ok(Powered(order == Order::On)) {
             return looked;
         }
-        // A service that answered an order with an error has perhaps obeyed all the same.
+        // A service that has answered a command with an error may have carried it out anyway.
         if let (Ok(_), Some(refused)) = (&looked, &refused) {
             return Err(refused.clone());
         }
@@ -161,7 +161,7 @@ impl<S: Service> Asker<'_, S> {
         Ok(system)
     }
 
-    /// Orders; what the service refuses is decided by a look, unless it is who asks.
+    /// Sends the command. After a refusal, a status check decides, unless the login was refused.
     fn reset(&mut self, system: &Value, wanted: &str) -> Result<Option<Failure>, Failure> {
         let reset = &system["Actions"]["#ComputerSystem.Reset"];
         let allowed = reset["ResetType@Redfish.AllowableValues"].as_array();
@@ -188,7 +188,7 @@ fn asked(path: &str, body: Option<&Value>) -> Asked {
     Asked { line, switches: body.is_some() }
 }
 
-/// What is read of an answer. Serial numbers, addresses and the like stay with their owner.
+/// The parts of an answer that we use. Serial numbers, addresses and the like are left out.
 fn used(body: &Value) -> Value {
     let names = ["@odata.id", "Members", "PowerState", "UUID", "Actions"];
     let kept = names.into_iter().filter_map(|name| Some((name, body.get(name)?.clone())));

@@ -1,5 +1,4 @@
-//! What is shipped beside the code follows the list: the page of the documentation, the alert
-//! rules, the board.
+//! Checks that the documentation page, the alert rules and the dashboard match the list of metrics.
 #![allow(clippy::unwrap_used)] // helpers of tests, too
 
 use std::collections::BTreeSet;

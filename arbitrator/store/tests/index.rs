@@ -1,4 +1,4 @@
-//! The index answers, and whatever happens to it, it can be had again.
+//! The index answers queries, and can be rebuilt after any damage.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
-//! The store under everything that disks, power and processes do, and what it costs.
+//! Tests the store against disk faults, power cuts and killed processes, and measures its cost.
 //!
-//! For `cargo nextest`, which gives each test a process of its own. In a common one (`cargo test`)
-//! a child that is just being started holds the other tests' stores locked for a moment.
+//! Run them with `cargo nextest`, which gives each test its own process. Under `cargo test`, a
+//! child that is just starting briefly holds the locks of the other tests' stores.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
 mod common;

@@ -1,5 +1,5 @@
-//! The power fails at any moment. A killed process cannot find a missing sync, because the kernel
-//! lives on and writes everything in the end; this can.
+//! Cuts the power at any moment. That finds a missing sync. Killing the process would not, because
+//! the kernel keeps running and writes everything in the end.
 
 use std::io::Write;
 use std::path::Path;

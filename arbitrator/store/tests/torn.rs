@@ -1,7 +1,7 @@
 //! Every way in which a write can be torn, and every way in which bytes can be damaged.
 //!
-//! The rule that all of these test: what a power cut can leave is recovered to exactly the
-//! acknowledged batches; whatever else is wrong is refused. Nothing in between.
+//! All these tests check one rule. After a power cut, recovery gives exactly the acknowledged
+//! batches. A store with any other damage is refused.
 
 use std::path::Path;
 

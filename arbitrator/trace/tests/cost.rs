@@ -1,4 +1,5 @@
-//! What an event costs: time, and no memory. One test per program: the allocator counts.
+//! An event costs little time and allocates nothing. This test has its own program, because it
+//! counts allocations.
 #![allow(clippy::unwrap_used)] // a test may
 
 use std::alloc::{GlobalAlloc, Layout, System};

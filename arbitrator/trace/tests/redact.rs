@@ -1,4 +1,4 @@
-//! Texts that are given away: no secret stays, and what helps does.
+//! Redaction removes every secret, and keeps the useful parts of a text.
 
 use tierce_trace::Redactor;
 

@@ -1,5 +1,5 @@
-//! Fuzz target: any datagrams in any order, with any pauses, never make a session panic, send
-//! without pause, or keep more than its bounds allow.
+//! Fuzz target: no sequence of datagrams and pauses makes a session panic, send without a pause, or
+//! exceed its limits.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Fuzz targets for both cores: never a panic, and a session either lives or says why.
+//! Fuzz targets for both cores. They never panic, and a session that ends gives a reason.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Alone in its program: it gives up root for the whole process.
+//! This test has its own program, because it drops root for the whole process.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! A large CIB: what it costs in memory, and that single changes stay single.
+//! A large CIB: its memory use, and that a single change gives a single change in the patch.
 
 use std::fmt::Write as _;
 use tierce_cib::version::{Change, Version};

@@ -1,8 +1,8 @@
-//! The shared cases, carried out: whatever the order in which nodes answer, a transition comes to
-//! the end that the scheduler's own simulation foretells.
+//! Carries out the shared cases. In whatever order the nodes answer, a transition must reach the
+//! state that the scheduler's own simulation predicts.
 //!
-//! The cases are no part of this repository: the folder is named by `TIERCE_SCHEDULER_CASES`, by
-//! default it lies beside the repository. Where it is missing, this says so.
+//! The cases are not part of this repository. `TIERCE_SCHEDULER_CASES` names their folder, which is
+//! beside the repository by default. The test says so if it is missing.
 
 use std::path::{Path, PathBuf};
 

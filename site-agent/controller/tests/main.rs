@@ -1,4 +1,4 @@
-//! Transitions that are carried out: the shared cases, and stories of what goes otherwise.
+//! Tests of whole transitions: the shared cases, and scenarios in which something goes wrong.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
 mod cases;

@@ -1,4 +1,4 @@
-//! What becomes of a transition when something goes otherwise than planned.
+//! What happens to a transition when something does not go as planned.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Packets of a member that has gone mad, in every phase of a ring: no panic, no endless work, and
-//! the ring comes back.
+//! A faulty member sends arbitrary packets, in every phase of a ring. No node panics or loops for
+//! ever, and the ring recovers.
 
 use std::collections::VecDeque;
 

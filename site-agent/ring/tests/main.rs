@@ -1,4 +1,4 @@
-//! Whole rings on virtual time: stories, random faults, and members that have gone mad.
+//! Whole rings on virtual time: scenarios, random faults, and faulty members.
 
 mod hostile;
 mod sim;

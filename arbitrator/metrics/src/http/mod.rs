@@ -25,7 +25,7 @@ pub use head::Request;
 
 /// Connections at once.
 const CONNECTIONS: usize = 128;
-/// Nobody loses a place earlier.
+/// No connection is closed for another one before it is this old.
 const GRACE: Duration = Duration::from_millis(50);
 /// A request has to be here after this time.
 const READ: Duration = Duration::from_secs(2);

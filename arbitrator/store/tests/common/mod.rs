@@ -1,4 +1,4 @@
-//! What the tests of this crate share: a reproducible dice, a numbered workload that can be
+//! What the tests of this crate share: a seeded random generator, a numbered workload that can be
 //! checked after any crash, and a child process that runs it.
 
 use std::io::{BufRead, BufReader, Read, Write};

@@ -1,4 +1,4 @@
-//! The primary dies with an update in hand: whether it was carried out is read back, not guessed.
+//! The primary dies during an update. The client reads back whether the update was applied.
 
 use std::net::SocketAddr;
 

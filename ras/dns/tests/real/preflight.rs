@@ -1,4 +1,4 @@
-//! The pre-flight on servers that are well: it tries the write itself, and changes nothing.
+//! The preflight on healthy servers. It tries a real update, and changes nothing.
 
 use tierce_dns::{RecordType, Severity, preflight, query};
 

@@ -1,5 +1,5 @@
-//! What each server says when it will not, as an error with a name and a next step. The codes of
-//! the three differ for the same fault; the errors must not.
+//! The three servers use different codes for the same fault. Each fault must still give the same
+//! error, with a next step.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A primary and its secondary: who takes updates, and who has heard of them.
+//! A primary and its secondary: which one accepts updates, and which one serves them.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;

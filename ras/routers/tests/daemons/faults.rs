@@ -1,4 +1,4 @@
-//! What goes wrong has a name and a next step, and nothing waits past its deadline.
+//! Each fault gives a specific error with a next step, and nothing waits past its deadline.
 
 use std::io::Write as _;
 use std::time::Duration;

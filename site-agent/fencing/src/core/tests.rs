@@ -1,5 +1,5 @@
-//! The core among machines and devices that are simulated, on virtual time. What a device says and
-//! what really happened to the power are two things here.
+//! Tests the core with simulated machines and devices, on virtual time. What a device reports can
+//! differ from the real power state.
 
 mod worth;
 

@@ -1,4 +1,4 @@
-//! A node whose power hangs on a real BMC, and fencers for it.
+//! A node whose power a real BMC controls, and fencers for it.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;

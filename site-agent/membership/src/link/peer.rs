@@ -136,7 +136,7 @@ impl Peer {
         };
         self.uses = match preferred {
             Some(path) => vec![path],
-            // A late path may be broken or just slow. Duplicates do no harm, so use it too.
+            // A late path may be broken or just slow. Duplicates do no harm, so use all of them.
             None => all.filter(|path| conditions[*path] != Condition::Down).collect(),
         };
         if conditions.iter().any(|c| matches!(c, Condition::Up | Condition::Late)) {

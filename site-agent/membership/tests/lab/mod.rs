@@ -1,9 +1,9 @@
-//! A site of real nodes: machines on kernel bridges, a daemon on each that forms a ring. Used by
-//! this crate's tests, and by `tierce-bench membership`,
-//! which puts another daemon on the same machines.
+//! A site of real nodes: machines on kernel bridges, each with a daemon that forms a ring. This
+//! crate's tests use it. So does `tierce-bench membership`, which runs another daemon on the same
+//! machines.
 //!
-//! Bridges and not the rig's switch: figures of a token that goes round ten thousand times a second
-//! must not contain a switch in user space.
+//! It uses bridges instead of the rig's switch. The token goes round ten thousand times a second,
+//! so a switch in user space would distort the figures.
 
 #![allow(dead_code, reason = "each of the two users needs a part of it")]
 

@@ -1,4 +1,4 @@
-//! A large CIB: its memory use, and that a single change gives a single change in the patch.
+//! A large CIB: its memory use, and that a small edit gives a small patch.
 
 use std::fmt::Write as _;
 use tierce_cib::version::{Change, Version};

@@ -13,6 +13,8 @@ mod alone;
 mod apply;
 mod keys;
 mod state;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::unistd::geteuid;
-use tierce_wire::control::{API_VERSION, AlarmView, Ask, ErrorView, Reply, Request, StatusView};
+use tierce_wire::control::{
+    API_VERSION, AlarmView, Ask, ErrorView, Health, Reply, Request, Role, StatusView,
+};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -162,20 +164,19 @@ async fn status(shared: &Arc<Shared>) -> StatusView {
     });
     let mut alarms: Vec<AlarmView> = alarms.collect();
     alarms.sort_by(|a, b| b.at.cmp(&a.at));
+    let reason =
+        format!("{} tenants: {} served, {stopped} stopped", seen.len(), seen.len() - stopped);
     StatusView {
         api_version: API_VERSION.to_owned(),
-        verdict: if stopped == 0 { "ok" } else { "degraded" }.to_owned(),
-        summary: format!(
-            "{} tenants: {} served, {stopped} stopped",
-            seen.len(),
-            seen.len() - stopped
-        ),
+        verdict: if stopped == 0 { Health::Ok } else { Health::Degraded },
+        summary: reason.clone(),
+        reason: Some(reason),
         next: match stopped {
             0 => "an arbitrator does not see the services; ask at a site: tierce status",
             _ => "tierce-arbitrator tenant list",
         }
         .to_owned(),
-        role: "arbitrator".to_owned(),
+        role: Role::Arbitrator,
         alarms,
         ..StatusView::default()
     }

@@ -22,8 +22,8 @@
 //! Invariants:
 //! - *one daemon per directory*: commands edit it themselves only while they hold `lock`;
 //! - *whole or absent*: a tenant appears in `tenants/` by one rename, with its certificate in it;
-//! - *a stopped voter is a safe voter* (R5, R6): every trouble of a tenant ends in its member being
-//!   stopped, never in an answer that no disk has;
+//! - *a stopped voter is a safe voter* (R5a, R6): every trouble of a tenant ends in its member
+//!   being stopped, never in an answer that no disk has;
 //! - *nothing but QUIC is open to the world*: commands come over a private unix socket, metrics
 //!   are served on a loopback address.
 //!

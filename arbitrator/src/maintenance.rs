@@ -311,7 +311,7 @@ fn revocations_due(tenants: &Arc<Tenants>, asking: &Arc<Semaphore>) {
 // --- second chances -------------------------------------------------------------------------
 
 /// A tenant that its disk stopped is opened again, from what is on the disk, as soon as that has
-/// room: a restart of its voter, with all that follows from one (R2, R4, R5). On a full disk it is
+/// room: a restart of its voter, with all that follows from one (R2, R4, R5c). On a full disk it is
 /// not even tried: it would come, fail with its next decision, and go.
 async fn second_chance(tenants: &Arc<Tenants>, name: &str) {
     let due = tenants.with(name, |e| e.retry_at.is_some_and(|at| at <= Instant::now()));

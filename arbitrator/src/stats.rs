@@ -218,7 +218,7 @@ fn inside(seen: &mut Seen, said: Option<Said>, now: SystemTime) {
         }
         Standing::Confirming => {
             seen.word = "waiting";
-            parts.push("a peer must confirm that this store is no older copy (R5)".to_owned());
+            parts.push("a peer must confirm that this store is no older copy (R5c)".to_owned());
         }
         Standing::Out(alarm) => {
             seen.word = "stopped";

@@ -336,7 +336,7 @@ fn in_full(trouble: &Trouble) -> String {
         Trouble::Host(HostError::Store(e)) => format!("{e}; {}; {}", e.effect(), e.next_step()),
         Trouble::Host(HostError::Inconsistent(e)) => {
             format!(
-                "{e}; this store is no voter any more (R5); set it aside and re-admit the member"
+                "{e}; this store is no voter any more (R5a); set it aside and re-admit the member"
             )
         }
         Trouble::Host(e @ HostError::OlderStore { .. }) => {

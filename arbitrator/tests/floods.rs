@@ -214,7 +214,7 @@ impl Probe {
         link.add_peer(PeerSpec { identity, addresses: vec![to.to_string()] }).unwrap();
         while !matches!(events.recv().await.unwrap(), LinkEvent::Up { .. }) {}
         let probe = Self { link, events, tenant, ids, seq: 0 };
-        // Who has not said hello is not answered (R5).
+        // Who has not said hello is not answered (R5b).
         probe.send(Message::Hello(Hello { reply: None, ..hello }));
         probe
     }

@@ -99,7 +99,7 @@ async fn tenants_come_and_go_while_others_are_served() {
     })
     .await;
 
-    // It may come back, with a new store, as a stranger to its cluster (R5), until it is admitted
+    // It may come back, with a new store, as a stranger to its cluster (R5a), until it is admitted
     // anew: under a new number, by a word at one of the others.
     let said = two.add_to(&data);
     assert!(said.contains("it is served now"), "{said}");

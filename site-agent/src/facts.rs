@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tierce_ticket::configuration::{Configuration, Role};
 use tierce_ticket::entry::FenceTarget;
+use tierce_ticket::failover::NotEligible;
 use tierce_ticket::holder::{Holder, VoterView};
 use tierce_ticket::ids::{
     ClusterId, MemberId, MemberName, SessionId, StoreId, Term, TicketId, TicketName,
@@ -66,7 +67,7 @@ pub(crate) struct Facts {
     /// Time left of this voter's promises.
     pub(crate) promises: BTreeMap<SessionId, Duration>,
     /// What stands against a grant, by ticket and site; `Ok`: nothing.
-    pub(crate) eligible: BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, String>>>,
+    pub(crate) eligible: BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, NotEligible>>>,
     /// The sites that have a session, with the concerns that each has published.
     pub(crate) alive: BTreeMap<MemberName, Vec<Concern>>,
     /// Fence votes that this voter has given.
@@ -161,7 +162,7 @@ impl Facts {
     }
 
     /// Whether a member is connected with a store that the cluster does not know:
-    /// it has no vote (R5).
+    /// it has no vote (R5a).
     pub(crate) fn without_vote(&self, name: &MemberName) -> bool {
         let voters = self.configuration.iter().flat_map(|c| c.voters.values());
         let known = voters.filter(|m| m.name == *name).map(|m| m.store).next();
@@ -225,7 +226,7 @@ pub(crate) fn eligibility(
     member: &Member,
     now: Now,
     which: &Eligibility,
-) -> BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, String>>> {
+) -> BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, NotEligible>>> {
     let Some(registry) = member.registry() else { return BTreeMap::new() };
     let tickets: Vec<TicketId> = match which {
         Eligibility::None => Vec::new(),

@@ -11,11 +11,11 @@ use tierce_gate::vip::Vip;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::limits::ATTRIBUTE_VALUE_BYTES;
 use tierce_ticket::registry::Ticket;
-use tierce_wire::control::RouteView;
+use tierce_wire::control::{ResourceState, RouteGrade, RouteView};
 use tierce_wire::finding::Cause;
 
 use crate::config::Config;
-use crate::runner::{Concern, TicketRun, executor_settings};
+use crate::runner::{Concern, RunPhase, TicketRun, executor_settings};
 use crate::start_report::StartReport;
 
 /// The attribute of a ticket at a site that holds its [`Fault`].
@@ -44,19 +44,19 @@ impl Fault {
         let fault = |term, (cause, why)| Self { term, cause, why };
         let link = missing.and_then(|m| m.link.clone());
         let unreachable = link.or_else(|| run.routes.iter().find_map(no_router));
-        let down = || run.resources.iter().filter(|r| r.state != "running");
+        let down = || run.resources.iter().filter(|r| r.state != ResourceState::Running);
         let reason = || run.why.clone().unwrap_or_default();
-        let found = match run.phase.as_str() {
-            "stopped" => {
+        let found = match run.phase {
+            RunPhase::Stopped => {
                 let agent = missing.and_then(|m| m.agent.clone());
                 let why = agent.or_else(|| run.why.clone()).or(unreachable)?;
                 return Some(fault(STANDBY, (Cause::StandbyUnfit, why)));
             }
-            "stop-failed" => (Cause::StopFailed, reason()),
-            "failed" => (Cause::StartFailed, reason()),
-            "stopping" => (Cause::NotRunning, "the site is stopping it".to_owned()),
-            "starting" => (Cause::Starting, down().next()?.id.clone()),
-            "running" => {
+            RunPhase::StopFailed => (Cause::StopFailed, reason()),
+            RunPhase::Failed => (Cause::StartFailed, reason()),
+            RunPhase::Stopping => (Cause::NotRunning, "the site is stopping it".to_owned()),
+            RunPhase::Starting => (Cause::Starting, down().next()?.id.clone()),
+            RunPhase::Running => {
                 let failed = down().next().map(|r| format!("{} has failed", r.id));
                 let (name, moves) = (run.name_error.clone(), run.name_moves);
                 let worst_first = [
@@ -68,7 +68,7 @@ impl Fault {
                 ];
                 worst_first.into_iter().find_map(|(cause, why)| Some((cause, why?)))?
             }
-            _ => return None,
+            RunPhase::Looking => return None,
         };
         Some(fault(run.term, found))
     }
@@ -95,7 +95,7 @@ impl Fault {
     fn read(value: &str) -> Option<Self> {
         let mut words = value.splitn(3, ' ');
         let (term, word) = (Term(words.next()?.parse().ok()?), words.next()?);
-        let cause = Cause::ALL.iter().copied().find(|cause| cause.word() == word)?;
+        let cause = word.parse().ok()?;
         Some(Self { term, cause, why: words.next()?.to_owned() })
     }
 }
@@ -116,7 +116,7 @@ fn no_router(route: &RouteView) -> Option<String> {
     if route.peers.iter().any(|peer| peer.up) {
         return None;
     }
-    let bad = || route.findings.iter().find(|f| f.grade == "bad").map(|f| f.text.clone());
+    let bad = || route.findings.iter().find(|f| f.grade == RouteGrade::Bad).map(|f| f.text.clone());
     routers_down(route).or_else(bad)
 }
 

@@ -16,8 +16,8 @@ use std::time::Instant;
 
 use tierce_store::{AppliedMark, HistoryKey, Index, IndexBatch};
 use tierce_ticket::ids::LogIndex;
-use tierce_ticket::registry::{Event, Registry};
-use tierce_wire::control::DecisionView;
+use tierce_ticket::registry::{Change, Event, Registry};
+use tierce_wire::control::{DecisionView, HolderChange};
 
 use crate::limits::{HISTORY_QUEUE, HISTORY_SYNC};
 use crate::view::format::utc;
@@ -98,11 +98,13 @@ impl History {
         let mut rows: BTreeMap<u64, Vec<DecisionView>> = BTreeMap::new();
         for t in registry.tickets() {
             for d in t.history.iter().filter(|d| d.index.0 > since) {
+                let (what, holder) = remembered(&d.what);
                 rows.entry(d.index.0).or_default().push(DecisionView {
                     index: d.index.0,
                     at: utc(d.wall_ms),
                     ticket: Some(t.name.to_string()),
-                    what: d.what.clone(),
+                    what,
+                    holder: Some(holder),
                 });
             }
         }
@@ -211,9 +213,58 @@ pub(crate) fn rows(
 ) -> Vec<DecisionView> {
     let row = |event: &Event| {
         let (ticket, what) = words(event, &name)?;
-        Some(DecisionView { index: index.0, at: utc(wall_ms), ticket, what })
+        let holder = Some(holder_change(event));
+        Some(DecisionView { index: index.0, at: utc(wall_ms), ticket, what, holder })
     };
     events.iter().filter_map(row).collect()
+}
+
+fn holder_change(event: &Event) -> HolderChange {
+    match event {
+        Event::Granted { site, term, .. } => {
+            HolderChange::Granted { site: site.to_string(), term: term.0 }
+        }
+        Event::Released { site, term, .. } | Event::TicketLost { site, term, .. } => {
+            HolderChange::Ended { site: site.to_string(), term: term.0 }
+        }
+        Event::SessionExpired { site, .. } => HolderChange::SiteLost { site: site.to_string() },
+        _ => HolderChange::Unchanged,
+    }
+}
+
+/// A line of the history in a snapshot: its words, and what it changed about the holder.
+fn remembered(change: &Change) -> (String, HolderChange) {
+    let what = match change {
+        Change::Granted { site, term, proof } => {
+            let holder = HolderChange::Granted { site: site.to_string(), term: term.0 };
+            return (format!("granted to {site}, term {term}, proof {proof}"), holder);
+        }
+        Change::Released { site, term } => {
+            let holder = HolderChange::Ended { site: site.to_string(), term: term.0 };
+            return (format!("released by {site}, term {term}"), holder);
+        }
+        Change::Created => "created".to_owned(),
+        Change::PolicyChanged => "policy changed".to_owned(),
+        Change::Lost { site, proof } => format!("lost by {site}, proof {proof}"),
+        Change::ConfirmedDown { proof, note } => {
+            format!("the old holder is down, proof {proof}: {note}")
+        }
+        Change::HandoverBegun { from, to: Some(to), note } => {
+            format!("handover from {from} to {to} begun: {note}")
+        }
+        Change::HandoverBegun { from, to: None, note } => {
+            format!("revoke from {from} begun: {note}")
+        }
+        Change::HandoverCancelled(note) => format!("handover called off: {note}"),
+        Change::ForcedRevokeBegun(note) => format!("forced revoke begun: {note}"),
+        Change::HeldInPlace(note) => format!("held in place: {note}"),
+        Change::Resumed => "may move again".to_owned(),
+        Change::Proposed { to, note } => format!("proposed: grant to {to}: {note}"),
+        Change::ForcedGrant(site) => format!("{site} forces a grant without a majority"),
+        Change::NewTerm(term) => format!("stays in place under term {term}"),
+        Change::Unknown(text) => text.clone(),
+    };
+    (what, HolderChange::Unchanged)
 }
 
 fn words(
@@ -249,11 +300,11 @@ fn words(
         Event::HandoverCancelled { ticket, note, .. } => {
             (of(ticket), format!("handover called off: {note}"))
         }
-        Event::TakeBackBegun { ticket, term } => {
-            (of(ticket), format!("being taken back, term {term}"))
+        Event::ForcedRevokeBegun { ticket, term } => {
+            (of(ticket), format!("forced revoke begun, term {term}"))
         }
         Event::TicketLost { ticket, site, term, proof } => {
-            (of(ticket), format!("taken back from {site}, term {term}, proof {proof}"))
+            (of(ticket), format!("revoked by force from {site}, term {term}, proof {proof}"))
         }
         Event::ProofImproved { session, proof } => {
             (None, format!("the holder of session {session} is down, proof {proof}"))
@@ -264,11 +315,9 @@ fn words(
             (of(ticket), "held in place, or free to move again".to_owned())
         }
         Event::Proposed { ticket, to, mode } => {
-            (of(ticket), format!("proposed: grant to {to} (mode {mode:?})").to_lowercase())
+            (of(ticket), format!("proposed: grant to {to} (mode {mode})"))
         }
-        Event::SiteDeclared { site, state } => {
-            (None, format!("{site} declared {state:?}").to_lowercase())
-        }
+        Event::SiteDeclared { site, state } => (None, format!("{site} declared {state}")),
         Event::SignaturesEnforced => (None, "signatures are enforced from here on".to_owned()),
         Event::KeyAdded { member } => (None, format!("{member} has a signing key")),
         Event::Forged { what, .. } => (None, format!("refused as forged: {what}")),
@@ -282,7 +331,30 @@ mod tests {
 
     fn view(index: u64, ticket: &str) -> DecisionView {
         let what = format!("decision {index}");
-        DecisionView { index, at: utc(index), ticket: Some(ticket.to_owned()), what }
+        DecisionView { index, at: utc(index), ticket: Some(ticket.to_owned()), what, holder: None }
+    }
+
+    #[test]
+    fn rows_tell_who_got_and_lost_a_ticket() {
+        use tierce_ticket::entry::Proof;
+        use tierce_ticket::ids::{SessionId, Term, TicketId};
+        let (ticket, session, term, proof) = (TicketId(1), SessionId(4), Term(9), Proof::Lapsed);
+        let site = || "rome".parse().unwrap();
+        let events = [
+            Event::Granted { ticket, session, site: site(), term, proof, automatic: true },
+            Event::ForcedRevokeBegun { ticket, term },
+            Event::TicketLost { ticket, site: site(), term, proof },
+            Event::SessionExpired { session, site: site(), proof, tickets: 0 },
+        ];
+        let rows = rows(LogIndex(9), 1, &events, |_| "web".to_owned());
+        let site = || "rome".to_owned();
+        let expected = [
+            HolderChange::Granted { site: site(), term: 9 },
+            HolderChange::Unchanged,
+            HolderChange::Ended { site: site(), term: 9 },
+            HolderChange::SiteLost { site: site() },
+        ];
+        assert_eq!(rows.into_iter().map(|row| row.holder).collect::<Vec<_>>(), expected.map(Some));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tierce_metrics::http::{self, Answer, Request};
 use tierce_metrics::{CONTENT_TYPE, Page, agent as list};
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::{Registry, Ticket};
-use tierce_wire::control::{DRILLED, TicketView};
+use tierce_wire::control::{DRILLED, Health, ResourceState, TicketState, TicketView};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
@@ -25,20 +25,6 @@ use crate::shared::Shared;
 use crate::view::Scene;
 use crate::view::findings::needs_a_look;
 use crate::view::status::verdict;
-
-/// States of a ticket, for a label each.
-const STATES: [&str; 9] = [
-    "free",
-    "held",
-    "handover",
-    "suspect",
-    "stopping",
-    "waiting-proof",
-    "hold",
-    "blocked",
-    "unknown",
-];
-const VERDICTS: [&str; 4] = ["ok", "degraded", "critical", "unknown"];
 
 struct Served {
     shared: Arc<Shared>,
@@ -182,7 +168,7 @@ fn cluster(page: &mut Page, scene: &Scene, tickets: &Tickets) {
     }
     let views: Vec<TicketView> = tickets.own.iter().map(|t| scene.ticket_view(t)).collect();
     let findings = scene.findings(&tickets.own.iter().chain(&tickets.troubled).collect::<Vec<_>>());
-    page.one_of(&list::VERDICT, &[], &VERDICTS, verdict(&findings));
+    page.one_of(&list::VERDICT, &[], Health::WORDS, verdict(&findings).word());
     let mut counts = BTreeMap::new();
     for f in findings.iter().take(MAX_FINDINGS) {
         let labels = [f.severity.word(), f.cause.word(), f.ticket.as_deref().unwrap_or_default()];
@@ -204,7 +190,7 @@ fn ticket(page: &mut Page, scene: &Scene, t: &Ticket, view: &TicketView) {
         page.flag(&list::TICKET_UNHELD, &[name], t.wants_holder());
     }
     page.add(&list::TICKET_TERM, &[name], view.term.unwrap_or(0) as f64);
-    page.one_of(&list::TICKET_STATE, &[name], &STATES, &view.state);
+    page.one_of(&list::TICKET_STATE, &[name], TicketState::WORDS, view.state.word());
     if here {
         let left = scene.facts.deadline.map(|d| d.since(scene.facts.now.holder));
         page.add(&list::TICKET_LEASE, &[name], left.unwrap_or_default().as_secs_f64());
@@ -220,7 +206,7 @@ fn ticket(page: &mut Page, scene: &Scene, t: &Ticket, view: &TicketView) {
     }
     let Some(run) = scene.local.runner.tickets.get(name) else { return };
     for resource in &run.resources {
-        page.flag(&list::RESOURCE, &[name, &resource.id], resource.state == "running");
+        page.flag(&list::RESOURCE, &[name, &resource.id], resource.state == ResourceState::Running);
     }
     for route in &run.routes {
         for router in &route.peers {

@@ -187,7 +187,7 @@ fn an_older_copy_of_a_store_and_a_wiped_one_take_no_part_until_the_member_is_adm
     must(&cluster, paris, &revoke(), "done");
     assert_eq!(cluster.terminate(rome), Some(0), "{}", cluster.logs());
 
-    // Restored from a backup: the machine has a note of what it wrote since (R5).
+    // Restored from a backup: the machine has a note of what it wrote since (R5c).
     fs::remove_dir_all(&store).expect("removed");
     copy(&older, &store);
     cluster.start(rome);
@@ -489,7 +489,7 @@ fn a_resource_that_does_not_stop_keeps_its_ticket_until_the_guard_has_ended_it_a
     assert!(daemon(), "it was ended before its lease was over");
     until(&cluster, rome, "an alarm", |s| alarms(s).contains("stop"));
 
-    // Taken back: the voters extend it no more, the guard ends it in time, then it expires.
+    // A forced revoke: the voters extend it no more, the guard ends it in time, then it expires.
     let socket = cluster.path("paris/control.sock");
     let ask = json!({"ask": "take-back", "name": "web", "note": "it hangs", "wait_ms": 30_000});
     let asked = std::thread::spawn(move || cluster::ask_at(&socket, &ask));

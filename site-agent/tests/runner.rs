@@ -8,10 +8,11 @@ pub(crate) mod rig;
 use std::time::{Duration, Instant};
 
 use rig::{Place, Site, WEB, dummies, runtime, until};
-use tierce_agent::runner::{RunnerEvent, RunnerOrder};
+use tierce_agent::runner::{RunPhase, RunnerEvent, RunnerOrder};
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{SessionId, Term, TicketId};
 use tierce_ticket::message::Readiness;
+use tierce_wire::control::ResourceState;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -41,9 +42,9 @@ fn resources_start_in_order_behind_the_guard_and_stop_in_reverse() {
         site.started(7).await;
         assert_eq!(running(&place), NAMES);
         assert_eq!(site.history(), ["a: started", "b: started", "c: started"]);
-        let run = site.view_until("the guard's line", |r| r.phase == "running").await;
+        let run = site.view_until("the guard's line", |r| r.phase == RunPhase::Running).await;
         assert_eq!(run.protection, ["L0 agent timer", "L2 guard (record)"]);
-        assert!(run.resources.iter().all(|r| r.state == "running"), "{run:?}");
+        assert!(run.resources.iter().all(|r| r.state == ResourceState::Running), "{run:?}");
         assert!(place.guard_events().is_empty() || !place.guard_events().contains("stop ticket"));
 
         site.stop(7, StopReason::Handover);
@@ -129,7 +130,7 @@ fn what_will_not_stop_is_reported_and_the_guard_takes_the_last_resort() {
         let RunnerEvent::StopFailed { why, .. } = event else { unreachable!("asked for") };
         assert!(why.contains("stubborn does not stop"), "{why}");
         until("the last resort", || place.text("record").contains("reset ticket=4 term=7")).await;
-        let run = site.view_until("the phase", |r| r.phase == "stop-failed").await;
+        let run = site.view_until("the phase", |r| r.phase == RunPhase::StopFailed).await;
         assert_eq!(run.term, Term(7));
         // It is tried for ever, and confirmed when it is true.
         std::fs::remove_file(place.path("runs")).unwrap();
@@ -260,7 +261,10 @@ fn a_stop_during_a_start_cancels_it() {
         let mut site = place.start();
         site.keep_lease();
         site.run(7);
-        site.view_until("the start", |r| r.resources.iter().any(|r| r.state == "starting")).await;
+        site.view_until("the start", |r| {
+            r.resources.iter().any(|r| r.state == ResourceState::Starting)
+        })
+        .await;
         tokio::time::sleep(Duration::from_millis(300)).await;
         let begun = Instant::now();
         site.stop(7, StopReason::Handover);
@@ -288,7 +292,7 @@ fn a_failed_monitor_restarts_and_the_last_failure_gives_the_ticket_up() {
         )
         .await;
         until("it runs again", || running(&place) == ["a"]).await;
-        site.view_until("running", |r| r.resources[0].state == "running").await;
+        site.view_until("running", |r| r.resources[0].state == ResourceState::Running).await;
         std::fs::remove_file(place.path("a.state")).unwrap();
         let event = site.until("giving up", |e| matches!(e, RunnerEvent::StartFailed { .. })).await;
         let RunnerEvent::StartFailed { why, term, .. } = event else { unreachable!("asked for") };
@@ -313,7 +317,7 @@ fn lower_terms_and_repeated_orders_change_nothing() {
         let name = "web".to_owned();
         site.runner.order(RunnerOrder::Forget { ticket: WEB, name, term: Term(5) });
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let run = site.view_until("still running", |r| r.phase == "running").await;
+        let run = site.view_until("still running", |r| r.phase == RunPhase::Running).await;
         assert_eq!(run.term, Term(7));
         assert_eq!(running(&place), ["a"]);
         assert_eq!(site.history(), ["a: started"]);
@@ -442,7 +446,7 @@ fn without_a_guard_nothing_is_started_and_off_says_so() {
         let lost = site.until("the loss", |e| matches!(e, RunnerEvent::GuardLost(_))).await;
         assert!(format!("{lost:?}").contains("cannot be started"), "{lost:?}");
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let run = site.view_until("waiting", |r| r.phase == "starting").await;
+        let run = site.view_until("waiting", |r| r.phase == RunPhase::Starting).await;
         assert!(run.protection.iter().any(|l| l.starts_with("no L2 guard: ")), "{run:?}");
         assert_eq!(running(&place), [""; 0]);
     });
@@ -451,7 +455,7 @@ fn without_a_guard_nothing_is_started_and_off_says_so() {
         let mut site = place.start();
         site.run(7);
         site.started(7).await;
-        let run = site.view_until("running", |r| r.phase == "running").await;
+        let run = site.view_until("running", |r| r.phase == RunPhase::Running).await;
         assert_eq!(run.protection, ["L0 agent timer", "no L2 guard: it is off"]);
     });
 }
@@ -465,7 +469,7 @@ fn freeze_in_the_file_does_not_overrule_the_ledger_and_fence_needs_a_guard() {
         let mut site = place.start();
         site.run(7);
         site.started(7).await;
-        let run = site.view_until("running", |r| r.phase == "running").await;
+        let run = site.view_until("running", |r| r.phase == RunPhase::Running).await;
         assert!(run.protection[0].starts_with("FREEZE"), "{run:?}");
         // This order comes only if the ledger's policy is not freeze. Another site may start then.
         site.stop(7, StopReason::LeaseEnding);

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::runner::rig::{self, Place, is_root, runtime, until};
-use tierce_agent::runner::{RunnerEvent, TicketRun};
+use tierce_agent::runner::{RunPhase, RunnerEvent, TicketRun};
 use tierce_bgp::{Asn, Collector, CollectorConfig, IpNet};
 use tierce_dns::{Authority, FencedUpdate, Name, Nonce, RecordType, SiteName, query};
 use tierce_ticket::holder::StopReason;
@@ -47,7 +47,7 @@ fn the_address_opens_with_the_ticket_and_the_kernel_shuts_it_when_the_agent_is_f
         site.run(7);
         site.started(7).await;
         assert!(has_address() && gate_open(), "{}", output(&["nft", "list", "ruleset"]));
-        let run = site.view_until("running", |r| r.phase == "running").await;
+        let run = site.view_until("running", |r| r.phase == RunPhase::Running).await;
         let layers =
             ["L0 agent timer", "L1 kernel gate", "L1 address lifetime", "no L2 guard: it is off"];
         assert_eq!(run.protection, layers);
@@ -146,7 +146,7 @@ fn a_required_gate_without_permission_refuses_and_a_preferred_one_says_so() {
         let mut site = place.start();
         site.run(7);
         site.started(7).await;
-        let run = site.view_until("running", |r| r.phase == "running").await;
+        let run = site.view_until("running", |r| r.phase == RunPhase::Running).await;
         assert!(
             run.protection.iter().any(|l| l.starts_with("no L1 kernel gate: not permitted")),
             "{run:?}"
@@ -228,7 +228,7 @@ fn route_and_names_follow_the_ticket_and_a_name_is_never_emptied() {
             name: name("www.demo.test."),
             addrs: vec!["192.0.2.20".parse().unwrap()],
             ttl: 1,
-            term: tierce_dns::Term(9),
+            term: tierce_dns::DnsTerm(9),
             site: SiteName::new("rome").unwrap(),
             nonce: Nonce::random().unwrap(),
             tsig: None,
@@ -259,7 +259,7 @@ fn a_name_server_that_is_away_does_not_keep_the_service_down_and_is_tried_again(
                 r.protection.iter().any(|l| l.starts_with("no L4 (DNS)"))
             })
             .await;
-        assert_eq!(run.phase, "running");
+        assert_eq!(run.phase, RunPhase::Running);
         let authority = Authority::bind(server, &name("demo.test."), &[]).await.unwrap();
         tokio::spawn(authority.serve(std::future::pending()));
         site.view_until("no trouble", |r| !r.protection.iter().any(|l| l.starts_with("no L4")))

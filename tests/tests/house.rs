@@ -293,7 +293,9 @@ fn every_rule_and_inequality_has_words_and_code() {
     {
         code.push_str(&std::fs::read_to_string(file).expect("readable"));
     }
-    let names = (1..=21).map(|n| format!("R{n}")).chain((1..=5).map(|n| format!("I{n}")));
+    let rules = (1..=21).filter(|n| *n != 5).map(|n| format!("R{n}"));
+    let rules = rules.chain(["R5a", "R5b", "R5c", "R5d"].map(str::to_owned));
+    let names = rules.chain((1..=5).map(|n| format!("I{n}")));
     for name in names {
         assert!(has_word(&protocol, &name), "docs/protocol.md says nothing of {name}");
         assert!(has_word(&code, &name), "no code cites {name}");

@@ -1,4 +1,5 @@
-//! How far a store has come, noted outside of it where a reboot forgets and no backup reaches (R5).
+//! How far a store has come, noted outside of it where a reboot forgets and no backup reaches
+//! (R5c).
 //!
 //! A store cannot tell from inside whether it is an older copy of itself. The others can, but one
 //! of them may be down when a process is started again, and waiting for it would cost a lease. So
@@ -9,7 +10,7 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use tierce_store::StoreId;
+use tierce_store::StoreUuid;
 
 /// The note of one store.
 #[derive(Debug)]
@@ -23,7 +24,7 @@ pub(crate) struct BootMarker {
 
 impl BootMarker {
     /// Reads and keeps the note. Nothing when it cannot be had, or the place outlives a reboot.
-    pub(crate) fn open(dir: &Path, store: StoreId) -> Option<Self> {
+    pub(crate) fn open(dir: &Path, store: StoreUuid) -> Option<Self> {
         let mark = Self::try_open(dir, store);
         if let Err(e) = &mark {
             tracing::warn!(
@@ -35,7 +36,7 @@ impl BootMarker {
         mark.ok()
     }
 
-    fn try_open(dir: &Path, store: StoreId) -> std::io::Result<Self> {
+    fn try_open(dir: &Path, store: StoreUuid) -> std::io::Result<Self> {
         let dir = dir.join("marks");
         fs::create_dir_all(&dir)?;
         if !tierce_trace::is_volatile(&dir) {
@@ -74,13 +75,13 @@ mod tests {
     #[test]
     fn a_note_is_found_again_and_only_where_a_reboot_forgets() {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
-        let store = StoreId([7; 16]);
+        let store = StoreUuid([7; 16]);
         let mut mark = BootMarker::open(dir.path(), store).unwrap();
         assert_eq!(mark.seen, None, "nothing was noted");
         mark.note(12).unwrap();
         mark.note(19).unwrap();
         assert_eq!(BootMarker::open(dir.path(), store).unwrap().seen, Some(19));
-        assert_eq!(BootMarker::open(dir.path(), StoreId([8; 16])).unwrap().seen, None);
+        assert_eq!(BootMarker::open(dir.path(), StoreUuid([8; 16])).unwrap().seen, None);
         let proc = Path::new("/proc/self");
         assert!(BootMarker::open(proc, store).is_none());
     }

@@ -13,12 +13,12 @@ use tierce_link::{
     Settings, Tenant, TenantQuota,
 };
 use tierce_store::{
-    Completion, OwnedRecord, Owner, Recovered, Store, StoreError, StoreId, StoreKey, Writer,
+    Completion, OwnedRecord, Owner, Recovered, Store, StoreError, StoreKey, StoreUuid, Writer,
     check_room, secret,
 };
 use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::{Age, Durable, Inconsistent, Record};
-use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, StoreId as CoreStoreId};
+use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, StoreId};
 use tierce_ticket::member::{FoundingPlan, Input, Member, MemberSettings};
 use tierce_ticket::time::HolderTime;
 use tokio::sync::mpsc;
@@ -49,7 +49,7 @@ const REFUSALS_KNOWN: usize = 256;
 
 /// What follows from an older copy, and what to do.
 pub const OLDER_STORE: (&str, &str) = (
-    "votes and promises would be forgotten, so this store is no voter any more (R5)",
+    "votes and promises would be forgotten, so this store is no voter any more (R5a)",
     "move it away, start with an empty one and have the member re-admitted: tierce sites admit NAME",
 );
 
@@ -61,7 +61,7 @@ pub struct HostOptions {
     /// Settings of the link.
     pub link: Settings,
     /// A directory that a reboot empties and a backup does not hold, for marks of how far stores
-    /// have come (R5). Without one a member that starts again waits for the word of all others.
+    /// have come (R5c). Without one a member that starts again waits for the word of all others.
     pub marks: Option<PathBuf>,
 }
 
@@ -444,7 +444,7 @@ fn is_empty(dir: &Path) -> Result<bool, HostError> {
 }
 
 fn random() -> Result<[u8; 16], HostError> {
-    StoreId::random()
+    StoreUuid::random()
         .map(|id| id.0)
         .map_err(|source| HostError::Io { what: "drawing a random number".to_owned(), source })
 }
@@ -481,7 +481,7 @@ fn make_member(
     let settings = MemberSettings {
         name: options.name.clone(),
         role: options.role,
-        store: CoreStoreId(found.store),
+        store: StoreId(found.store),
         age: found.age,
         continued: found.continued,
         boot: Incarnation(boot),

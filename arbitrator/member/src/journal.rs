@@ -15,7 +15,7 @@ pub struct SiteJournal {
     pub store: [u8; 16],
     /// How far it has come, this opening included.
     pub age: Age,
-    /// Whether it is certain that nothing is missing (R5).
+    /// Whether it is certain that nothing is missing (R5c).
     pub whole: bool,
     /// The last checkpoint, and what has followed.
     pub records: Vec<OwnedRecord>,

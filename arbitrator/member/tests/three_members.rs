@@ -227,7 +227,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A backup of a voter's store that was made while it ran, put back (R5): found by the machine
+/// A backup of a voter's store that was made while it ran, put back (R5c): found by the machine
 /// itself as long as it was not booted, and by the other voters after that.
 #[tokio::test]
 async fn a_store_put_back_from_a_backup_is_refused_by_its_machine_and_by_the_others() {

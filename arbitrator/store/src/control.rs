@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{Packer, Unpacker, damaged, failed, read_up_to, settle, write_zeros};
 use crate::error::StoreError;
-use crate::ids::{Generation, Owner, SegmentNo, Seq, StoreId};
+use crate::ids::{Owner, SegmentGeneration, SegmentNo, Seq, StoreUuid};
 use crate::limits::{BLOCK_BYTES, FORMAT_VERSION, NAME_MAX_BYTES, SECTOR_BYTES};
 use crate::sector::{Seal, Sector};
 
@@ -29,11 +29,11 @@ const DOMAIN: [u8; 8] = *b"control\0";
 pub(crate) struct Control {
     /// Grows with every change; the file with the larger one is newer.
     pub(crate) turn: u64,
-    pub(crate) store: StoreId,
+    pub(crate) store: StoreUuid,
     pub(crate) owner: Owner,
     /// Openings so far.
     pub(crate) incarnation: u64,
-    pub(crate) generation: Generation,
+    pub(crate) generation: SegmentGeneration,
     /// The live segment: it begins with the checkpoint from which recovery begins.
     pub(crate) live: SegmentNo,
     /// The oldest segment that must be there.
@@ -100,10 +100,10 @@ fn decode(sector: &[u8; SECTOR_BYTES]) -> Finding {
 }
 
 fn decode_fields(tag: u64, fields: &mut Unpacker<'_>) -> Option<Control> {
-    let store = StoreId(fields.array()?);
+    let store = StoreUuid(fields.array()?);
     let turn = fields.u64()?;
     let incarnation = fields.u64()?;
-    let generation = Generation(fields.u32()?);
+    let generation = SegmentGeneration(fields.u32()?);
     let live = SegmentNo(fields.u64()?);
     let oldest = SegmentNo(fields.u64()?);
     let floor = Seq(fields.u64()?);
@@ -213,10 +213,10 @@ mod tests {
     fn sample(turn: u64) -> Control {
         Control {
             turn,
-            store: StoreId([3; 16]),
+            store: StoreUuid([3; 16]),
             owner: Owner { tenant: "t".repeat(NAME_MAX_BYTES), member: "m".repeat(NAME_MAX_BYTES) },
             incarnation: 4,
-            generation: Generation(2),
+            generation: SegmentGeneration(2),
             live: SegmentNo(9),
             oldest: SegmentNo(2),
             floor: Seq(77),

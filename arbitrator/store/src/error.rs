@@ -126,7 +126,7 @@ impl StoreError {
                 "nothing was changed; this release does not run on it"
             }
             StoreError::Damaged { .. } => {
-                "acknowledged decisions may be gone: this store is no voter any more (R5)"
+                "acknowledged decisions may be gone: this store is no voter any more (R5a)"
             }
             StoreError::Locked { .. } => "nothing was changed; the other process keeps the store",
             StoreError::Full { .. } | StoreError::Io { .. } | StoreError::Poisoned { .. } => {

@@ -3,33 +3,33 @@
 use std::fmt;
 
 /// The identity of one store, random, fixed at creation. A voter whose store is lost or refused
-/// comes back under a new one (R5).
+/// comes back under a new one (R5a).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct StoreId(pub [u8; 16]);
+pub struct StoreUuid(pub [u8; 16]);
 
-impl StoreId {
+impl StoreUuid {
     /// A new identity from the kernel's random numbers.
     #[allow(unsafe_code)]
-    pub fn random() -> std::io::Result<StoreId> {
+    pub fn random() -> std::io::Result<StoreUuid> {
         let mut bytes = [0_u8; 16];
         // SAFETY: the pointer and the length describe `bytes`, which lives until after the call.
         let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
         if usize::try_from(got) != Ok(bytes.len()) {
             return Err(std::io::Error::last_os_error());
         }
-        Ok(StoreId(bytes))
+        Ok(StoreUuid(bytes))
     }
 }
 
-impl fmt::Display for StoreId {
+impl fmt::Display for StoreUuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
-impl fmt::Debug for StoreId {
+impl fmt::Debug for StoreUuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "StoreId({self})")
+        write!(f, "StoreUuid({self})")
     }
 }
 
@@ -84,4 +84,4 @@ impl fmt::Display for SegmentNo {
 /// Cluster generation, as it prefixes the terms of tickets. The store only carries it: each segment
 /// header says under which generation it was begun.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Generation(pub u32);
+pub struct SegmentGeneration(pub u32);

@@ -27,7 +27,7 @@
 //! - **never-cut-acknowledged**: recovery cuts only what a power cut can leave of the *one* batch
 //!   that was in flight: sectors that are either complete or still zero. Whatever else is wrong
 //!   (a bad sector, a gap, a later batch, an end before a known acknowledgement) is damage, and a
-//!   damaged store is refused: it is not that voter any more (R5).
+//!   damaged store is refused: it is not that voter any more (R5a).
 //! - **no-second-try**: after a failed write or sync the kernel may have dropped the data and
 //!   forgotten the error, so the store is poisoned and the process has to stop (R6).
 //! - **no-shared-block**: a batch starts in a block of its own; the block of an acknowledged batch
@@ -64,7 +64,7 @@ mod writer;
 
 pub use disk::check_room;
 pub use error::{IndexError, StoreError};
-pub use ids::{Generation, Owner, Seq, StoreId};
+pub use ids::{Owner, SegmentGeneration, Seq, StoreUuid};
 pub use index::{AppliedMark, HistoryKey, Index, IndexBatch, OpenedIndex, Row, Table};
 pub use record::{OwnedRecord, RecordRef};
 pub use replay::{Replay, Retained};

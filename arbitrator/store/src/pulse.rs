@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{Packer, Unpacker, damaged, failed, read_up_to, settle, write_zeros};
 use crate::error::StoreError;
-use crate::ids::{SegmentNo, Seq, StoreId};
+use crate::ids::{SegmentNo, Seq, StoreUuid};
 use crate::limits::{BLOCK_BYTES, SECTOR_BYTES};
 use crate::secret::lock_file;
 use crate::sector::{Seal, Sector};
@@ -41,7 +41,7 @@ pub(crate) struct Pulse {
 
 struct Beat {
     turn: u64,
-    store: StoreId,
+    store: StoreUuid,
     floor: Floor,
     pid: u32,
 }
@@ -72,7 +72,7 @@ impl Pulse {
     }
 
     /// Reads the newest floor and takes its turn up.
-    pub(crate) fn read(&mut self, store: &StoreId) -> Result<Floor, StoreError> {
+    pub(crate) fn read(&mut self, store: &StoreUuid) -> Result<Floor, StoreError> {
         settle(&self.file, &self.path)?;
         let beats = beats(&self.file).map_err(|e| failed("reading", &self.path, e))?;
         let newest = beats.into_iter().flatten().max_by_key(|beat| beat.turn);
@@ -88,7 +88,7 @@ impl Pulse {
     }
 
     /// Writes a floor into the older block, durably.
-    pub(crate) fn beat(&mut self, store: &StoreId, floor: Floor) -> Result<(), StoreError> {
+    pub(crate) fn beat(&mut self, store: &StoreUuid, floor: Floor) -> Result<(), StoreError> {
         self.turn += 1;
         let fields = Packer::default()
             .bytes(&store.0)
@@ -137,7 +137,7 @@ fn decode(slot: u64, sector: &[u8; SECTOR_BYTES]) -> Option<Beat> {
         return None;
     };
     let mut fields = Unpacker(data);
-    let store = StoreId(fields.array()?);
+    let store = StoreUuid(fields.array()?);
     let incarnation = fields.u64()?;
     let live = SegmentNo(fields.u64()?);
     let seq = Seq(fields.u64()?);
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn the_newest_whole_block_wins_and_the_file_never_grows() {
         let dir = tempfile::tempdir().unwrap();
-        let id = StoreId([1; 16]);
+        let id = StoreUuid([1; 16]);
         let floor = |n| Floor { incarnation: n, live: SegmentNo(1), seq: Seq(n * 10) };
         let mut pulse = Pulse::create(dir.path()).unwrap();
         for n in 1..=5 {
@@ -174,7 +174,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut pulse = Pulse::create(dir.path()).unwrap();
         let floor = Floor { incarnation: 1, live: SegmentNo(1), seq: Seq(0) };
-        pulse.beat(&StoreId([1; 16]), floor).unwrap();
+        pulse.beat(&StoreUuid([1; 16]), floor).unwrap();
         let refused = Pulse::open(dir.path());
         let me = std::process::id();
         assert!(matches!(refused, Err(StoreError::Locked { pid: Some(pid) }) if pid == me));

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use crate::disk::damaged;
 use crate::error::StoreError;
-use crate::ids::{SegmentNo, Seq, StoreId};
+use crate::ids::{SegmentNo, Seq, StoreUuid};
 use crate::record::{OwnedRecord, Stored};
 use crate::segment::{Reader, Step, path_of};
 
@@ -33,7 +33,7 @@ impl From<Stored> for Retained {
 /// Iterator over the retained records; ends at the first error.
 pub struct Replay {
     pub(crate) dir: PathBuf,
-    pub(crate) store: StoreId,
+    pub(crate) store: StoreUuid,
     /// Segments still to be read, ascending; the last one is live.
     pub(crate) segments: VecDeque<SegmentNo>,
     /// The first record that is not there yet.

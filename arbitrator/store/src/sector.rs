@@ -13,7 +13,7 @@
 //! Layout: 500 bytes data, 8 bytes tag, 4 bytes CRC32C, little-endian. The tag is never 0, hence a
 //! sealed sector is never all zero.
 
-use crate::ids::StoreId;
+use crate::ids::StoreUuid;
 use crate::limits::{BLOCK_BYTES, SECTOR_BYTES, SECTOR_DATA_BYTES};
 
 const TAG_AT: usize = SECTOR_DATA_BYTES;
@@ -41,7 +41,7 @@ pub(crate) struct Seal(u32);
 
 impl Seal {
     /// `domain` keeps kinds of files apart, `store` stores, `part` segments.
-    pub(crate) fn new(domain: [u8; 8], store: Option<&StoreId>, part: u64) -> Seal {
+    pub(crate) fn new(domain: [u8; 8], store: Option<&StoreUuid>, part: u64) -> Seal {
         let crc = crc32c::crc32c(&domain);
         let crc = crc32c::crc32c_append(crc, store.map_or(&[0; 16], |id| &id.0));
         Seal(crc32c::crc32c_append(crc, &part.to_le_bytes()))
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     fn seal() -> Seal {
-        Seal::new(*b"unittest", Some(&StoreId([7; 16])), 3)
+        Seal::new(*b"unittest", Some(&StoreUuid([7; 16])), 3)
     }
 
     #[test]
@@ -128,9 +128,9 @@ mod tests {
         let sector = seal().single(9, 42, b"hello");
         assert_eq!(seal().read(10, &sector), Sector::Bad);
         for other in [
-            Seal::new(*b"unittest", Some(&StoreId([7; 16])), 4),
-            Seal::new(*b"unittest", Some(&StoreId([8; 16])), 3),
-            Seal::new(*b"unittesT", Some(&StoreId([7; 16])), 3),
+            Seal::new(*b"unittest", Some(&StoreUuid([7; 16])), 4),
+            Seal::new(*b"unittest", Some(&StoreUuid([8; 16])), 3),
+            Seal::new(*b"unittesT", Some(&StoreUuid([7; 16])), 3),
         ] {
             assert_eq!(other.read(9, &sector), Sector::Bad);
         }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{Packer, Unpacker, damaged, failed, read_up_to, settle, sync_dir, write_zeros};
 use crate::error::StoreError;
-use crate::ids::{Generation, SegmentNo, Seq, StoreId};
+use crate::ids::{SegmentGeneration, SegmentNo, Seq, StoreUuid};
 use crate::limits::{BLOCK_BYTES, FORMAT_VERSION, SECTOR_BYTES, SEGMENT_ALIGN_BYTES};
 use crate::record::{BatchDecoder, Stored};
 use crate::sector::{SECTORS_PER_BLOCK, Seal, Sector};
@@ -28,10 +28,10 @@ const PREFIX: &str = "segment-";
 /// Where a segment belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    pub(crate) store: StoreId,
+    pub(crate) store: StoreUuid,
     pub(crate) number: SegmentNo,
     pub(crate) first: Seq,
-    pub(crate) generation: Generation,
+    pub(crate) generation: SegmentGeneration,
 }
 
 pub(crate) fn path_of(dir: &Path, number: SegmentNo) -> PathBuf {
@@ -53,7 +53,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<SegmentNo>, StoreError> {
 }
 
 /// The seal of the batches of one segment.
-pub(crate) fn batch_seal(store: &StoreId, number: SegmentNo) -> Seal {
+pub(crate) fn batch_seal(store: &StoreUuid, number: SegmentNo) -> Seal {
     Seal::new(BATCH_DOMAIN, Some(store), number.0)
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn grow(file: &File, path: &Path, from: u64, to: u64) -> Result<(), S
 pub(crate) fn open(
     dir: &Path,
     number: SegmentNo,
-    store: &StoreId,
+    store: &StoreUuid,
 ) -> Result<(Header, File, u64), StoreError> {
     let path = path_of(dir, number);
     let mut options = OpenOptions::new();
@@ -160,10 +160,10 @@ fn decode_header(data: &[u8]) -> Option<(u32, Header)> {
         return None;
     }
     let version = fields.u32()?;
-    let store = StoreId(fields.array()?);
+    let store = StoreUuid(fields.array()?);
     let number = SegmentNo(fields.u64()?);
     let first = Seq(fields.u64()?);
-    let generation = Generation(fields.u32()?);
+    let generation = SegmentGeneration(fields.u32()?);
     Some((version, Header { store, number, first, generation }))
 }
 
@@ -207,7 +207,7 @@ impl Reader {
     pub(crate) fn open(
         dir: &Path,
         number: SegmentNo,
-        store: &StoreId,
+        store: &StoreUuid,
     ) -> Result<(Header, Reader), StoreError> {
         let (header, file, size) = open(dir, number, store)?;
         let path = path_of(dir, number);

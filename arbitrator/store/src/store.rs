@@ -20,7 +20,7 @@ use std::sync::Arc;
 use crate::control::{self, Control};
 use crate::disk::{damaged, failed, sync_dir, write_zeros};
 use crate::error::StoreError;
-use crate::ids::{Generation, Owner, SegmentNo, Seq, StoreId};
+use crate::ids::{Owner, SegmentGeneration, SegmentNo, Seq, StoreUuid};
 use crate::limits;
 use crate::pulse::{Floor, Pulse};
 use crate::record::{OwnedRecord, RecordRef, encode_batch};
@@ -49,12 +49,12 @@ impl Default for Retention {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// Identity of the store.
-    pub store_id: StoreId,
+    pub store_id: StoreUuid,
     /// How often it was opened, this time included; durable. Peers are told, because an older copy
     /// of a directory cannot be seen from inside: a number that repeats or goes back is one.
     pub incarnation: u64,
     /// Cluster generation under which the live segment was begun.
-    pub generation: Generation,
+    pub generation: SegmentGeneration,
     /// Records of the last checkpoint, then all that followed.
     pub records: Vec<OwnedRecord>,
     /// How many of `records` are the checkpoint.
@@ -75,7 +75,7 @@ pub struct Store {
     /// Segments with their sizes, oldest first; the last one is live.
     segments: VecDeque<(SegmentNo, u64)>,
     next: Seq,
-    generation: Generation,
+    generation: SegmentGeneration,
     retention: Retention,
     poison: Option<Arc<str>>,
 }
@@ -128,8 +128,8 @@ impl Store {
         for number in segment::list(dir)? {
             remove(&segment::path_of(dir, number))?;
         }
-        let store = StoreId::random().map_err(|e| failed("drawing an identity for", dir, e))?;
-        let (number, generation) = (SegmentNo(1), Generation::default());
+        let store = StoreUuid::random().map_err(|e| failed("drawing an identity for", dir, e))?;
+        let (number, generation) = (SegmentNo(1), SegmentGeneration::default());
         let header = Header { store, number, first: Seq(1), generation };
         let fresh = segment::create(dir, &header, &[])?;
         let mut control = Control {
@@ -277,7 +277,7 @@ fn take_stock(dir: &Path, control: &Control) -> Result<VecDeque<(SegmentNo, u64)
 
 struct Recovery {
     live: Live,
-    generation: Generation,
+    generation: SegmentGeneration,
     next: Seq,
     records: Vec<OwnedRecord>,
     checkpoint_records: usize,
@@ -327,7 +327,7 @@ fn recover_live(dir: &Path, control: &Control, acknowledged: Seq) -> Result<Reco
 
 impl Store {
     /// Identity of the store.
-    pub fn store_id(&self) -> StoreId {
+    pub fn store_id(&self) -> StoreUuid {
         self.control.store
     }
 
@@ -358,7 +358,7 @@ impl Store {
     }
 
     /// The cluster generation that the next checkpoint writes into its segment header.
-    pub fn set_generation(&mut self, generation: Generation) {
+    pub fn set_generation(&mut self, generation: SegmentGeneration) {
         self.generation = generation;
     }
 

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::ids::MemberId;
-use crate::mutants::{Bug, is_active};
-use crate::quorum;
+use crate::rules;
+
 use crate::time::{HolderTime, VoterTime};
 use crate::timing::{Timing, show};
 
@@ -114,13 +114,13 @@ impl ClockAudit {
     /// it beyond the bound. (One voter ahead is that voter's fault; clocks behind ours only make
     /// leases longer at the voters.)
     pub fn verdict(&self, voters: &BTreeSet<MemberId>) -> Option<String> {
-        if !quorum::has_majority(voters, self.ahead.keys()) || is_active(Bug::AuditBlind) {
+        if !rules::clock_audit_distrusts(voters, self.ahead.keys()) {
             return None;
         }
         let by = self.ahead.values().min().copied().unwrap_or_default();
         Some(format!(
-            "this node's clock is not to be trusted: the clocks of {} voters went ahead of it by {} or \
-             more; it was paused, or it is slow beyond rho",
+            "this node's clock is not to be trusted: the clocks of {} voters went ahead of it \
+             by {} or more; it was paused, or it is slow beyond rho",
             self.ahead.len(),
             show(Duration::from_millis(by.as_millis() as u64))
         ))

@@ -24,8 +24,9 @@ pub enum Command {
     Grant { name: TicketName, to: MemberName },
     /// Asks the holder to stop and give the ticket up.
     Revoke { name: TicketName, note: Note },
-    /// Takes the ticket from a holder that lives but does not give it up.
-    TakeBack { name: TicketName, note: Note },
+    /// Takes the ticket from a holder that lives but does not give it up. This needs a majority.
+    #[serde(rename = "TakeBack")]
+    ForcedRevoke { name: TicketName, note: Note },
     /// Hands the ticket over to another site.
     Move { name: TicketName, to: MemberName, note: Note },
     /// Calls a handover off.
@@ -40,7 +41,7 @@ pub enum Command {
     DeclareSite { site: MemberName, state: SiteState, note: Note },
     /// An operator's or a device's word that an ended session's nodes are down.
     ConfirmDown { site: MemberName, proof: Proof, note: Note },
-    /// Admits a member that lost its store, or a new one (R5, R11).
+    /// Admits a member that lost its store, or a new one (R5a, R11).
     Admit {
         name: MemberName,
         role: Role,
@@ -73,7 +74,8 @@ pub enum Command {
     /// This site of a pair takes a ticket without the other one. Never sent.
     ForceGrant { name: TicketName },
     /// This site stops a ticket's services now, and revokes it when it can. Never sent.
-    ForceRevoke { name: TicketName },
+    #[serde(rename = "ForceRevoke")]
+    LocalRevoke { name: TicketName },
 }
 
 /// Scope of an attribute, by names.
@@ -98,8 +100,8 @@ impl AttributeScope {
 /// What became of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Decided at this index. For a grant: with this term. For a move, revoke or take-back: begun;
-    /// its end shows in the registry.
+    /// Decided at this index. For a grant: with this term. For a move, revoke or forced revoke:
+    /// begun; its end shows in the registry.
     Done {
         /// Ledger index of the decision (for reads: as new as this).
         index: LogIndex,

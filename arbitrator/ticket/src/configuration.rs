@@ -2,7 +2,6 @@
 //! time (R11).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,22 +10,15 @@ use crate::limits;
 use crate::quorum;
 use crate::timing::Timing;
 
-/// What a member may do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    /// Votes, and may hold tickets.
-    Site,
-    /// Votes, and never holds.
-    Arbitrator,
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Role::Site => "site",
-            Role::Arbitrator => "arbitrator",
-        })
+crate::keywords! {
+    /// What a member may do.
+    #[derive(Default)]
+    pub enum Role {
+        /// Votes, and may hold tickets.
+        #[default]
+        Site = "site",
+        /// Votes, and never holds.
+        Arbitrator = "arbitrator",
     }
 }
 
@@ -37,7 +29,7 @@ pub struct MemberInfo {
     pub name: MemberName,
     /// Site or arbitrator.
     pub role: Role,
-    /// The store that this member number stands for (R5).
+    /// The store that this member number stands for (R5a).
     pub store: StoreId,
     /// Where it is reached, `host:port`, best first; empty for one that only dials.
     #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_ADDRESSES }>")]
@@ -173,7 +165,7 @@ impl Configuration {
         }
         for (id, m) in next.members() {
             if id < self.next_member && self.member(id).is_none_or(|o| o.store != m.store) {
-                return fixed("the store behind a member number (R5)");
+                return fixed("the store behind a member number (R5a)");
             }
         }
         Ok(())

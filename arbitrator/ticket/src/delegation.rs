@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Term, TicketId};
-use crate::mutants::{Bug, is_active};
+use crate::rules;
 use crate::time::HolderTime;
 use crate::timing::Timing;
 
@@ -57,11 +57,7 @@ impl Delegated {
             return;
         }
         self.asked = None;
-        let mut left = timing.shrink(answer.left);
-        if is_active(Bug::DelegatedUnscaled) {
-            left = answer.left;
-        }
-        let until = sent + left;
+        let until = sent + rules::r16_time_left(answer.left, timing);
         match self.granted {
             Some((term, _)) if term > answer.term => {}
             Some((term, old)) if term == answer.term => self.granted = Some((term, old.max(until))),

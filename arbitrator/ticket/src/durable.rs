@@ -29,8 +29,8 @@ pub enum Record {
     Fence(FenceVote),
     /// The largest T ever promised (R1, R2).
     MaxPromise(#[serde(deserialize_with = "crate::bounded::duration")] Duration),
-    /// How far another member's store had come when it was last heard of (R5). This store's own: it
-    /// was found to be a copy of what had come so far, and is not used any more.
+    /// How far another member's store had come when it was last heard of (R5b). This store's own:
+    /// it was found to be a copy of what had come so far, and is not used any more.
     Seen {
         /// Whose.
         store: StoreId,
@@ -41,7 +41,7 @@ pub enum Record {
     },
 }
 
-/// How far a store has come (R5). It only grows; a store that comes back with less is a copy that
+/// How far a store has come (R5b). It only grows; a store that comes back with less is a copy that
 /// was made earlier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Age {
@@ -66,7 +66,7 @@ impl fmt::Display for Age {
 
 /// Why a journal does not make a member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the journal's records do not fit together: {0}; this store must be re-admitted (R5)")]
+#[error("the journal's records do not fit together: {0}; this store must be re-admitted (R5a)")]
 pub struct Inconsistent(pub String);
 
 /// Everything durable, rebuilt from the records in order.

@@ -4,7 +4,6 @@
 //! follow from it into one, so the death of a site with 10,000 tickets costs one round.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -54,45 +53,44 @@ pub enum Payload {
     ),
 }
 
-/// What must hold before a ticket of a lost holder is granted again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Regrant {
-    /// The promises have run out.
-    #[default]
-    Lapse,
-    /// A fence device confirmed the power-off of every node that could run dependents.
-    Fenced,
-    /// An operator confirmed that the old holder is down.
-    Operator,
-}
+crate::keywords! {
+    /// What must hold before a ticket of a lost holder is granted again.
+    #[derive(Default)]
+    pub enum Regrant {
+        /// The promises have run out.
+        #[default]
+        Lapse = "lapse",
+        /// A fence device confirmed the power-off of every node that could run dependents.
+        Fenced = "fenced",
+        /// An operator confirmed that the old holder is down.
+        Operator = "operator",
+    }
 
-/// Who starts a takeover.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Mode {
-    /// People only.
-    #[default]
-    Manual,
-    /// Records what it would have done.
-    Observe,
-    /// Asks; silence means no.
-    Confirm,
-    /// By itself.
-    Auto,
-}
+    /// Who starts a takeover.
+    #[derive(Default)]
+    pub enum Mode {
+        /// People only.
+        #[default]
+        Manual = "manual",
+        /// Records what it would have done.
+        Observe = "observe",
+        /// Asks; silence means no.
+        Confirm = "confirm",
+        /// By itself.
+        Auto = "auto",
+    }
 
-/// What a site's dependents do when the ticket is lost.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum LossPolicy {
-    /// They are stopped.
-    #[default]
-    Stop,
-    /// The node is fenced.
-    Fence,
-    /// They keep running unguarded: allowed for manual tickets only, and said in every status line.
-    Freeze,
+    /// What a site's dependents do when the ticket is lost.
+    #[derive(Default)]
+    pub enum LossPolicy {
+        /// They are stopped.
+        #[default]
+        Stop = "stop",
+        /// The node is fenced.
+        Fence = "fence",
+        /// They keep running unguarded. Only manual tickets allow this, and status warns of it.
+        Freeze = "freeze",
+    }
 }
 
 /// The policy of one ticket.
@@ -122,31 +120,19 @@ pub struct Policy {
     pub stop_budget: Duration,
 }
 
-/// On which proof a grant rests; goes into the audit history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Proof {
-    /// Nobody held it before.
-    New,
-    /// Stopped, confirmed and released by the last holder (R17).
-    Released,
-    /// A majority's promises had run out (R8).
-    Lapsed,
-    /// Power-off of every node, confirmed by a device.
-    Fenced,
-    /// Power-off confirmed by an operator.
-    Operator,
-}
-
-impl fmt::Display for Proof {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Proof::New => "new",
-            Proof::Released => "released",
-            Proof::Lapsed => "lapsed",
-            Proof::Fenced => "fenced",
-            Proof::Operator => "operator",
-        })
+crate::keywords! {
+    /// On which proof a grant rests; goes into the audit history.
+    pub enum Proof {
+        /// Nobody held it before.
+        New = "new",
+        /// Stopped, confirmed and released by the last holder (R17).
+        Released = "released",
+        /// A majority's promises had run out (R8).
+        Lapsed = "lapsed",
+        /// Power-off of every node, confirmed by a device.
+        Fenced = "fenced",
+        /// Power-off confirmed by an operator.
+        Operator = "operator",
     }
 }
 
@@ -155,7 +141,7 @@ impl fmt::Display for Proof {
 pub enum FenceTarget {
     /// A whole session.
     Session(SessionId),
-    /// One ticket, with the term being taken back, of a session that lives on.
+    /// One ticket, with the term being revoked by force, of a session that lives on.
     Ticket(TicketId, Term),
 }
 
@@ -179,19 +165,20 @@ pub enum Scope {
     TicketAt(TicketId, MemberName),
 }
 
-/// What an operator declares a site to be.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum SiteState {
-    /// In normal service.
-    #[default]
-    Normal,
-    /// Planned outage: nothing is granted to it.
-    Outage,
-    /// Lost: nothing is granted to it, and the operator answers for its being down.
-    Disaster,
-    /// Cut off by decision: nothing is granted to it.
-    Disconnect,
+crate::keywords! {
+    /// What an operator declares a site to be.
+    #[derive(Default)]
+    pub enum SiteState {
+        /// In normal service.
+        #[default]
+        Normal = "normal",
+        /// Planned outage: nothing is granted to it.
+        Outage = "outage",
+        /// Lost: nothing is granted to it, and the operator answers for its being down.
+        Disaster = "disaster",
+        /// Cut off by decision: nothing is granted to it.
+        Disconnect = "disconnect",
+    }
 }
 
 /// Why a move stands still, or who asked for it: goes into the history.
@@ -220,9 +207,10 @@ pub enum Op {
     Handover { ticket: TicketId, term: Term, to: Option<MemberName>, note: Note },
     /// A handover that has not ended is called off: the holder keeps the ticket.
     CancelHandover { ticket: TicketId, term: Term, note: Note },
-    /// The ticket is taken back from its live holder: from here on no voter extends it.
-    TakeBack { ticket: TicketId, term: Term, note: Note },
-    /// It has been taken back; the votes are the evidence.
+    /// The ticket is revoked by force from its live holder: from here on no voter extends it.
+    #[serde(rename = "TakeBack")]
+    ForcedRevoke { ticket: TicketId, term: Term, note: Note },
+    /// It has been revoked by force; the votes are the evidence.
     ExpireTicket {
         ticket: TicketId,
         term: Term,

@@ -10,15 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::entry::{Entry, FenceTarget, FenceVote, Mode, Op, Payload, Proof, SiteState};
-use crate::ids::{LogIndex, MemberId, MemberName, RaftTerm, SessionId, TicketId};
+use crate::entry::{Entry, FenceTarget, FenceVote, Mode, Note, Op, Payload, Proof, SiteState};
+use crate::ids::{AttributeName, LogIndex, MemberId, MemberName, RaftTerm, SessionId, TicketId};
 use crate::limits;
 use crate::message::Readiness;
-use crate::mutants::{Bug, is_active};
 use crate::promise::Promises;
 use crate::quorum;
-use crate::registry::{FreeBecause, Hold, Holding, Registry, Ticket};
+use crate::registry::{FreeBecause, Hold, Holding, Registry, SecondCopy, Ticket};
 use crate::remote_fencing::waits_for_device;
+use crate::rules;
 use crate::signature::{Signed, Statement};
 use crate::time::{VoterTime, earlier};
 use crate::timing::{Timing, show};
@@ -47,12 +47,37 @@ pub enum Wish {
 }
 
 /// Why a ticket is not granted to a site now.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NotEligible {
-    /// Which site.
-    pub site: MemberName,
-    /// Why not, in words.
-    pub why: String,
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // the messages document the variants
+pub enum NotEligible {
+    #[error("there is no cluster yet")]
+    NoCluster,
+    #[error("there is no such ticket")]
+    NoSuchTicket,
+    #[error("the ticket's policy does not name it")]
+    NotInPolicy,
+    #[error(transparent)]
+    SecondCopy(SecondCopy),
+    #[error("it is declared {0}: {note}", note = .1.to_lowercase())]
+    Declared(SiteState, Note),
+    #[error("it has no session")]
+    NoSession,
+    #[error("it has not renewed its promises lately")]
+    Silent,
+    #[error(
+        "attribute {name} is {}, required is {want:?}",
+        have.as_ref().map_or("not set".to_owned(), |have| format!("{have:?}"))
+    )]
+    Attribute { name: AttributeName, have: Option<String>, want: String },
+    #[error("it has not reported its readiness")]
+    NoReport,
+    /// The reason that the site itself gave.
+    #[error("{0}")]
+    NotReady(String),
+    #[error("its replication lag is unknown")]
+    LagUnknown,
+    #[error("replication lag {} is over {}", show(*lag), show(*max))]
+    Lag { lag: Duration, max: Duration },
 }
 
 #[derive(Clone, Debug, Default)]
@@ -263,7 +288,7 @@ impl FailoverController {
             if silent || self.device_proofs.contains_key(&session) {
                 targets.insert(FenceTarget::Session(session));
             }
-            for (ticket, term) in scene.registry.taking_back(session) {
+            for (ticket, term) in scene.registry.forced_revokes(session) {
                 targets.insert(FenceTarget::Ticket(ticket, term));
             }
         }
@@ -285,8 +310,7 @@ impl FailoverController {
             {
                 s.votes.insert(scene.me, own);
             }
-            let one = !s.votes.is_empty() && is_active(Bug::OneVoteExpires);
-            if one || quorum::has_majority(scene.voters, s.votes.keys()) {
+            if rules::r8_enough_votes(scene.voters, s.votes.keys()) {
                 ready.push((*target, s.votes.values().copied().collect()));
                 continue;
             }
@@ -335,8 +359,7 @@ impl FailoverController {
         self.windows.refresh(scene.now, scene.registry);
         ops.extend(self.windows.over(scene.now).into_iter().map(|ticket| Op::Resume { ticket }));
         match try_out(scene, &ops) {
-            Some(_) if is_active(Bug::ExpiryAlone) => {}
-            Some(after) => ops.extend(self.takeovers(scene, &after)),
+            Some(after) => rules::r10_add_grants(&mut ops, || self.takeovers(scene, &after)),
             None => ops = self.takeovers_if_news(scene),
         }
         ops
@@ -403,7 +426,7 @@ impl FailoverController {
             if t.policy.mode == Mode::Auto {
                 ops.push(Op::Grant { ticket: t.id, to: session, automatic: true });
             } else if t.proposed.as_ref().is_none_or(|(to, _)| to != site) {
-                let note = format!("mode {:?}", t.policy.mode).to_lowercase();
+                let note = format!("mode {}", t.policy.mode);
                 ops.push(Op::Propose { ticket: t.id, to: site.clone(), note });
             }
         }
@@ -418,54 +441,55 @@ impl FailoverController {
         ticket: &Ticket,
         site: &MemberName,
     ) -> Result<SessionId, NotEligible> {
-        let no = |why: String| NotEligible { site: site.clone(), why };
         if !ticket.policy.prefer.is_empty() && !ticket.policy.prefer.contains(site) {
-            return Err(no("the ticket's policy does not name it".to_owned()));
+            return Err(NotEligible::NotInPolicy);
         }
         if let Some(why) = registry.second_copy(ticket, site) {
-            return Err(no(why));
+            return Err(NotEligible::SecondCopy(why));
         }
         if let Some(s) = registry.site(site)
             && s.state != SiteState::Normal
         {
-            return Err(no(format!("it is declared {:?}: {}", s.state, s.note).to_lowercase()));
+            return Err(NotEligible::Declared(s.state, s.note.clone()));
         }
-        let session =
-            registry.session_of(site).ok_or_else(|| no("it has no session".to_owned()))?;
+        let session = registry.session_of(site).ok_or(NotEligible::NoSession)?;
         if !scene.promises.lives(scene.now, session) {
-            return Err(no("it has not renewed its promises lately".to_owned()));
+            return Err(NotEligible::Silent);
         }
         for (name, want) in &ticket.policy.require {
             let at_ticket = ticket.attributes.get(&(site.clone(), name.clone()));
             let at_site = registry.site(site).and_then(|s| s.attributes.get(name));
             let have = at_ticket.or(at_site);
             if have != Some(want) {
-                let have = have.map_or("not set".to_owned(), |h| format!("{h:?}"));
-                return Err(no(format!("attribute {name} is {have}, required is {want:?}")));
+                let (name, have, want) = (name.clone(), have.cloned(), want.clone());
+                return Err(NotEligible::Attribute { name, have, want });
             }
         }
-        self.ready(ticket, site, session).map_err(no)?;
+        self.ready(ticket, site, session)?;
         Ok(session)
     }
 
     /// Gates as the site reported them.
-    fn ready(&self, ticket: &Ticket, site: &MemberName, session: SessionId) -> Result<(), String> {
+    fn ready(
+        &self,
+        ticket: &Ticket,
+        site: &MemberName,
+        session: SessionId,
+    ) -> Result<(), NotEligible> {
         let report = self.readiness.get(site).filter(|r| r.session == session);
-        let report = report.ok_or_else(|| "it has not reported its readiness".to_owned())?;
+        let report = report.ok_or(NotEligible::NoReport)?;
         if let Some(why) = &report.not_ready {
-            return Err(why.clone());
+            return Err(NotEligible::NotReady(why.clone()));
         }
         let own = report.tickets.binary_search_by_key(&ticket.id, |(id, _)| *id);
         let own = own.ok().map(|at| &report.tickets[at].1);
         if let Some(why) = own.and_then(|r| r.blocked.as_ref()) {
-            return Err(why.clone());
+            return Err(NotEligible::NotReady(why.clone()));
         }
         if let Some(max) = ticket.policy.max_lag {
             match own.and_then(|r| r.lag) {
-                None => return Err("its replication lag is unknown".to_owned()),
-                Some(lag) if lag > max => {
-                    return Err(format!("replication lag {} is over {}", show(lag), show(max)));
-                }
+                None => return Err(NotEligible::LagUnknown),
+                Some(lag) if lag > max => return Err(NotEligible::Lag { lag, max }),
                 Some(_) => {}
             }
         }

@@ -163,7 +163,10 @@ macro_rules! number_type {
             fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
                 let number = <$inner>::deserialize(d)?;
                 let most: $inner = $most;
-                if number <= most { Ok(Self(number)) } else { Err(D::Error::custom("a number beyond its bound")) }
+                if number > most {
+                    return Err(D::Error::custom("a number beyond its bound"));
+                }
+                Ok(Self(number))
             }
         }
 
@@ -183,7 +186,7 @@ macro_rules! number_type {
 
 number_type!(
     /// A voter as the ledger knows it: one store of one member. A member that lost its store comes
-    /// back under a new number (R5), so a number never speaks with two memories. 0 is nobody.
+    /// back under a new number (R5a), so a number never speaks with two memories. 0 is nobody.
     MemberId(u32) up to limits::LAST_NUMBER
 );
 number_type!(

@@ -28,8 +28,8 @@ pub struct Envelope {
     pub cluster: ClusterId,
     /// The sender's number there; 0 before it has one.
     pub from: MemberId,
-    /// How far the sender's store has come when this leaves (R5): what is on its disk, and in which
-    /// opening, for this may come late. All zero: not told.
+    /// How far the sender's store has come when this leaves (R5b): what is on its disk, and in
+    /// which opening, for this may come late. All zero: not told.
     pub age: Age,
     /// What it says.
     pub message: Message,
@@ -51,7 +51,7 @@ pub enum Message {
     Hello(Hello),
     /// The founder brings the founding configuration.
     Founding(Configuration),
-    /// The leader admits a member that was not in the cluster (R5):
+    /// The leader admits a member that was not in the cluster (R5a):
     /// its number and a state to begin with.
     Admitted {
         /// The receiver's number.
@@ -112,7 +112,7 @@ pub struct Hello {
     pub role: Role,
     /// Identity of the sender's store.
     pub store: StoreId,
-    /// How often that store was opened: a store that comes back with less is an older copy (R5).
+    /// How often that store was opened: a store that comes back with less is an older copy (R5b).
     pub opened: u64,
     /// Which start of the process.
     pub boot: Incarnation,
@@ -132,12 +132,12 @@ pub struct Hello {
 pub enum HelloReply {
     /// Its store is the one that the cluster knows, and no older copy as far as is seen here.
     Known,
-    /// Its store was seen to have come further: this one is an older copy, or a second one (R5).
+    /// Its store was seen to have come further: this one is an older copy, or a second one (R5c).
     Older {
         /// How far.
         seen: Age,
     },
-    /// Its store is none of the cluster's: it must be admitted (R5).
+    /// Its store is none of the cluster's: it must be admitted (R5a).
     Stranger,
 }
 

@@ -1,6 +1,6 @@
 //! Mutants: bugs that a test can switch on. Each breaks one rule or inequality of docs/protocol.md
-//! where the code keeps it. The model checker, the simulator or the nemesis must find each one
-//! (`tests/mutants`, docs/safety.md).
+//! in the function of `rules.rs` that keeps it. The model checker or the simulator must find each
+//! one (`tests/mutants`, docs/safety.md).
 //!
 //! Without the feature `mutants`, [`is_active`] is false at compile time, so no installed program
 //! contains a mutant. The switch is global, because each mutant is tested in its own process.
@@ -48,15 +48,15 @@ bugs! {
     /// A restarted voter votes at once.
     NoQuarantine = "no-quarantine" breaks "R4";
     /// An older copy of a store takes part.
-    OlderStoreTakesPart = "older-store-takes-part" breaks "R5";
+    OlderStoreTakesPart = "older-store-takes-part" breaks "R5c";
     /// A store that was admitted over a standing connection is not looked after until the next one.
-    AdmittedUnseen = "admitted-unseen" breaks "R5";
+    AdmittedUnseen = "admitted-unseen" breaks "R5b";
     /// A copy that was found out does not know it any more after its next start.
-    FoundOutForgotten = "found-out-forgotten" breaks "R5";
+    FoundOutForgotten = "found-out-forgotten" breaks "R5d";
     /// What a member said before its store was lost counts against the store that came after it.
-    LateWordsCount = "late-words-count" breaks "R5";
+    LateWordsCount = "late-words-count" breaks "R5b";
     /// What comes over a connection before a hello did is acted on.
-    HeardWithoutHello = "heard-without-hello" breaks "R5";
+    HeardWithoutHello = "heard-without-hello" breaks "R5b";
     /// A failed write counts as done.
     WriteErrorIgnored = "write-error-ignored" breaks "R6";
     /// A member votes for each who asks, in the same Raft term.
@@ -95,10 +95,10 @@ bugs! {
     NewerVotersIgnored = "newer-voters-ignored" breaks "R12";
     /// A configuration that was overtaken before it was final is waited for, for good.
     OvertakenAwaited = "overtaken-awaited" breaks "R12";
-    /// What was taken back is named no more once that is final, though its site may not know.
-    TakenForgotten = "taken-forgotten" breaks "R3";
-    /// What is being taken back is started again while the site's own log does not show it.
-    TakenStarted = "taken-started" breaks "R13";
+    /// What was revoked by force is named no more once that is final, though its site may not know.
+    RevokeForgotten = "revoke-forgotten" breaks "R3";
+    /// What is being revoked by force is started again while the site's own log does not show it.
+    StartedDuringRevoke = "started-during-revoke" breaks "R13";
     /// A site runs what it is only named as the successor for.
     RunsWhenNamed = "runs-when-named" breaks "R13";
     /// A site runs on when its lease ends.
@@ -155,10 +155,10 @@ bugs! {
     WrongKeyIgnored = "wrong-key-ignored" breaks "R21";
     /// A snapshot switches signatures off.
     SnapshotDropsKeys = "snapshot-drops-keys" breaks "R21";
-    /// Answers do not name tickets that are being taken back.
-    TakeBackNotNamed = "take-back-not-named" breaks "take-back";
-    /// A ticket being taken back is fenced without waiting T from when it was named.
-    TakeBackAtOnce = "take-back-at-once" breaks "take-back";
+    /// Answers do not name tickets that are being revoked by force.
+    ForcedRevokeNotNamed = "forced-revoke-not-named" breaks "forced revoke";
+    /// A ticket being revoked by force is fenced without waiting T from when it was named.
+    ForcedRevokeAtOnce = "forced-revoke-at-once" breaks "forced revoke";
     /// A session that supersedes another does not count as promised from its opening.
     OpeningNotPromised = "opening-not-promised" breaks "supersession";
     /// A lapse is proof enough where the policy asks for a device's.

@@ -4,7 +4,7 @@
 //! it but this voter. It is volatile: after a restart the voter has forgotten what it promised, and
 //! instead counts every session as promised for the largest T it ever gave (the quarantine, R2,
 //! R4). A fence vote is the opposite: durable before anybody hears of it,
-//! and never taken back (R3).
+//! and never withdrawn (R3).
 //!
 //! Invariants: `never_promise_fenced` (R3), `fence_only_after_timer` (R2), both asserted where the
 //! decision is made.
@@ -16,8 +16,8 @@ use crate::entry::{FenceTarget, FenceVote, Proof};
 use crate::ids::{ConfigIndex, MemberId, SessionId, Term, TicketId};
 use crate::limits;
 use crate::message::{Answer, Refused, Renew, Verdict};
-use crate::mutants::{Bug, is_active};
 use crate::registry::{Registry, SessionState};
+use crate::rules;
 use crate::time::{VoterTime, earlier};
 
 /// A fence request that waits for this voter's timers.
@@ -81,7 +81,7 @@ impl Promises {
         promise: Duration,
     ) -> Verdict {
         let fenced = self.fences.contains_key(&FenceTarget::Session(session));
-        if fenced && !is_active(Bug::PromiseAfterVote) {
+        if rules::r3_refuses_renewal(fenced) {
             return Verdict::Refused(Refused::Fenced); // R3
         }
         match registry.session(session).map(|s| s.state) {
@@ -92,36 +92,30 @@ impl Promises {
             None if session.0 <= registry.applied().0 => return Verdict::Refused(Refused::Ended),
             None => return Verdict::Refused(Refused::UnknownSession),
         }
-        if promise > self.max_promise && !is_active(Bug::PromisedBeforeDurable) {
+        if !rules::r1_may_promise(promise, self.max_promise) {
             return Verdict::Refused(Refused::NotReady); // R1: the largest T is durable first
         }
         let until = self.until.entry(session).or_default();
-        if !is_active(Bug::PromiseNotKept) {
-            *until = (*until).max(now + promise);
-        }
+        *until = rules::r1_timer(*until, now, promise);
         self.pending.retain(|p| p.target != FenceTarget::Session(session));
-        let mut revoking = registry.not_extended(session);
-        if is_active(Bug::TakeBackNotNamed) {
-            revoking.clear();
-        }
+        let revoking = rules::forced_revoke_named(registry.not_extended(session));
         assert!(
-            !self.fences.contains_key(&FenceTarget::Session(session))
-                || is_active(Bug::PromiseAfterVote),
+            !rules::r3_refuses_renewal(self.fences.contains_key(&FenceTarget::Session(session))),
             "never_promise_fenced (R3)"
         );
-        Verdict::Promised { promise, config_index, revoking: revoking.into_iter().collect() }
+        Verdict::Promised { promise, config_index, revoking }
     }
 
     /// A session was opened: it counts as promised from here on, so that nobody is fenced between
     /// its opening and its first renewal.
     pub fn session_opened(&mut self, now: VoterTime, session: SessionId, promise: Duration) {
-        if !is_active(Bug::OpeningNotPromised) {
-            self.until.insert(session, now + promise.max(self.max_promise));
+        if let Some(until) = rules::supersession_timer(now, promise.max(self.max_promise)) {
+            self.until.insert(session, until);
         }
     }
 
     /// From here on every answer names the ticket.
-    pub fn take_back_begun(&mut self, now: VoterTime, ticket: TicketId, term: Term) {
+    pub fn forced_revoke_begun(&mut self, now: VoterTime, ticket: TicketId, term: Term) {
         self.named_since.entry((ticket, term)).or_insert(now);
     }
 
@@ -137,22 +131,15 @@ impl Promises {
 
     /// R2, R4: when this voter's timers allow a vote on `target`.
     pub fn free_at(&self, target: FenceTarget) -> VoterTime {
-        let mut quarantine = self.started + self.max_promise;
-        if is_active(Bug::NoQuarantine) {
-            quarantine = self.started;
-        }
-        if is_active(Bug::VotesEarly) {
-            return quarantine;
-        }
+        let quarantine = rules::r4_quarantine(self.started, self.max_promise);
         let timer = match target {
             FenceTarget::Session(s) => self.until.get(&s).copied(),
             FenceTarget::Ticket(id, term) => {
                 let named = self.named_since.get(&(id, term)).copied().unwrap_or(self.started);
-                let wait = !is_active(Bug::TakeBackAtOnce);
-                wait.then(|| named + self.max_promise)
+                rules::forced_revoke_timer(named, self.max_promise)
             }
         };
-        timer.map_or(quarantine, |t| t.max(quarantine))
+        rules::r2_may_vote_at(quarantine, timer)
     }
 
     /// Whether a promise to the session still runs here: it is alive as far as this voter knows.
@@ -171,8 +158,8 @@ impl Promises {
         self.fences.get(&target).copied()
     }
 
-    /// Whether a vote on `target` may be given now. Tickets are taken back only while the registry
-    /// says so: a voter that is behind may still be extending them.
+    /// Whether a vote on `target` may be given now. Tickets are revoked by force only while the
+    /// registry says so: a voter that is behind may still be extending them.
     pub fn may_fence(
         &self,
         now: VoterTime,
@@ -187,7 +174,7 @@ impl Promises {
             }
             FenceTarget::Ticket(id, term) => {
                 let back = registry.ticket(id).and_then(|t| t.holder()).is_some_and(|(s, _, t)| {
-                    t == term && registry.taking_back(s).contains(&(id, term))
+                    t == term && registry.forced_revokes(s).contains(&(id, term))
                 });
                 back && self.free_at(target) <= now
             }
@@ -252,8 +239,8 @@ impl Promises {
         for (session, _) in registry.open_sessions() {
             let until = now + promise.max(self.max_promise);
             self.until.entry(session).or_insert(until);
-            for (ticket, term) in registry.taking_back(session) {
-                self.take_back_begun(now, ticket, term);
+            for (ticket, term) in registry.forced_revokes(session) {
+                self.forced_revoke_begun(now, ticket, term);
             }
         }
     }

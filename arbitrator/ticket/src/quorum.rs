@@ -53,7 +53,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 8 } else { 20_000 }))]
         #[test]
-        fn the_kth_largest_agrees_with_counting(values in prop::collection::vec(prop::option::of(0u8..6), 1..8)) {
+        fn the_kth_largest_agrees_with_counting(
+            values in prop::collection::vec(prop::option::of(0u8..6), 1..8),
+        ) {
             let v = voters(values.len() as u32);
             let ours = reached_by_majority(&v, |m| values[m.0 as usize - 1]);
             prop_assert_eq!(ours, dumb(&values));

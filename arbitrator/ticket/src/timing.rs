@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::mutants::{Bug, is_active};
+use crate::rules;
 
 /// Lease times of a cluster. All durations are real durations, whole microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,10 +151,7 @@ impl Timing {
 
     /// H of a promise of `promise`: I1 taken as an equation, rounded down to the microsecond.
     pub fn holder_time_of(&self, promise: Duration) -> Duration {
-        if is_active(Bug::HolderTimeUnscaled) {
-            return promise.saturating_sub(self.slack);
-        }
-        self.shrink(promise).saturating_sub(self.slack)
+        rules::i1_holder_time(promise, self)
     }
 
     /// H: how long after *sending* a renewal the holder may rely on its answer.
@@ -246,7 +243,7 @@ impl Timing {
         let h = self.holder_time();
         let end = self.stop_budget + self.watchdog_stretched() + self.wake_up;
         must(
-            end <= h || is_active(Bug::StopDoesNotFit),
+            rules::i2_stop_fits(end, h),
             "I2",
             "dependents are stopped, or the node reset, before the lease ends",
             ("B + W(1+ρ) + wake-up", end),
@@ -257,7 +254,7 @@ impl Timing {
         let need = self.renew_every * self.losses + self.rtt_max;
         let budget = h.saturating_sub(self.watchdog).saturating_sub(self.stop_budget);
         must(
-            need <= budget || is_active(Bug::LossesDoNotFit),
+            rules::i3_losses_fit(need, budget),
             "I3",
             "lost renewals in a row do not stop anything",
             ("k·P + RTT_max", need),
@@ -284,7 +281,7 @@ impl Timing {
             "set a renewal period",
         );
         must(
-            self.election + 2 * self.rtt_max < self.promise || is_active(Bug::ElectionDoesNotFit),
+            rules::i5_election_fits(self),
             "I5",
             "the ledger has a leader again before a dead session's promises end",
             ("election + 2 RTT_max", self.election + 2 * self.rtt_max),

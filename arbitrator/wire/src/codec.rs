@@ -168,7 +168,7 @@ fn op_within_bounds(op: &Op) -> bool {
     match op {
         Op::Handover { note, .. }
         | Op::CancelHandover { note, .. }
-        | Op::TakeBack { note, .. }
+        | Op::ForcedRevoke { note, .. }
         | Op::ConfirmDown { note, .. }
         | Op::Hold { note, .. }
         | Op::Propose { note, .. }

@@ -3,12 +3,20 @@
 //! One JSON object a line, both ways, over a unix socket. A client sends one [`Request`]; the
 //! daemon answers with any number of [`Reply::Progress`] lines and one final line. Fields are only
 //! ever added; `apiVersion` names the format. The same views are what `tierce ... -o json` prints.
+//!
+//! Programs decide by enums and numbers. Sentences are for people, and any release may reword them.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use tierce_ticket::configuration::Role;
+pub use tierce_ticket::entry::{LossPolicy, Mode, Proof, Regrant, SiteState};
+
 use crate::finding::Finding;
+pub use crate::states::{
+    Health, HolderChange, Participation, ResourceState, RouteGrade, StepKind, Suffrage, TicketState,
+};
 
 /// The format's name.
 pub const API_VERSION: &str = "tierce/v1";
@@ -45,8 +53,9 @@ pub enum Ask {
     Grant { name: String, to: String, wait_ms: u64 },
     /// Revokes; ends when stopped and released.
     Revoke { name: String, note: String, wait_ms: u64 },
-    /// Takes back from a holder that does not give up.
-    TakeBack { name: String, note: String, wait_ms: u64 },
+    /// A forced revoke: the voters let the lease of a holder that does not give up run out.
+    #[serde(rename = "take-back")]
+    ForcedRevoke { name: String, note: String, wait_ms: u64 },
     /// Moves; ends when the resources run at the successor.
     Move { name: String, to: String, note: String, wait_ms: u64 },
     /// Calls a handover off.
@@ -61,11 +70,11 @@ pub enum Ask {
     History { name: Option<String>, limit: u32 },
     /// Sets or removes an attribute of a site, or of a ticket at a site.
     SetAttribute { site: String, ticket: Option<String>, name: String, value: Option<String> },
-    /// Declares a site: normal, outage, disaster, disconnect.
-    DeclareSite { site: String, state: String, note: String },
+    /// Declares the state of a site.
+    DeclareSite { site: String, state: SiteState, note: String },
     /// An operator's word that a lost site is down.
     ConfirmDown { site: String, note: String },
-    /// Admits a member with a new store (R5).
+    /// Admits a member with a new store (R5a).
     Admit { member: String },
     /// Removes a voter.
     RemoveMember { member: String },
@@ -91,7 +100,8 @@ pub enum Ask {
     /// This site of a pair takes the ticket without a majority; ends when the resources run.
     ForceGrant { name: String, wait_ms: u64 },
     /// This site stops the ticket's resources without a majority; ends when they have stopped.
-    ForceRevoke { name: String, wait_ms: u64 },
+    #[serde(rename = "force-revoke")]
+    LocalRevoke { name: String, wait_ms: u64 },
 }
 
 /// One line of answer.
@@ -159,10 +169,13 @@ pub struct StatusView {
     /// [`API_VERSION`].
     #[serde(rename = "apiVersion")]
     pub api_version: String,
-    /// "ok", "degraded", "critical", "unknown".
-    pub verdict: String,
+    /// How the cluster is.
+    pub verdict: Health,
     /// One sentence: verdict, reason.
     pub summary: String,
+    /// The reason alone. Read it with [`Self::reason`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
     /// The next command.
     pub next: String,
     /// What is wrong, worst first. The first one makes the verdict, the summary and `next`.
@@ -172,10 +185,10 @@ pub struct StatusView {
     pub tenant: String,
     /// Member that answers.
     pub member: String,
-    /// "site" or "arbitrator".
-    pub role: String,
-    /// "unformed", "confirming", "taking-part", "out".
-    pub standing: String,
+    /// Its role.
+    pub role: Role,
+    /// Whether it takes part.
+    pub standing: Participation,
     /// Leader of the ledger, if known.
     pub leader: Option<String>,
     /// Whether this member reaches a majority.
@@ -215,11 +228,11 @@ pub struct MemberView {
     /// Name.
     pub name: String,
     /// Role.
-    pub role: String,
+    pub role: Role,
     /// Member number; 0 before founding.
     pub number: u32,
-    /// "voter", "learner", "planned".
-    pub standing: String,
+    /// Whether it votes.
+    pub standing: Suffrage,
     /// Whether a connection is up.
     pub connected: bool,
     /// Voters that the answering member reaches and this one does not, by its own report.
@@ -229,8 +242,8 @@ pub struct MemberView {
     pub rtt_ms: Option<f64>,
     /// Site only: its session, if open.
     pub session: Option<u64>,
-    /// Site only: "normal", "outage", "disaster", "disconnect".
-    pub declared: Option<String>,
+    /// Site only: what an operator has declared it to be.
+    pub declared: Option<SiteState>,
     /// Time left on its promise to this site's session, milliseconds.
     pub promise_left_ms: Option<u64>,
     /// Why it does not promise, if so.
@@ -246,8 +259,8 @@ pub struct MemberView {
 pub struct TicketView {
     /// Name.
     pub name: String,
-    /// free, held, handover, suspect, stopping, waiting-proof, hold, blocked, unknown.
-    pub state: String,
+    /// State.
+    pub state: TicketState,
     /// Holder's site, as far as known.
     pub site: Option<String>,
     /// Term.
@@ -264,6 +277,9 @@ pub struct TicketView {
     pub policy: PolicyView,
     /// Layers that protect it at the member that answers: "L0 agent timer", "L1 kernel gate", ….
     pub protection: Vec<String>,
+    /// Whether the guard is missing or too weak there. Read it with [`Self::lacks_guard`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacks_guard: Option<bool>,
     /// Longest cut that never moves it, milliseconds.
     pub blip_budget_ms: u64,
     /// Sites with what stands against a grant there; empty: nothing.
@@ -273,7 +289,7 @@ pub struct TicketView {
     /// Resources at the member that answers.
     pub resources: Vec<ResourceView>,
     /// Proof on which the present grant rests.
-    pub proof: Option<String>,
+    pub proof: Option<Proof>,
     /// An operator holds it in place: it does not move by itself.
     #[serde(default)]
     pub held_in_place: bool,
@@ -314,8 +330,8 @@ pub struct RoutePeer {
 /// What was found out about a route.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteFinding {
-    /// "good", "weak" (a switch-over works, less well than it could), "bad" (it does not).
-    pub grade: String,
+    /// What it means for a switch-over.
+    pub grade: RouteGrade,
     /// What, and what to do.
     pub text: String,
 }
@@ -336,8 +352,8 @@ pub struct ResourceView {
     pub id: String,
     /// Agent, as written.
     pub agent: String,
-    /// stopped, starting, running, stopping, failed, unknown.
-    pub state: String,
+    /// State.
+    pub state: ResourceState,
     /// Last result in words.
     pub last: String,
     /// Failures since the last success.
@@ -348,15 +364,15 @@ pub struct ResourceView {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct PolicyView {
-    /// manual, observe, confirm, auto.
+    /// Who starts a takeover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mode: Option<String>,
-    /// lapse, fenced, operator.
+    pub mode: Option<Mode>,
+    /// The proof that a grant needs after a loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub regrant: Option<String>,
-    /// stop, fence, freeze.
+    pub regrant: Option<Regrant>,
+    /// What happens to the services when the lease ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub loss: Option<String>,
+    pub loss: Option<LossPolicy>,
     /// Sites, most wanted first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefer: Option<Vec<String>>,
@@ -406,6 +422,9 @@ pub struct PlanStep {
     pub predicted_ms: u64,
     /// From what the prediction was made.
     pub basis: String,
+    /// The same for programs. Read it with [`Self::kind`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<StepKind>,
 }
 
 /// One decision of the ledger.
@@ -417,8 +436,11 @@ pub struct DecisionView {
     pub at: String,
     /// Ticket, if it concerns one.
     pub ticket: Option<String>,
-    /// What.
+    /// What, in words.
     pub what: String,
+    /// What it changed about holders. Read it with [`Self::holder`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder: Option<HolderChange>,
 }
 
 /// An alarm.

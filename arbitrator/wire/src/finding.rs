@@ -3,93 +3,64 @@
 
 use serde::{Deserialize, Serialize};
 
-/// How bad a finding is. The worst sorts first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Severity {
-    /// Clients get no answer from a service, or it may run at two sites.
-    Critical,
-    /// This member cannot know whether clients get an answer.
-    Unknown,
-    /// Clients get an answer, but something is missing.
-    Degraded,
-}
-
-impl Severity {
-    /// The verdict of a status whose worst finding has this severity.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Critical => "critical",
-            Self::Unknown => "unknown",
-            Self::Degraded => "degraded",
-        }
+tierce_ticket::keywords! {
+    /// How bad a finding is. The worst sorts first.
+    pub enum Severity {
+        /// Clients get no answer from a service, or it may run at two sites.
+        Critical = "critical",
+        /// This member cannot know whether clients get an answer.
+        Unknown = "unknown",
+        /// Clients get an answer, but something is missing.
+        Degraded = "degraded",
     }
 }
 
-macro_rules! causes {
-    ($($(#[$attribute:meta])* $name:ident = $word:literal,)*) => {
-        /// The kind of a finding. Among findings of one severity, the more urgent kind sorts first.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        pub enum Cause {
-            $($(#[$attribute])* #[serde(rename = $word)] $name,)*
-        }
-
-        impl Cause {
-            /// All kinds.
-            pub const ALL: &[Self] = &[$(Self::$name),*];
-
-            /// Its name in JSON, in metrics and in the ledger.
-            pub fn word(self) -> &'static str {
-                match self {
-                    $(Self::$name => $word,)*
-                }
-            }
-        }
-    };
-}
-
-causes! {
-    /// A resource does not stop.
-    StopFailed = "stop-failed",
-    /// The service runs at a site whose lease has ended.
-    NoTicket = "no-ticket",
-    /// This member reaches no majority.
-    NoMajority = "no-majority",
-    /// The holder was lost, and nothing proves yet that it is off.
-    NoProof = "no-proof",
-    /// The ticket has lost its holder.
-    NoHolder = "no-holder",
-    /// The service did not start.
-    StartFailed = "start-failed",
-    /// The holder does not run the service, or a part of it.
-    NotRunning = "not-running",
-    /// The service's interface is down, or no router knows its route.
-    Unreachable = "unreachable",
-    /// The service's name may still point to another site.
-    NameNotWritten = "name-not-written",
-    /// The service is starting.
-    Starting = "starting",
-    /// The holder is stopping the service to give the ticket up.
-    Moving = "moving",
-    /// The ticket was revoked, or never granted.
-    NotGranted = "not-granted",
-    /// Both sites of a pair have had the ticket during a cut.
-    Diverged = "diverged",
-    /// A member does not answer.
-    MemberLost = "member-lost",
-    /// A member is connected and has no vote.
-    NoVote = "no-vote",
-    /// A standby could not run the service.
-    StandbyUnfit = "standby-unfit",
-    /// The service would not move by itself if its site were lost.
-    NoFailover = "no-failover",
-    /// A router or a name server is not up to date. Clients still find the service.
-    PathLost = "path-lost",
-    /// The configuration files disagree with each other or with the ledger.
-    Config = "config",
-    /// Any other fault of a site: fence device, node, guard, clock, certificate.
-    #[serde(other)]
-    Site = "site",
+tierce_ticket::keywords! {
+    /// The kind of a finding. Among findings of one severity, the more urgent kind sorts first.
+    /// Its word is also stored in attributes of the ledger.
+    pub enum Cause {
+        /// A resource does not stop.
+        StopFailed = "stop-failed",
+        /// The service runs at a site whose lease has ended.
+        NoTicket = "no-ticket",
+        /// This member reaches no majority.
+        NoMajority = "no-majority",
+        /// The holder was lost, and nothing proves yet that it is off.
+        NoProof = "no-proof",
+        /// The ticket has lost its holder.
+        NoHolder = "no-holder",
+        /// The service did not start.
+        StartFailed = "start-failed",
+        /// The holder does not run the service, or a part of it.
+        NotRunning = "not-running",
+        /// The service's interface is down, or no router knows its route.
+        Unreachable = "unreachable",
+        /// The service's name may still point to another site.
+        NameNotWritten = "name-not-written",
+        /// The service is starting.
+        Starting = "starting",
+        /// The holder is stopping the service to give the ticket up.
+        Moving = "moving",
+        /// The ticket was revoked, or never granted.
+        NotGranted = "not-granted",
+        /// Both sites of a pair have had the ticket during a cut.
+        Diverged = "diverged",
+        /// A member does not answer.
+        MemberLost = "member-lost",
+        /// A member is connected and has no vote.
+        NoVote = "no-vote",
+        /// A standby could not run the service.
+        StandbyUnfit = "standby-unfit",
+        /// The service would not move by itself if its site were lost.
+        NoFailover = "no-failover",
+        /// A router or a name server is not up to date. Clients still find the service.
+        PathLost = "path-lost",
+        /// The configuration files disagree with each other or with the ledger.
+        Config = "config",
+        /// Any other fault of a site: fence device, node, guard, clock, certificate.
+        #[serde(other)]
+        Site = "site",
+    }
 }
 
 /// One thing that is wrong.

@@ -4,8 +4,10 @@
 #![forbid(unsafe_code)]
 
 pub mod codec;
+mod compat;
 pub mod control;
 pub mod finding;
+mod states;
 pub mod units;
 
 pub use codec::{ALPN_V2, ALPN_V3, Decoded, MAX_MESSAGE_BYTES, Version, WireError, decode, encode};

@@ -127,11 +127,16 @@ impl<'de> Deserialize<'de> for Span {
     }
 }
 
+/// A text that is not a percentage from 0 to 100.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is no share; write \"0%\" to \"100%\"")]
+pub struct ShareError(pub String);
+
 /// A share of a whole, between 0 and 1, out of a text such as "1%" or "0.5%".
-pub fn parse_share(text: &str) -> Result<f64, String> {
+pub fn parse_share(text: &str) -> Result<f64, ShareError> {
     let number = text.strip_suffix('%').and_then(|n| n.parse::<f64>().ok());
     let share = number.map(|n| n / 100.0).filter(|s| (0.0..=1.0).contains(s));
-    share.ok_or_else(|| format!("`{text}` is no share; write \"0%\" to \"100%\""))
+    share.ok_or_else(|| ShareError(text.to_owned()))
 }
 
 #[cfg(test)]

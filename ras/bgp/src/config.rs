@@ -8,7 +8,7 @@ use tierce_bfd::BfdConfig;
 
 use crate::error::BgpError;
 use crate::limits::{MAX_COMMUNITIES, MAX_HOLD, MAX_PREPEND, MIN_HOLD};
-use crate::med::{Asn, Med, MedBase, Term};
+use crate::med::{Asn, BgpTerm, Med, MedBase};
 use crate::protect::Signature;
 use crate::session::{GracefulRestartPolicy, SessionConfig};
 use crate::wire::PathTemplate;
@@ -62,7 +62,7 @@ impl SpeakerConfig {
             hold_time: Duration::from_secs(9),
             next_hop_v4: None,
             next_hop_v6: None,
-            med_base: MedBase(Term(0)),
+            med_base: MedBase(BgpTerm(0)),
             communities: Vec::new(),
             large_communities: Vec::new(),
             prepend: 0,
@@ -110,7 +110,7 @@ impl SpeakerConfig {
     }
 
     /// The metric for a term on a prefix, or why the prefix cannot be announced with it.
-    pub fn metric(&self, prefix: IpNet, term: Term) -> Result<Med, BgpError> {
+    pub fn metric(&self, prefix: IpNet, term: BgpTerm) -> Result<Med, BgpError> {
         let bad = |why| Err(BgpError::BadPrefix { prefix, why });
         if prefix != prefix.trunc() {
             return bad("host bits are set");
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn prefixes_that_cannot_be_routed_are_refused() {
-        let refused = |text: &str| config().metric(text.parse().unwrap(), Term(1)).unwrap_err();
+        let refused = |text: &str| config().metric(text.parse().unwrap(), BgpTerm(1)).unwrap_err();
         assert!(matches!(refused("192.0.2.1/24"), BgpError::BadPrefix { .. }));
         assert!(matches!(refused("224.0.0.1/32"), BgpError::BadPrefix { .. }));
         assert!(matches!(refused("255.255.255.255/32"), BgpError::BadPrefix { .. }));

@@ -20,7 +20,7 @@ use crate::error::BgpError;
 use crate::finding::Finding;
 use crate::limits::{MAX_COMMANDS, MAX_FINDINGS};
 use crate::link::{Link, Turn};
-use crate::med::{Med, Term};
+use crate::med::{BgpTerm, Med};
 use crate::offer::Offer;
 use crate::protect;
 use crate::session::{Down, PeerOpen};
@@ -56,7 +56,7 @@ pub struct SpeakerHandle {
 
 #[derive(Debug)]
 enum Command {
-    Announce { prefix: IpNet, term: Term, med: Med },
+    Announce { prefix: IpNet, term: BgpTerm, med: Med },
     Withdraw { prefix: IpNet },
     Drain { prefix: IpNet },
     Standby { prefix: IpNet },
@@ -98,7 +98,7 @@ impl Speaker {
 impl SpeakerHandle {
     /// Announces a prefix with a term, now or as soon as the session is up. Refuses terms outside
     /// the metric's range; an older term than before is not sent and becomes a finding.
-    pub fn announce(&self, prefix: IpNet, term: Term) -> Result<(), BgpError> {
+    pub fn announce(&self, prefix: IpNet, term: BgpTerm) -> Result<(), BgpError> {
         let med = self.config.metric(prefix, term)?;
         self.command(Command::Announce { prefix, term, med })
     }

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 
-use crate::med::Term;
+use crate::med::BgpTerm;
 
 /// Errors of this crate. Each says what happened, its effect, and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,10 +15,10 @@ pub enum BgpError {
          configure a lower base at every site"
     )]
     TermBelowBase {
-        /// Term asked for.
-        term: Term,
+        /// BgpTerm asked for.
+        term: BgpTerm,
         /// Base configured.
-        base: Term,
+        base: BgpTerm,
     },
     /// The term is too far above the base for 32 bits.
     #[error(
@@ -26,10 +26,10 @@ pub enum BgpError {
          announced; configure a higher base at every site while the ticket is free"
     )]
     TermBeyondRange {
-        /// Term asked for.
-        term: Term,
+        /// BgpTerm asked for.
+        term: BgpTerm,
         /// Base configured.
-        base: Term,
+        base: BgpTerm,
     },
     /// The prefix cannot be announced.
     #[error("{prefix} cannot be announced ({why}); nothing was sent; correct the prefix")]

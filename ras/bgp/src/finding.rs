@@ -14,7 +14,7 @@ use netgauze_iana::address_family::AddressType;
 use tierce_bfd::BfdError;
 
 use crate::error::BgpError;
-use crate::med::{Asn, Term};
+use crate::med::{Asn, BgpTerm};
 use crate::session::{Down, PeerOpen};
 use crate::wire::Notification;
 
@@ -46,9 +46,9 @@ pub enum Finding {
     /// An announcement with an older term than before was asked for and not sent.
     StaleTerm {
         /// The term asked for.
-        asked: Term,
+        asked: BgpTerm,
         /// The newest term known.
-        known: Term,
+        known: BgpTerm,
     },
     /// More prefixes than [`crate::limits::MAX_PREFIXES`]; the last was not announced.
     TooManyPrefixes,

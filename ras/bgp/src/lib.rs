@@ -46,7 +46,7 @@ pub use driver::{SpeakerHandle, SpeakerStatus};
 pub use error::BgpError;
 pub use finding::Finding;
 pub use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-pub use med::{Asn, Med, MedBase, Term};
+pub use med::{Asn, BgpTerm, Med, MedBase};
 pub use offer::{Offer, Role};
 pub use preflight::preflight;
 pub use protect::{Algorithm, Key, Signature};

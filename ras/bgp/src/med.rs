@@ -10,7 +10,7 @@ use crate::error::BgpError;
 
 /// A ticket's fencing token: strictly growing, one holder each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Term(pub u64);
+pub struct BgpTerm(pub u64);
 
 /// An autonomous system's number (four octets, RFC 6793).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -22,7 +22,7 @@ pub struct Med(pub u32);
 
 /// The term that maps to the worst MED. All sites of a ticket must share it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MedBase(pub Term);
+pub struct MedBase(pub BgpTerm);
 
 impl Med {
     /// The worst metric; also what a route without MED counts as.
@@ -31,7 +31,7 @@ impl Med {
 
 impl MedBase {
     /// The metric of a term, or an error when the term lies outside the range of the base.
-    pub fn med(self, term: Term) -> Result<Med, BgpError> {
+    pub fn med(self, term: BgpTerm) -> Result<Med, BgpError> {
         let base = self.0;
         if term < base {
             return Err(BgpError::TermBelowBase { term, base });
@@ -46,14 +46,14 @@ impl MedBase {
 ///
 /// A term's upper 16 bits count the cluster's generations, and each generation skips 2^24 of the
 /// lower ones. No metric has room for such a leap: it counts as a 1,024th of the room.
-fn distance(base: Term, term: Term, room: u32) -> Option<u64> {
+fn distance(base: BgpTerm, term: BgpTerm, room: u32) -> Option<u64> {
     let generations = (term.0 >> 48).checked_sub(base.0 >> 48)?;
     let leaps = generations * ((1 << 48) + (1 << 24));
     let steps = generations * u64::from(room.div_ceil(1024));
     term.0.checked_sub(base.0)?.checked_add(steps)?.checked_sub(leaps)
 }
 
-impl fmt::Display for Term {
+impl fmt::Display for BgpTerm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn a_new_generation_has_a_lower_metric_even_if_its_founder_had_missed_decisions() {
         let of = |g: u64, index: u64| {
-            MedBase(Term(1_000)).med(Term((g << 48) + (g << 24) + index)).unwrap()
+            MedBase(BgpTerm(1_000)).med(BgpTerm((g << 48) + (g << 24) + index)).unwrap()
         };
         assert!(of(1, 1_010) < of(0, 9_000));
         assert!(of(1, 1_011) < of(1, 1_010));
@@ -87,20 +87,20 @@ mod tests {
 
     #[test]
     fn a_newer_term_always_has_the_lower_metric() {
-        let base = MedBase(Term(1_000));
-        assert_eq!(base.med(Term(1_000)), Ok(Med(u32::MAX)));
-        assert_eq!(base.med(Term(1_007)), Ok(Med(u32::MAX - 7)));
-        assert!(base.med(Term(1_008)).unwrap() < base.med(Term(1_007)).unwrap());
-        assert_eq!(base.med(Term(1_000 + u64::from(u32::MAX))), Ok(Med(0)));
+        let base = MedBase(BgpTerm(1_000));
+        assert_eq!(base.med(BgpTerm(1_000)), Ok(Med(u32::MAX)));
+        assert_eq!(base.med(BgpTerm(1_007)), Ok(Med(u32::MAX - 7)));
+        assert!(base.med(BgpTerm(1_008)).unwrap() < base.med(BgpTerm(1_007)).unwrap());
+        assert_eq!(base.med(BgpTerm(1_000 + u64::from(u32::MAX))), Ok(Med(0)));
     }
 
     #[test]
     fn a_term_outside_the_range_of_the_base_is_refused_and_never_wrapped() {
-        let base = MedBase(Term(1_000));
-        let below = BgpError::TermBelowBase { term: Term(999), base: base.0 };
-        assert_eq!(base.med(Term(999)), Err(below));
-        let term = Term(1_001 + u64::from(u32::MAX));
+        let base = MedBase(BgpTerm(1_000));
+        let below = BgpError::TermBelowBase { term: BgpTerm(999), base: base.0 };
+        assert_eq!(base.med(BgpTerm(999)), Err(below));
+        let term = BgpTerm(1_001 + u64::from(u32::MAX));
         assert_eq!(base.med(term), Err(BgpError::TermBeyondRange { term, base: base.0 }));
-        assert!(base.med(Term(u64::MAX)).is_err());
+        assert!(base.med(BgpTerm(u64::MAX)).is_err());
     }
 }

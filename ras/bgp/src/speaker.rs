@@ -25,7 +25,7 @@ use crate::config::SpeakerConfig;
 use crate::error::BgpError;
 use crate::finding::Finding;
 use crate::limits::{MAX_PREFIXES, REFRESH_GAP, RETRY_MAX, RETRY_MIN};
-use crate::med::{Med, Term};
+use crate::med::{BgpTerm, Med};
 use crate::offer::{Offer, Role};
 use crate::session::{Down, Event, PeerOpen, Session};
 use crate::wire::{self, Notification, PathTemplate};
@@ -78,7 +78,7 @@ pub enum Input<'a> {
         /// The prefix.
         prefix: IpNet,
         /// The term of the grant.
-        term: Term,
+        term: BgpTerm,
         /// Its metric.
         med: Med,
     },
@@ -131,7 +131,7 @@ pub enum Effect {
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     /// The newest term seen, kept after withdrawal; none for what only ever stood by.
-    term: Option<Term>,
+    term: Option<BgpTerm>,
     /// How the prefix is to be announced, if at all.
     offer: Option<Offer>,
 }
@@ -255,7 +255,7 @@ impl Speaker {
 
     // ---- Commands --------------------------------------------------------------------------
 
-    fn announce(&mut self, prefix: IpNet, term: Term, med: Med) {
+    fn announce(&mut self, prefix: IpNet, term: BgpTerm, med: Med) {
         let known = self.routes.get(&prefix).and_then(|entry| entry.term);
         if let Some(known) = known.filter(|known| *known > term) {
             self.find(Finding::StaleTerm { asked: term, known });
@@ -265,7 +265,7 @@ impl Speaker {
     }
 
     /// Makes an offer and keeps it up; without a term the newest one known stays.
-    fn offer(&mut self, prefix: IpNet, term: Option<Term>, offer: Offer) {
+    fn offer(&mut self, prefix: IpNet, term: Option<BgpTerm>, offer: Offer) {
         if !self.routes.contains_key(&prefix) && self.routes.len() >= MAX_PREFIXES {
             return self.find(Finding::TooManyPrefixes);
         }
@@ -461,7 +461,7 @@ mod tests {
     }
 
     fn announce(term: u64) -> Input<'static> {
-        let term = Term(term);
+        let term = BgpTerm(term);
         let med = config().metric(prefix(), term).unwrap();
         Input::Announce { prefix: prefix(), term, med }
     }
@@ -493,7 +493,7 @@ mod tests {
         speaker.step(now, Input::Withdraw { prefix: prefix() });
         effects(&mut speaker);
         speaker.step(now, announce(4));
-        let stale = Finding::StaleTerm { asked: Term(4), known: Term(5) };
+        let stale = Finding::StaleTerm { asked: BgpTerm(4), known: BgpTerm(5) };
         assert_eq!(effects(&mut speaker), [Effect::Finding(stale)]);
         assert!(speaker.advertised().is_empty());
     }

@@ -16,7 +16,7 @@ use crate::config::SpeakerConfig;
 use crate::driver::{SpeakerHandle, SpeakerStatus};
 use crate::error::BgpError;
 use crate::limits::MAX_SPEAKERS;
-use crate::med::Term;
+use crate::med::BgpTerm;
 use crate::offer::Role;
 use crate::speaker::Speaker;
 
@@ -63,7 +63,7 @@ impl Speakers {
     }
 
     /// Announces a prefix with a term to all peers; see [`SpeakerHandle::announce`].
-    pub fn announce(&self, prefix: IpNet, term: Term) -> Result<(), BgpError> {
+    pub fn announce(&self, prefix: IpNet, term: BgpTerm) -> Result<(), BgpError> {
         self.check(prefix, Some(term))?;
         self.each(|speaker| speaker.announce(prefix, term))
     }
@@ -159,7 +159,7 @@ impl Speakers {
         .await;
     }
 
-    fn check(&self, prefix: IpNet, term: Option<Term>) -> Result<(), BgpError> {
+    fn check(&self, prefix: IpNet, term: Option<BgpTerm>) -> Result<(), BgpError> {
         self.0.iter().map(SpeakerHandle::config).try_for_each(|config| {
             config.metric(prefix, term.unwrap_or(config.med_base.0)).map(drop)
         })

@@ -8,8 +8,8 @@ use crate::common::{
     BASE, ROUTER_AS, collector, established, next_hop, peer_id, prefix, site, soon, until,
 };
 use tierce_bgp::{
-    Asn, BgpError, Collector, CollectorConfig, Down, Finding, GracefulRestartPolicy, IpNet, Med,
-    Speaker, State, Term,
+    Asn, BgpError, BgpTerm, Collector, CollectorConfig, Down, Finding, GracefulRestartPolicy,
+    IpNet, Med, Speaker, State,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,8 +22,8 @@ async fn an_announced_route_carries_the_term_as_its_metric_and_a_withdrawn_one_i
     let collector = collector(HOLD).await;
     let speaker = Speaker::spawn(site(1, collector.local_addr())).unwrap();
     let six: IpNet = "2001:db8::10/128".parse().unwrap();
-    speaker.announce(prefix(), Term(1_007)).unwrap();
-    speaker.announce(six, Term(1_007)).unwrap();
+    speaker.announce(prefix(), BgpTerm(1_007)).unwrap();
+    speaker.announce(six, BgpTerm(1_007)).unwrap();
     for prefix in [prefix(), six] {
         assert!(collector.wait_best(&prefix, soon(), |best| best.is_some()).await);
         let best = collector.best(&prefix).unwrap();
@@ -50,7 +50,7 @@ async fn a_newer_term_overrules_the_stale_route_without_any_withdrawal() {
         let holder = usize::from(step % 2 == 1);
         let expected = peer_id(u8::try_from(holder).unwrap() + 1);
         let begun = Instant::now();
-        sites[holder].announce(prefix(), Term(1_001 + step)).unwrap();
+        sites[holder].announce(prefix(), BgpTerm(1_001 + step)).unwrap();
         let seen = |best: Option<tierce_bgp::Route>| best.is_some_and(|r| r.peer == expected);
         assert!(collector.wait_best(&prefix(), soon(), seen).await);
         took.push(begun.elapsed());
@@ -66,9 +66,9 @@ async fn when_the_speaker_dies_its_route_goes_at_once_and_the_other_site_takes_o
     let collector = collector(HOLD).await;
     let dying = Speaker::spawn(site(1, collector.local_addr())).unwrap();
     let standby = Speaker::spawn(site(2, collector.local_addr())).unwrap();
-    standby.announce(prefix(), Term(1_001)).unwrap();
+    standby.announce(prefix(), BgpTerm(1_001)).unwrap();
     assert!(collector.wait_best(&prefix(), soon(), |best| best.is_some()).await);
-    dying.announce(prefix(), Term(1_002)).unwrap();
+    dying.announce(prefix(), BgpTerm(1_002)).unwrap();
     let newest = |best: Option<tierce_bgp::Route>| best.is_some_and(|r| r.peer == peer_id(1));
     assert!(collector.wait_best(&prefix(), soon(), newest).await);
 
@@ -88,7 +88,7 @@ async fn a_silent_peer_loses_its_route_when_the_hold_time_runs_out() {
     // A relay between the two that goes silent without closing anything, as a dead host does.
     let relay = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let speaker = Speaker::spawn(site(1, relay.local_addr().unwrap())).unwrap();
-    speaker.announce(prefix(), Term(1_001)).unwrap();
+    speaker.announce(prefix(), BgpTerm(1_001)).unwrap();
     let upstream = collector.local_addr();
     let (silence, silenced) = tokio::sync::oneshot::channel::<()>();
     tokio::spawn(async move {
@@ -120,7 +120,7 @@ async fn after_the_router_restarts_the_speaker_comes_back_and_announces_again() 
     let first = collector(HOLD).await;
     let addr = first.local_addr();
     let speaker = Speaker::spawn(site(1, addr)).unwrap();
-    speaker.announce(prefix(), Term(1_001)).unwrap();
+    speaker.announce(prefix(), BgpTerm(1_001)).unwrap();
     assert!(first.wait_best(&prefix(), soon(), |best| best.is_some()).await);
     drop(first);
     until(&speaker, |status| status.state != State::Established).await;
@@ -139,18 +139,18 @@ async fn a_term_that_the_metric_cannot_carry_is_refused_before_anything_is_sent(
     let collector = collector(HOLD).await;
     let speaker = Speaker::spawn(site(1, collector.local_addr())).unwrap();
     established(&speaker).await;
-    let below = speaker.announce(prefix(), Term(999));
-    assert_eq!(below, Err(BgpError::TermBelowBase { term: Term(999), base: BASE }));
-    let term = Term(BASE.0 + (1 << 32));
+    let below = speaker.announce(prefix(), BgpTerm(999));
+    assert_eq!(below, Err(BgpError::TermBelowBase { term: BgpTerm(999), base: BASE }));
+    let term = BgpTerm(BASE.0 + (1 << 32));
     assert_eq!(
         speaker.announce(prefix(), term),
         Err(BgpError::TermBeyondRange { term, base: BASE })
     );
-    speaker.announce(prefix(), Term(1_005)).unwrap();
+    speaker.announce(prefix(), BgpTerm(1_005)).unwrap();
     assert!(collector.wait_best(&prefix(), soon(), |best| best.is_some()).await);
     // An older term than before reaches the speaker, and stops there.
-    speaker.announce(prefix(), Term(1_004)).unwrap();
-    let stale = Finding::StaleTerm { asked: Term(1_004), known: Term(1_005) };
+    speaker.announce(prefix(), BgpTerm(1_004)).unwrap();
+    let stale = Finding::StaleTerm { asked: BgpTerm(1_004), known: BgpTerm(1_005) };
     until(&speaker, |status| status.findings.contains(&stale)).await;
     assert_eq!(collector.best(&prefix()).unwrap().med, Med(u32::MAX - 5));
 }
@@ -178,10 +178,10 @@ async fn a_wrong_as_number_is_refused_by_both_sides_with_its_name() {
 async fn a_second_connection_of_the_same_peer_takes_over_from_the_first() {
     let collector = collector(HOLD).await;
     let old = Speaker::spawn(site(1, collector.local_addr())).unwrap();
-    old.announce(prefix(), Term(1_001)).unwrap();
+    old.announce(prefix(), BgpTerm(1_001)).unwrap();
     assert!(collector.wait_best(&prefix(), soon(), |best| best.is_some()).await);
     let new = Speaker::spawn(site(1, collector.local_addr())).unwrap();
-    new.announce(prefix(), Term(1_002)).unwrap();
+    new.announce(prefix(), BgpTerm(1_002)).unwrap();
     let newer = |best: Option<tierce_bgp::Route>| best.is_some_and(|r| r.med.0 == u32::MAX - 2);
     assert!(collector.wait_best(&prefix(), soon(), newer).await);
     let told = |status: &tierce_bgp::SpeakerStatus| matches!(&status.last_down, Some(Down::PeerEnded(n)) if (n.code, n.subcode) == (6, 7));
@@ -193,7 +193,7 @@ async fn a_second_connection_of_the_same_peer_takes_over_from_the_first() {
 async fn an_orderly_shutdown_says_why_and_the_route_goes() {
     let collector = collector(HOLD).await;
     let speaker = Speaker::spawn(site(1, collector.local_addr())).unwrap();
-    speaker.announce(prefix(), Term(1_001)).unwrap();
+    speaker.announce(prefix(), BgpTerm(1_001)).unwrap();
     assert!(collector.wait_best(&prefix(), soon(), |best| best.is_some()).await);
     speaker.shutdown("planned move").await;
     assert!(collector.wait_best(&prefix(), soon(), |best| best.is_none()).await);
@@ -266,6 +266,6 @@ async fn garbage_from_peers_leaves_the_collector_serving() {
     .await
     .unwrap();
     let speaker = Speaker::spawn(site(1, addr)).unwrap();
-    speaker.announce(prefix(), Term(1_001)).unwrap();
+    speaker.announce(prefix(), BgpTerm(1_001)).unwrap();
     assert!(collector.wait_best(&prefix(), soon(), |best| best.is_some()).await);
 }

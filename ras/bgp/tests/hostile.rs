@@ -9,7 +9,7 @@ use tierce_bgp::rib::Rib;
 use tierce_bgp::session::{Event, Session, SessionConfig};
 use tierce_bgp::speaker::{Effect, Input};
 use tierce_bgp::wire::{self, Notification, PathTemplate};
-use tierce_bgp::{Asn, GracefulRestartPolicy, IpNet, Offer, PeerId, Speaker, State, Term};
+use tierce_bgp::{Asn, BgpTerm, GracefulRestartPolicy, IpNet, Offer, PeerId, Speaker, State};
 use tierce_tests::fuzz;
 
 fn session(wants_routes: bool, now: Instant) -> Session {
@@ -29,7 +29,7 @@ fn speaker() -> Speaker {
     let config = common::site(1, "127.0.0.1:179".parse().unwrap());
     let mut speaker = Speaker::new(config.clone()).unwrap();
     for prefix in ["192.0.2.10/32", "2001:db8::/48"].map(|p| p.parse().unwrap()) {
-        let term = Term(common::BASE.0 + 7);
+        let term = BgpTerm(common::BASE.0 + 7);
         let med = config.metric(prefix, term).unwrap();
         speaker.step(Instant::now(), Input::Announce { prefix, term, med });
     }

@@ -13,8 +13,8 @@ use crate::common::{self, established, prefix, site, until};
 use link::{HERE, Link, ROUTER, possible, within};
 use tierce_bfd::Path;
 use tierce_bgp::{
-    BfdConfig, Down, Finding, Key, Signature, Speaker, SpeakerConfig, SpeakerHandle, State, Term,
-    preflight,
+    BfdConfig, BgpTerm, Down, Finding, Key, Signature, Speaker, SpeakerConfig, SpeakerHandle,
+    State, preflight,
 };
 
 const BIRD: &[&str] = &["/usr/sbin/bird", "/usr/sbin/birdc"];
@@ -81,7 +81,7 @@ async fn story(link: &Link, show: &str, path: Path) {
     config.bfd = config.bfd.map(|bfd| BfdConfig { path, ..bfd });
     let speaker = Speaker::spawn(config).unwrap();
     established(&speaker).await;
-    speaker.announce(prefix(), Term(1_007)).unwrap();
+    speaker.announce(prefix(), BgpTerm(1_007)).unwrap();
     link.shows(show, |said| said.contains("4294967288")).await;
     bfd_up(&speaker).await;
 
@@ -118,7 +118,7 @@ async fn story(link: &Link, show: &str, path: Path) {
     );
 
     // A newer grant brings it back, and BFD with it.
-    speaker.announce(prefix(), Term(1_009)).unwrap();
+    speaker.announce(prefix(), BgpTerm(1_009)).unwrap();
     link.shows(show, |said| said.contains("4294967286")).await;
     bfd_up(&speaker).await;
     speaker.shutdown("end of the test").await;
@@ -169,14 +169,14 @@ fn a_standby_loses_against_a_draining_site_and_wins_as_soon_as_it_serves() {
         };
         b.standby(prefix()).unwrap();
         link.shows(show, |said| chosen(said, "site2")).await;
-        a.announce(prefix(), Term(1_007)).unwrap();
+        a.announce(prefix(), BgpTerm(1_007)).unwrap();
         link.shows(show, |said| chosen(said, "site1")).await;
 
         a.drain(prefix()).unwrap();
         let drained = |said: &str| said.matches("(65535,0)").count() == 2;
         let said = link.shows(show, drained).await;
         assert!(chosen(&said, "site1"), "{said}");
-        b.announce(prefix(), Term(1_008)).unwrap();
+        b.announce(prefix(), BgpTerm(1_008)).unwrap();
         let said = link.shows(show, |said| chosen(said, "site2")).await;
         assert!(said.contains("site1"), "the old site has not left yet: {said}");
     });

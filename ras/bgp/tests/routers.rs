@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::{self, established, prefix, site};
-use tierce_bgp::{GracefulRestartPolicy, IpNet, Speaker, SpeakerHandle, State, Term};
+use tierce_bgp::{BgpTerm, GracefulRestartPolicy, IpNet, Speaker, SpeakerHandle, State};
 
 const ROUTER: &str = "198.51.100.254";
 
@@ -190,9 +190,9 @@ protocol bgp site{number} {{
         up(&b).await;
         let show = || birdc(&socket, "show route 192.0.2.10/32 all");
 
-        a.announce(prefix(), Term(1_007)).unwrap();
+        a.announce(prefix(), BgpTerm(1_007)).unwrap();
         let six: IpNet = "2001:db8::10/128".parse().unwrap();
-        a.announce(six, Term(1_007)).unwrap();
+        a.announce(six, BgpTerm(1_007)).unwrap();
         let (said, _) = until(show, |said| said.contains("BGP.med: 4294967288")).await;
         assert!(said.contains("BGP.community: (65001,7)"), "{said}");
         assert!(said.contains("BGP.large_community: (65001, 1, 2)"), "{said}");
@@ -204,7 +204,7 @@ protocol bgp site{number} {{
         let mut times = Vec::new();
         for step in 0..20_u8 {
             let (site, name) = if step % 2 == 0 { (&b, "site2") } else { (&a, "site1") };
-            site.announce(prefix(), Term(1_008 + u64::from(step))).unwrap();
+            site.announce(prefix(), BgpTerm(1_008 + u64::from(step))).unwrap();
             let chosen = |said: &str| chosen_in_bird(said).is_some_and(|l| l.contains(name));
             let (said, took) = until(show, chosen).await;
             assert!(said.contains("site1") && said.contains("site2"), "{said}");
@@ -259,12 +259,12 @@ fn frr_takes_the_route_with_its_metric_and_prefers_the_newer_term() {
             let output = Command::new("vtysh").args(["--vty_socket", &dir]).args(command).output();
             text(&output.unwrap())
         };
-        a.announce(prefix(), Term(1_007)).unwrap();
+        a.announce(prefix(), BgpTerm(1_007)).unwrap();
         let (said, _) = until(show, |said| said.contains("metric 4294967288")).await;
         assert!(said.contains("Community: 65001:7"), "{said}");
         assert!(said.contains("Large Community: 65001:1:2"), "{said}");
 
-        b.announce(prefix(), Term(1_008)).unwrap();
+        b.announce(prefix(), BgpTerm(1_008)).unwrap();
         let best = |said: &str, metric: &str| {
             said.lines().any(|line| line.contains(metric) && line.contains("best"))
         };

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::{collector, prefix, site, soon};
-use tierce_bgp::{BgpError, Coverage, Speakers, Term};
+use tierce_bgp::{BgpError, BgpTerm, Coverage, Speakers};
 
 #[tokio::test]
 async fn a_prefix_reaches_all_peers_and_the_loss_of_one_is_seen() {
@@ -16,7 +16,7 @@ async fn a_prefix_reaches_all_peers_and_the_loss_of_one_is_seen() {
     speakers.standby(prefix()).unwrap();
     let ready = speakers.wait(prefix(), until(), |now| now.standby == 2).await;
     assert_eq!(ready, Coverage { peers: 2, serving: 0, standby: 2 });
-    speakers.announce(prefix(), Term(1_007)).unwrap();
+    speakers.announce(prefix(), BgpTerm(1_007)).unwrap();
     let all = speakers.wait(prefix(), until(), |now| now.serving == 2).await;
     assert!(!all.is_degraded(), "{all:?}");
     for router in [&first, &second] {
@@ -38,7 +38,7 @@ async fn what_one_peer_cannot_have_is_told_to_none() {
     let mut without_hop = site(1, other.local_addr());
     without_hop.next_hop_v4 = None;
     let speakers = Speakers::spawn(vec![site(1, router.local_addr()), without_hop]).unwrap();
-    let refused = speakers.announce(prefix(), Term(1_007));
+    let refused = speakers.announce(prefix(), BgpTerm(1_007));
     assert_eq!(refused, Err(BgpError::NoNextHop { prefix: prefix() }));
     let twice = vec![site(1, router.local_addr()); 2];
     assert!(matches!(Speakers::spawn(twice), Err(BgpError::Invalid { .. })));

@@ -6,7 +6,7 @@ use hickory_proto::rr::Name;
 use tokio::time::Instant;
 
 use crate::error::DnsError;
-use crate::fence::{Nonce, SiteName, Term};
+use crate::fence::{DnsTerm, Nonce, SiteName};
 use crate::key::Key;
 use crate::prepared::{Applied, Prepared};
 use crate::settings::Settings;
@@ -24,8 +24,8 @@ pub struct FencedUpdate {
     pub addrs: Vec<IpAddr>,
     /// Time to live of the written records, seconds.
     pub ttl: u32,
-    /// Term of the grant.
-    pub term: Term,
+    /// DnsTerm of the grant.
+    pub term: DnsTerm,
     /// This site.
     pub site: SiteName,
     /// Mark of this update; see [`Nonce::random`].

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use hickory_proto::op::ResponseCode;
 
-use crate::fence::{SiteName, Term};
+use crate::fence::{DnsTerm, SiteName};
 
 /// Errors of this crate. Each says what happened, its effect, and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,8 +15,8 @@ pub enum DnsError {
          stop serving and ask the ledger who holds the ticket"
     )]
     Superseded {
-        /// Term found in the fence.
-        term: Term,
+        /// DnsTerm found in the fence.
+        term: DnsTerm,
         /// Site that wrote it.
         site: SiteName,
     },
@@ -27,7 +27,7 @@ pub enum DnsError {
     )]
     TermTaken {
         /// The contested term.
-        term: Term,
+        term: DnsTerm,
         /// Site that wrote it first.
         site: SiteName,
     },

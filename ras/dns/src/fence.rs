@@ -21,15 +21,15 @@ use crate::limits::{MAX_FENCE_TEXT, MAX_SITE_NAME};
 
 /// A ticket's fencing token: strictly growing, one holder each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Term(pub u64);
+pub struct DnsTerm(pub u64);
 
-impl fmt::Display for Term {
+impl fmt::Display for DnsTerm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl From<u64> for Term {
+impl From<u64> for DnsTerm {
     fn from(value: u64) -> Self {
         Self(value)
     }
@@ -84,7 +84,7 @@ impl fmt::Display for Nonce {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceRecord {
     /// The writer's term.
-    pub term: Term,
+    pub term: DnsTerm,
     /// The writer's site.
     pub site: SiteName,
     /// The writer's mark.
@@ -103,7 +103,7 @@ pub enum FenceError {
     /// Another version of the text; a newer program wrote it.
     #[error("of another version than 1")]
     OtherVersion,
-    /// Term is not a decimal number without sign and leading zeros.
+    /// DnsTerm is not a decimal number without sign and leading zeros.
     #[error("term is not a plain number")]
     BadTerm,
     /// Site is not 1 to 63 of the allowed characters.
@@ -145,12 +145,12 @@ impl FromStr for FenceRecord {
     }
 }
 
-fn parse_term(text: &str) -> Result<Term, FenceError> {
+fn parse_term(text: &str) -> Result<DnsTerm, FenceError> {
     let canonical = text == "0" || !text.starts_with('0');
     if !canonical || !text.bytes().all(|b| b.is_ascii_digit()) {
         return Err(FenceError::BadTerm);
     }
-    text.parse().map(Term).map_err(|_| FenceError::BadTerm)
+    text.parse().map(DnsTerm).map_err(|_| FenceError::BadTerm)
 }
 
 fn parse_nonce(text: &str) -> Result<Nonce, FenceError> {
@@ -208,7 +208,7 @@ mod tests {
 
     fn fence(term: u64, site: &str, mark: u8) -> FenceRecord {
         FenceRecord {
-            term: Term(term),
+            term: DnsTerm(term),
             site: SiteName::new(site).unwrap(),
             nonce: Nonce([mark; 16]),
         }

@@ -43,7 +43,7 @@ pub mod zone;
 pub use authority::{Authority, AuthorityHandle, AuthorityStats};
 pub use client::FencedUpdate;
 pub use error::DnsError;
-pub use fence::{FenceRecord, Nonce, SiteName, Term};
+pub use fence::{DnsTerm, FenceRecord, Nonce, SiteName};
 pub use hickory_proto::op::ResponseCode;
 pub use hickory_proto::rr::{Name, RData, Record, RecordType};
 pub use key::Key;

@@ -26,7 +26,7 @@ use hickory_proto::op::{Message, ResponseCode};
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::DnsError;
-use crate::fence::{Decision, FenceRecord, Nonce, Term, decide};
+use crate::fence::{Decision, DnsTerm, FenceRecord, Nonce, decide};
 use crate::limits::{READ_BACK_PAUSE, READ_BACK_PAUSE_MAX, UPDATE_ATTEMPTS};
 use crate::message::{FoundFence, fence_set, read_fence, without_fence};
 use crate::refusal;
@@ -111,13 +111,13 @@ impl Prepared {
     /// Brings the name in place with this term before `until`, or says why not.
     ///
     /// Repeating a call after [`DnsError::Ambiguous`] is safe.
-    pub async fn write(&mut self, term: Term, until: Instant) -> Result<Applied, DnsError> {
+    pub async fn write(&mut self, term: DnsTerm, until: Instant) -> Result<Applied, DnsError> {
         self.write_marked(term, Nonce::random()?, until).await
     }
 
     pub(crate) async fn write_marked(
         &mut self,
-        term: Term,
+        term: DnsTerm,
         nonce: Nonce,
         until: Instant,
     ) -> Result<Applied, DnsError> {

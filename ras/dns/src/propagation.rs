@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::DnsError;
-use crate::fence::{FenceRecord, Term};
+use crate::fence::{DnsTerm, FenceRecord};
 use crate::limits::{ASK_TIMEOUT, VERIFY_PAUSE, VERIFY_PAUSE_MAX};
 use crate::message::fence_in;
 use crate::probe::{Answer, query};
@@ -91,7 +91,7 @@ async fn look_for(server: SocketAddr, names: &Names, until: Instant) -> Result<S
 
 /// Asks each further authority of the settings until it serves what was written with this term.
 /// All are asked at once; the answers are in the order of the settings.
-pub async fn verify(settings: &Settings, term: Term, until: Instant) -> Vec<Sight> {
+pub async fn verify(settings: &Settings, term: DnsTerm, until: Instant) -> Vec<Sight> {
     let names = match settings.names() {
         Ok(names) => names,
         Err(error) => {
@@ -129,7 +129,7 @@ pub async fn verify(settings: &Settings, term: Term, until: Instant) -> Vec<Sigh
 async fn follow(
     server: SocketAddr,
     names: &Names,
-    term: Term,
+    term: DnsTerm,
     wanted: impl Fn(&Served) -> bool,
     until: Instant,
 ) -> Result<(), DnsError> {

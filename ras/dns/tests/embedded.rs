@@ -11,7 +11,8 @@ use crate::common::{
     address_of, addresses_at, claim, fence_at, name, race, signed, site_name, soon,
 };
 use tierce_dns::{
-    Authority, AuthorityHandle, DnsError, FenceRecord, Key, RData, Record, RecordType, Term, query,
+    Authority, AuthorityHandle, DnsError, DnsTerm, FenceRecord, Key, RData, Record, RecordType,
+    query,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -45,7 +46,10 @@ async fn the_first_holder_creates_fence_and_addresses_and_the_next_replaces_both
     let mut next = claim(server, 1, 8);
     next.addrs.push("2001:db8::1".parse().unwrap());
     let applied = next.apply(soon()).await.unwrap();
-    assert_eq!(applied.prior.map(|fence| (fence.term, fence.site)), Some((Term(7), site_name(0))));
+    assert_eq!(
+        applied.prior.map(|fence| (fence.term, fence.site)),
+        Some((DnsTerm(7), site_name(0)))
+    );
     assert_eq!(addresses_at(server).await, [address_of(1)]);
     let six = query(server, &name("WWW.demo.test."), RecordType::AAAA, soon()).await.unwrap();
     assert_eq!(six.addresses(), ["2001:db8::1".parse::<IpAddr>().unwrap()]);
@@ -58,9 +62,9 @@ async fn a_site_that_was_cut_off_cannot_write_over_the_newer_holder() {
     let server = authority.local_addr();
     claim(server, 1, 8).apply(soon()).await.unwrap();
     let late = claim(server, 0, 7).apply(soon()).await;
-    assert_eq!(late, Err(DnsError::Superseded { term: Term(8), site: site_name(1) }));
+    assert_eq!(late, Err(DnsError::Superseded { term: DnsTerm(8), site: site_name(1) }));
     let twin = claim(server, 0, 8).apply(soon()).await;
-    assert_eq!(twin, Err(DnsError::TermTaken { term: Term(8), site: site_name(1) }));
+    assert_eq!(twin, Err(DnsError::TermTaken { term: DnsTerm(8), site: site_name(1) }));
     assert_eq!(addresses_at(server).await, [address_of(1)]);
 }
 
@@ -95,7 +99,7 @@ async fn in_a_thousand_four_way_races_each_term_has_one_winner_and_stale_never_w
     let watcher = std::thread::spawn({
         let (done, authority) = (Arc::clone(&done), authority.clone());
         move || {
-            let (mut newest, mut seen) = (Term(0), HashSet::new());
+            let (mut newest, mut seen) = (DnsTerm(0), HashSet::new());
             while !done.load(Ordering::Relaxed) {
                 let Some(fence) = fence_in(&authority.snapshot()) else { continue };
                 assert!(fence.term >= newest, "{} came after {newest}", fence.term);
@@ -246,7 +250,7 @@ async fn with_a_key_unsigned_and_wrongly_signed_updates_are_refused_by_name() {
     let fault = tierce_dns::error::TsigFault::WrongSecret;
     assert_eq!(outcome, Err(DnsError::Signature { server, fault }));
     signed(claim(server, 0, 1), &key).apply(soon()).await.unwrap();
-    assert_eq!(fence_at(server).await.unwrap().term, Term(1));
+    assert_eq!(fence_at(server).await.unwrap().term, DnsTerm(1));
 }
 
 #[tokio::test]

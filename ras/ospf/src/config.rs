@@ -7,7 +7,7 @@ use ipnet::Ipv4Net;
 
 use crate::error::OspfError;
 use crate::limits::{ARRIVAL_GAP, CHANGE_INTERVAL, DEAD, HELLO};
-use crate::metric::{Metric, Scale, Term};
+use crate::metric::{Metric, OspfTerm, Scale};
 use crate::wire::auth::Key;
 use crate::wire::{OPTION_E, OPTION_N};
 
@@ -74,7 +74,7 @@ pub struct OspfConfig {
     /// How prefixes are announced.
     pub method: Method,
     /// The term with the worst metric; the same at all sites.
-    pub base: Term,
+    pub base: OspfTerm,
     /// Keys of the link; the first seals, all are accepted; none means no authentication.
     pub keys: Vec<Key>,
     /// Least time between two contents of one LSA. RFC 2328 wants 5 s; a first change is never held
@@ -95,7 +95,7 @@ impl OspfConfig {
             hello_interval: HELLO,
             dead_interval: DEAD,
             method: Method::External { tag: 0 },
-            base: Term(0),
+            base: OspfTerm(0),
             keys: Vec::new(),
             change_interval: CHANGE_INTERVAL,
         }
@@ -145,7 +145,7 @@ impl OspfConfig {
     }
 
     /// The metric for a term on a prefix, or why the prefix cannot be announced with it.
-    pub fn metric(&self, prefix: Ipv4Net, term: Term) -> Result<Metric, OspfError> {
+    pub fn metric(&self, prefix: Ipv4Net, term: OspfTerm) -> Result<Metric, OspfError> {
         let bad = |why| Err(OspfError::BadPrefix { prefix, why });
         if prefix != prefix.trunc() {
             return bad("host bits are set");
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn prefixes_that_cannot_be_routed_are_refused() {
-        let refused = |text: &str| config().metric(text.parse().unwrap(), Term(1)).is_err();
+        let refused = |text: &str| config().metric(text.parse().unwrap(), OspfTerm(1)).is_err();
         assert!(!refused("192.0.2.10/32"));
         assert!(!refused("0.0.0.0/0"));
         assert!(refused("192.0.2.1/24"));

@@ -19,7 +19,7 @@ use crate::error::OspfError;
 use crate::finding::Finding;
 use crate::limits::{MAX_COMMANDS, REOPEN};
 use crate::link::{self, Link};
-use crate::metric::{Metric, Term};
+use crate::metric::{Metric, OspfTerm};
 use crate::speaker::{Announced, Effect, Input, InterfaceState, Lost, NeighbourStatus, Speaker};
 
 /// What a speaker is doing, for status and probes.
@@ -52,7 +52,7 @@ pub struct SpeakerHandle {
 
 #[derive(Debug)]
 enum Command {
-    Announce { prefix: Ipv4Net, term: Term, metric: Metric },
+    Announce { prefix: Ipv4Net, term: OspfTerm, metric: Metric },
     Withdraw { prefix: Ipv4Net },
     Shutdown,
 }
@@ -98,7 +98,7 @@ impl Speaker {
 impl SpeakerHandle {
     /// Announces a prefix with a term, now or as soon as there is a neighbour. Refuses terms
     /// outside the metric's range; an older term than before is not sent and becomes a finding.
-    pub fn announce(&self, prefix: Ipv4Net, term: Term) -> Result<(), OspfError> {
+    pub fn announce(&self, prefix: Ipv4Net, term: OspfTerm) -> Result<(), OspfError> {
         let metric = self.config.metric(prefix, term)?;
         self.command(Command::Announce { prefix, term, metric })
     }

@@ -2,7 +2,7 @@
 
 use ipnet::Ipv4Net;
 
-use crate::metric::Term;
+use crate::metric::OspfTerm;
 
 /// Errors of this crate. Each says what happened, its effect, and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -13,10 +13,10 @@ pub enum OspfError {
          configure a lower base at every site"
     )]
     TermBelowBase {
-        /// Term asked for.
-        term: Term,
+        /// OspfTerm asked for.
+        term: OspfTerm,
         /// Base configured.
-        base: Term,
+        base: OspfTerm,
     },
     /// The term is too far above the base for the metric.
     #[error(
@@ -24,10 +24,10 @@ pub enum OspfError {
          announced; configure a higher base at every site while the ticket is free"
     )]
     TermBeyondRange {
-        /// Term asked for.
-        term: Term,
+        /// OspfTerm asked for.
+        term: OspfTerm,
         /// Base configured.
-        base: Term,
+        base: OspfTerm,
         /// Terms above the base that have a metric.
         room: u32,
     },

@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use crate::metric::Term;
+use crate::metric::OspfTerm;
 use crate::wire::Refused;
 
 /// Something that an operator should know.
@@ -91,9 +91,9 @@ pub enum Finding {
         /// The prefix.
         prefix: Ipv4Net,
         /// The term asked for.
-        asked: Term,
+        asked: OspfTerm,
         /// The newer term known.
-        known: Term,
+        known: OspfTerm,
     },
     /// More prefixes than [`crate::limits::MAX_PREFIXES`]; this one was not announced.
     TooManyPrefixes {

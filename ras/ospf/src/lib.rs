@@ -50,7 +50,7 @@ pub use driver::{SpeakerHandle, SpeakerStatus};
 pub use error::OspfError;
 pub use finding::Finding;
 pub use ipnet::Ipv4Net;
-pub use metric::{Metric, Term};
+pub use metric::{Metric, OspfTerm};
 pub use neighbour::NeighbourState;
 pub use speaker::{Announced, InterfaceState, Lost, NeighbourStatus, Speaker};
 pub use wire::auth::{Algorithm, Key};

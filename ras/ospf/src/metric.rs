@@ -10,7 +10,7 @@ use crate::error::OspfError;
 
 /// A ticket's fencing token: strictly growing, one holder each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Term(pub u64);
+pub struct OspfTerm(pub u64);
 
 /// A route's metric as announced: the lower, the better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -28,7 +28,7 @@ impl Metric {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scale {
     /// The term with the worst metric.
-    pub base: Term,
+    pub base: OspfTerm,
     /// The worst metric.
     pub worst: Metric,
     /// What one term more is worth.
@@ -37,7 +37,7 @@ pub struct Scale {
 
 impl Scale {
     /// The metric of a term, or an error when the term lies outside the range of the base.
-    pub fn metric(self, term: Term) -> Result<Metric, OspfError> {
+    pub fn metric(self, term: OspfTerm) -> Result<Metric, OspfError> {
         let base = self.base;
         if term < base {
             return Err(OspfError::TermBelowBase { term, base });
@@ -59,14 +59,14 @@ impl Scale {
 ///
 /// A term's upper 16 bits count the cluster's generations, and each generation skips 2^24 of the
 /// lower ones. No metric has room for such a leap: it counts as a 1,024th of the room.
-fn distance(base: Term, term: Term, room: u32) -> Option<u64> {
+fn distance(base: OspfTerm, term: OspfTerm, room: u32) -> Option<u64> {
     let generations = (term.0 >> 48).checked_sub(base.0 >> 48)?;
     let leaps = generations * ((1 << 48) + (1 << 24));
     let steps = generations * u64::from(room.div_ceil(1024));
     term.0.checked_sub(base.0)?.checked_add(steps)?.checked_sub(leaps)
 }
 
-impl fmt::Display for Term {
+impl fmt::Display for OspfTerm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -82,12 +82,13 @@ impl fmt::Display for Metric {
 mod tests {
     use super::*;
 
-    const EXTERNAL: Scale = Scale { base: Term(1_000), worst: Metric::WORST_EXTERNAL, step: 1 };
-    const STUB: Scale = Scale { base: Term(1_000), worst: Metric::WORST_STUB, step: 500 };
+    const EXTERNAL: Scale = Scale { base: OspfTerm(1_000), worst: Metric::WORST_EXTERNAL, step: 1 };
+    const STUB: Scale = Scale { base: OspfTerm(1_000), worst: Metric::WORST_STUB, step: 500 };
 
     #[test]
     fn a_new_generation_has_a_lower_metric_even_if_its_founder_had_missed_decisions() {
-        let of = |g: u64, index: u64| EXTERNAL.metric(Term((g << 48) + (g << 24) + index)).unwrap();
+        let of =
+            |g: u64, index: u64| EXTERNAL.metric(OspfTerm((g << 48) + (g << 24) + index)).unwrap();
         assert!(of(1, 1_010) < of(0, 9_000));
         assert!(of(1, 1_011) < of(1, 1_010));
         assert!(of(900, 1_010) < of(899, 9_000));
@@ -95,20 +96,20 @@ mod tests {
 
     #[test]
     fn a_newer_term_always_has_the_lower_metric() {
-        assert_eq!(EXTERNAL.metric(Term(1_000)), Ok(Metric(0xff_fffe)));
-        assert_eq!(EXTERNAL.metric(Term(1_007)), Ok(Metric(0xff_fffe - 7)));
-        assert_eq!(EXTERNAL.metric(Term(1_000 + 0xff_fffe)), Ok(Metric(0)));
-        assert_eq!(STUB.metric(Term(1_002)), Ok(Metric(0xffff - 1_000)));
+        assert_eq!(EXTERNAL.metric(OspfTerm(1_000)), Ok(Metric(0xff_fffe)));
+        assert_eq!(EXTERNAL.metric(OspfTerm(1_007)), Ok(Metric(0xff_fffe - 7)));
+        assert_eq!(EXTERNAL.metric(OspfTerm(1_000 + 0xff_fffe)), Ok(Metric(0)));
+        assert_eq!(STUB.metric(OspfTerm(1_002)), Ok(Metric(0xffff - 1_000)));
     }
 
     #[test]
     fn a_term_outside_the_range_of_the_base_is_refused_and_never_wrapped() {
-        let below = OspfError::TermBelowBase { term: Term(999), base: Term(1_000) };
-        assert_eq!(EXTERNAL.metric(Term(999)), Err(below));
+        let below = OspfError::TermBelowBase { term: OspfTerm(999), base: OspfTerm(1_000) };
+        assert_eq!(EXTERNAL.metric(OspfTerm(999)), Err(below));
         for scale in [EXTERNAL, STUB] {
-            let last = Term(1_000 + u64::from(scale.room()));
+            let last = OspfTerm(1_000 + u64::from(scale.room()));
             assert!(scale.metric(last).is_ok());
-            for term in [Term(last.0 + 1), Term(last.0 + (1 << 32)), Term(u64::MAX)] {
+            for term in [OspfTerm(last.0 + 1), OspfTerm(last.0 + (1 << 32)), OspfTerm(u64::MAX)] {
                 let refused = scale.metric(term);
                 assert!(matches!(refused, Err(OspfError::TermBeyondRange { .. })), "{refused:?}");
             }

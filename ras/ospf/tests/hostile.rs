@@ -7,7 +7,8 @@ use tierce_ospf::speaker::{Effect, Input, Link};
 use tierce_ospf::wire::lsa::{self, Lsa, LsaHeader, LsaKey};
 use tierce_ospf::wire::{Body, Description, Header, Hello, OPTION_E, auth};
 use tierce_ospf::{
-    Algorithm, InterfaceState, Ipv4Net, Key, Metric, NetworkKind, OspfConfig, Speaker, Term, limits,
+    Algorithm, InterfaceState, Ipv4Net, Key, Metric, NetworkKind, OspfConfig, OspfTerm, Speaker,
+    limits,
 };
 use tierce_tests::fuzz;
 use tierce_tests::memory::peak;
@@ -208,7 +209,7 @@ fn no_neighbours_make_the_speaker_panic_grow_or_spin() {
                         speaker.step(now, Input::Received { from, octets: &octets });
                     }
                     200..215 => {
-                        let term = Term(script.next().into());
+                        let term = OspfTerm(script.next().into());
                         let metric = config.metric(prefix, term).unwrap();
                         speaker.step(now, Input::Announce { prefix, term, metric });
                     }

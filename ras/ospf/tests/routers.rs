@@ -8,7 +8,7 @@ use crate::lab::{Lab, Site, prefix};
 use tierce_ospf::limits::ARRIVAL_GAP;
 use tierce_ospf::{
     Algorithm, AreaKind, Finding, InterfaceState, Key, Lost, Method, NeighbourState, NetworkKind,
-    OspfConfig, SpeakerHandle, SpeakerStatus, Spread, Term,
+    OspfConfig, OspfTerm, SpeakerHandle, SpeakerStatus, Spread,
 };
 
 const ACKNOWLEDGED: Spread = Spread::Acknowledged;
@@ -60,11 +60,11 @@ fn frr_routes_to_the_newest_term_while_the_stale_one_is_still_announced() {
     let (mut first, mut overruled) = (Vec::new(), Vec::new());
     for n in 10..40 {
         let begun = Instant::now();
-        at_a.announce(prefix(n), Term(1_007)).unwrap();
+        at_a.announce(prefix(n), OspfTerm(1_007)).unwrap();
         lab.until_route(prefix(n), Some(a.address));
         first.push(begun.elapsed());
         let begun = Instant::now();
-        at_b.announce(prefix(n), Term(1_008)).unwrap();
+        at_b.announce(prefix(n), OspfTerm(1_008)).unwrap();
         lab.until_route(prefix(n), Some(b.address));
         overruled.push(begun.elapsed());
     }
@@ -80,7 +80,7 @@ fn frr_routes_to_the_newest_term_while_the_stale_one_is_still_announced() {
     let said = lab.vtysh("show ip ospf neighbor");
     assert_eq!(said.matches("Full/").count(), 2, "{said}");
     let begun = Instant::now();
-    at_a.announce(prefix(40), Term(1_007)).unwrap();
+    at_a.announce(prefix(40), OspfTerm(1_007)).unwrap();
     let told = |status: &SpeakerStatus| status.announced[&prefix(40)].spread == ACKNOWLEDGED;
     let status = a.until(&at_a, |status| status.announced.len() == 31 && told(status));
     println!("FRR, announce to acknowledgement: {:?}", begun.elapsed());
@@ -102,8 +102,8 @@ fn with_bfd_beside_it_frr_does_not_wait_for_the_dead_interval_of_a_dead_site() {
     let interface = format!("{POINT_TO_POINT} ip ospf bfd\n ip ospf bfd profile fast\n");
     lab.frr_with_bfd(&frr(&format!("interface site1\n{interface}interface site2\n{interface}")));
     let (at_a, at_b) = (a.start(a.config()), b.start(b.config()));
-    at_a.announce(prefix(10), Term(1_007)).unwrap();
-    at_b.announce(prefix(10), Term(1_008)).unwrap();
+    at_a.announce(prefix(10), OspfTerm(1_007)).unwrap();
+    at_b.announce(prefix(10), OspfTerm(1_008)).unwrap();
     a.until(&at_a, attached);
     b.until(&at_b, attached);
     let session = b.bfd();
@@ -125,14 +125,14 @@ fn a_restarted_speaker_replaces_or_takes_back_what_its_earlier_life_announced() 
     lab.frr(&frr(&format!("interface site1\n{POINT_TO_POINT}")));
     let earlier = site.start(site.config());
     for n in [10, 11] {
-        earlier.announce(prefix(n), Term(1_007)).unwrap();
+        earlier.announce(prefix(n), OspfTerm(1_007)).unwrap();
     }
     site.until(&earlier, |status| spread(status) == Some(ACKNOWLEDGED));
     earlier.kill();
 
     // The routers' dead interval is not over: the old LSAs are all there.
     let later = site.start(site.config());
-    later.announce(prefix(10), Term(1_009)).unwrap();
+    later.announce(prefix(10), OspfTerm(1_009)).unwrap();
     let begun = Instant::now();
     site.until(&later, |status| spread(status) == Some(ACKNOWLEDGED));
     println!("FRR, a restarted speaker's route acknowledged after {:?}", begun.elapsed());
@@ -146,7 +146,7 @@ fn a_restarted_speaker_replaces_or_takes_back_what_its_earlier_life_announced() 
     site.finish(later);
     lab.until_route(prefix(10), None);
     let last = site.start(site.config());
-    last.announce(prefix(10), Term(1_010)).unwrap();
+    last.announce(prefix(10), OspfTerm(1_010)).unwrap();
     site.until(&last, attached);
     let begun = Instant::now();
     lab.until_route(prefix(10), Some(site.address));
@@ -163,7 +163,7 @@ fn a_link_that_went_down_is_named_and_used_again_when_it_is_back() {
     let site = lab.cabled_site(1);
     lab.frr(&frr(&format!("interface site1\n{POINT_TO_POINT}")));
     let speaker = site.start(site.config());
-    speaker.announce(prefix(10), Term(1_007)).unwrap();
+    speaker.announce(prefix(10), OspfTerm(1_007)).unwrap();
     lab.until_route(prefix(10), Some(site.address));
     site.space.ip(&["link", "set", "eth0", "down"]).unwrap();
     let status = site.until(&speaker, |status| status.interface == InterfaceState::Down);
@@ -198,9 +198,9 @@ fn frr_is_the_designated_router_of_a_shared_link_with_keyed_md5_and_fast_hellos(
     // Two hosts have nothing to tell each other.
     assert_eq!(status.neighbours[&a.router_id].state, NeighbourState::TwoWay);
 
-    at_a.announce(prefix(10), Term(1_007)).unwrap();
+    at_a.announce(prefix(10), OspfTerm(1_007)).unwrap();
     lab.until_route(prefix(10), Some(a.address));
-    at_b.announce(prefix(10), Term(1_008)).unwrap();
+    at_b.announce(prefix(10), OspfTerm(1_008)).unwrap();
     lab.until_route(prefix(10), Some(b.address));
     let said = lab.vtysh("show ip ospf neighbor");
     assert_eq!(said.matches("Full/DROther").count(), 2, "{said}");
@@ -255,9 +255,9 @@ fn bird_takes_the_route_with_its_metric_and_hmac_sha_256() {
         site.start(config)
     };
     let (at_a, at_b) = (start(&a), start(&b));
-    at_a.announce(prefix(10), Term(1_007)).unwrap();
+    at_a.announce(prefix(10), OspfTerm(1_007)).unwrap();
     lab.until_route(prefix(10), Some(a.address));
-    at_b.announce(prefix(10), Term(1_008)).unwrap();
+    at_b.announce(prefix(10), OspfTerm(1_008)).unwrap();
     lab.until_route(prefix(10), Some(b.address));
     let said = lab.birdc("show route 192.0.2.10/32 all");
     for word in [&format!("OSPF.metric2: {}", 0xff_fffe - 8), "OSPF-E2", "OSPF.tag: 0x0000004d"] {
@@ -289,9 +289,9 @@ fn bird_takes_stub_links_in_a_stub_area_on_a_shared_link() {
     wrong.kill();
 
     let (at_a, at_b) = (start(&a, AreaKind::Stub), start(&b, AreaKind::Stub));
-    at_a.announce(prefix(10), Term(1_007)).unwrap();
+    at_a.announce(prefix(10), OspfTerm(1_007)).unwrap();
     lab.until_route(prefix(10), Some(a.address));
-    at_b.announce(prefix(10), Term(1_008)).unwrap();
+    at_b.announce(prefix(10), OspfTerm(1_008)).unwrap();
     lab.until_route(prefix(10), Some(b.address));
     b.finish(at_b);
     lab.until_route(prefix(10), Some(a.address));

@@ -38,13 +38,15 @@ impl Speaks {
         let unfit = |what: String| RouterError::Invalid { what };
         match self {
             Self::Bgp => {
-                let med = tierce_bgp::MedBase(tierce_bgp::Term(base)).med(tierce_bgp::Term(term));
+                let med =
+                    tierce_bgp::MedBase(tierce_bgp::BgpTerm(base)).med(tierce_bgp::BgpTerm(term));
                 med.map(|med| med.0).map_err(|e| unfit(e.to_string()))
             }
             Self::Ospf => {
-                let (base, worst) = (tierce_ospf::Term(base), tierce_ospf::Metric::WORST_EXTERNAL);
+                let (base, worst) =
+                    (tierce_ospf::OspfTerm(base), tierce_ospf::Metric::WORST_EXTERNAL);
                 let scale = tierce_ospf::metric::Scale { base, worst, step: 1 };
-                let metric = scale.metric(tierce_ospf::Term(term));
+                let metric = scale.metric(tierce_ospf::OspfTerm(term));
                 metric.map(|metric| metric.0).map_err(|e| unfit(e.to_string()))
             }
         }

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::str::FromStr;
 
 use tierce_bgp::{
-    Asn, BfdConfig, BgpError, GracefulRestartPolicy, IpNet, Key, MedBase, Offer, Signature,
-    SpeakerConfig, SpeakerStatus, Speakers, State, Term,
+    Asn, BfdConfig, BgpError, BgpTerm, GracefulRestartPolicy, IpNet, Key, MedBase, Offer,
+    Signature, SpeakerConfig, SpeakerStatus, Speakers, State,
 };
 use tierce_routers::Speaks;
 
@@ -81,7 +81,7 @@ have graceful restart in force for the prefix, and one that offers it gets no se
         .default("9s"),
         Parameter::new(
             "base_term",
-            "Term with the worst metric",
+            "BgpTerm with the worst metric",
             "The same at all sites, and not above the ticket's present term. Room for four billion \
              grants begins there.",
         )
@@ -333,7 +333,7 @@ fn common(call: &Call, peer: SocketAddr) -> Result<SpeakerConfig> {
     (config.next_hop_v4, config.next_hop_v6) = (v4, v6);
     config.local_addr = call.one("source", ADDRESS)?;
     config.hold_time = call.time("hold_time")?.unwrap_or(config.hold_time);
-    config.med_base = MedBase(Term(call.need("base_term", NUMBER)?));
+    config.med_base = MedBase(BgpTerm(call.need("base_term", NUMBER)?));
     config.communities = communities(call)?;
     config.prepend = call.need("prepend", "a small number")?;
     config.bfd = call.flag("bfd")?.then(|| BfdConfig::new(peer.ip()));
@@ -355,7 +355,7 @@ impl Routers {
             Role::Idle => None,
             Role::Standby => Some(Offer::standby()),
             Role::Serving | Role::Promoted => {
-                let offer = Offer::holder(self.base.med(Term(present.term)).ok()?);
+                let offer = Offer::holder(self.base.med(BgpTerm(present.term)).ok()?);
                 Some(if present.draining { offer.draining() } else { offer })
             }
         }
@@ -367,7 +367,7 @@ impl Sessions for Routers {
         let tell = |prefix: &IpNet| match present.role {
             Role::Standby | Role::Idle => self.speakers.standby(*prefix),
             _ if present.draining => self.speakers.drain(*prefix),
-            _ => self.speakers.announce(*prefix, Term(present.term)),
+            _ => self.speakers.announce(*prefix, BgpTerm(present.term)),
         };
         self.prefixes.iter().try_for_each(tell).map_err(|error| error.to_string())
     }

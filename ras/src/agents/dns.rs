@@ -5,7 +5,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 use tierce_dns::{
-    DnsError, FenceRecord, FencedUpdate, Key, Name, Nonce, Settings, Severity, Term, look,
+    DnsError, DnsTerm, FenceRecord, FencedUpdate, Key, Name, Nonce, Settings, Severity, look,
     preflight, verify,
 };
 
@@ -137,7 +137,7 @@ impl Agent for DnsAgent {
 
     async fn start(&self, call: &Call) -> Result<Health> {
         let term = match cluster::term(call).await? {
-            Some(term) => Term(term),
+            Some(term) => DnsTerm(term),
             None => {
                 self.after(look(self.0.server, &self.0, call.deadline).await?.fence.as_ref())?
             }
@@ -188,8 +188,8 @@ impl Agent for DnsAgent {
 }
 
 /// The term with which it was started here, if it was.
-fn started(call: &Call) -> Option<Term> {
-    std::fs::read_to_string(call.file("term")).ok()?.trim().parse().ok().map(Term)
+fn started(call: &Call) -> Option<DnsTerm> {
+    std::fs::read_to_string(call.file("term")).ok()?.trim().parse().ok().map(DnsTerm)
 }
 
 impl DnsAgent {
@@ -199,7 +199,7 @@ impl DnsAgent {
         Ok(Settings { tsig: key, ..self.0.clone() })
     }
 
-    async fn write(&self, call: &Call, term: Term) -> Result<()> {
+    async fn write(&self, call: &Call, term: DnsTerm) -> Result<()> {
         let Settings { server, zone, name, addrs, ttl, site, tsig, .. } = self.signed(call)?;
         let nonce = Nonce::random()?;
         let update = FencedUpdate { server, zone, name, addrs, ttl, term, site, nonce, tsig };
@@ -209,17 +209,18 @@ impl DnsAgent {
 
     /// Without a ticket's term the last start wins: one more than what stands there, unless that
     /// is this site's own. Two that start at once get the same, and the name server takes one.
-    fn after(&self, fence: Option<&FenceRecord>) -> Result<Term> {
+    fn after(&self, fence: Option<&FenceRecord>) -> Result<DnsTerm> {
         let next = match fence {
             None => Some(1),
             Some(fence) if fence.site == self.0.site => Some(fence.term.0),
             Some(fence) => fence.term.0.checked_add(1),
         };
-        next.map(Term).ok_or_else(|| Failure::error("the fence holds the last term there can be"))
+        next.map(DnsTerm)
+            .ok_or_else(|| Failure::error("the fence holds the last term there can be"))
     }
 
     /// Whether the primary still says what was written.
-    fn held(&self, fence: Option<&FenceRecord>, served: &[IpAddr], term: Term) -> Result<()> {
+    fn held(&self, fence: Option<&FenceRecord>, served: &[IpAddr], term: DnsTerm) -> Result<()> {
         let mut wanted = self.0.addrs.clone();
         wanted.sort_unstable();
         wanted.dedup();

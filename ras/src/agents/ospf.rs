@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tierce_ospf::{
     Algorithm, AreaKind, Ipv4Net, Key, Method, NeighbourState, NetworkKind, OspfConfig, OspfError,
-    Speaker, SpeakerHandle, Spread, Term,
+    OspfTerm, Speaker, SpeakerHandle, Spread,
 };
 use tierce_routers::{IpNet, Speaks};
 
@@ -79,7 +79,7 @@ frozen or dead, the parameter lease takes the route back so long after the last 
             .default("0"),
         Parameter::new(
             "base_term",
-            "Term with the worst metric",
+            "OspfTerm with the worst metric",
             "The same at all sites, and not above the ticket's present term.",
         )
         .integer()
@@ -208,7 +208,7 @@ fn link(call: &Call, prefixes: &[Ipv4Net]) -> Result<OspfConfig> {
     };
     config.hello_interval = call.time("hello_interval")?.unwrap_or(config.hello_interval);
     config.dead_interval = call.time("dead_interval")?.unwrap_or(config.dead_interval);
-    config.base = Term(call.need("base_term", NUMBER)?);
+    config.base = OspfTerm(call.need("base_term", NUMBER)?);
     config.check()?;
     prefixes.iter().try_for_each(|p| config.metric(*p, config.base).map(drop))?;
     Ok(config)
@@ -248,7 +248,7 @@ impl Sessions for Area {
         if present.role == Role::Standby || present.draining {
             return Err("OSPF has no word for a standby or a route that is about to go".to_owned());
         }
-        let announce = |prefix: &Ipv4Net| self.speaker.announce(*prefix, Term(present.term));
+        let announce = |prefix: &Ipv4Net| self.speaker.announce(*prefix, OspfTerm(present.term));
         self.prefixes.iter().try_for_each(announce).map_err(|error| error.to_string())
     }
 
@@ -256,7 +256,7 @@ impl Sessions for Area {
         let status = self.speaker.status().borrow().clone();
         let told = |prefix: &Ipv4Net| {
             status.announced.get(prefix).is_some_and(|announced| {
-                announced.term == Term(present.term) && announced.spread == Spread::Acknowledged
+                announced.term == OspfTerm(present.term) && announced.spread == Spread::Acknowledged
             })
         };
         let told = present.role != Role::Idle && self.prefixes.iter().all(told);

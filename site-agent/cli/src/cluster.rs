@@ -15,7 +15,7 @@ use tierce_agent::runner::{Concern, cluster_faults};
 use tierce_cib::xml::{Document, Element};
 use tierce_site::commands::{Edit, call, edit};
 use tierce_site::control::{ControlError, Question, USUAL_SOCKET, ask, fencings, state};
-use tierce_site::view::FencingView;
+use tierce_site::view::{FencingView, NodeRole};
 use tierce_site::{State, concerns};
 use tierce_wire::finding::Severity;
 
@@ -343,7 +343,7 @@ fn status(ctx: &Ctx, state: &State, shown: &str, cib: &Document) -> Result<Exit,
         ctx.out.json(&json!({ "state": state, "text": shown, "failures": failures }))?;
         return Ok(exit);
     }
-    if state.quorate && state.role != "joining" {
+    if state.quorate && state.role != NodeRole::Joining {
         ctx.out.text(&faults(cib, ctx.out.colour()))?;
     }
     ctx.out.text(&text(state, shown, failures, ctx.out.colour()))?;
@@ -364,7 +364,7 @@ fn faults(cib: &Document, colour: bool) -> String {
 fn text(state: &State, shown: &str, failures: &[String], colour: bool) -> String {
     let node = plain(&state.node);
     let members: Vec<String> = state.members.iter().map(|name| plain(name)).collect();
-    let mut text = if state.role == "joining" {
+    let mut text = if state.role == NodeRole::Joining {
         format!(
             "{}: {node} has no copy of the CIB yet; it comes from the others\n",
             Paint::Bad.put("joining", colour)
@@ -443,9 +443,9 @@ mod tests {
 
     #[test]
     fn the_first_sentence_says_how_it_is_and_what_to_do() {
-        let state = |role: &str, quorate| State {
+        let state = |role, quorate| State {
             node: "n1".to_owned(),
-            role: role.to_owned(),
+            role,
             coordinator: Some(1),
             quorate,
             ring: None,
@@ -456,7 +456,7 @@ mod tests {
             spared: vec!["n3 may be booting".to_owned()],
         };
         let well = text(
-            &state("member", true),
+            &state(NodeRole::Member, true),
             "web Started n1",
             &["start of web on n1: no disk".to_owned()],
             false,
@@ -465,9 +465,13 @@ mod tests {
         assert!(well.starts_with("quorate: the ring has n1, n2\nThe agent on n2 acts"), "{well}");
         assert!(well.contains("\nnot fenced: n3 may be booting\n"), "{well}");
         assert!(well.contains("web Started n1") && well.ends_with("  something\n"), "{well}");
-        assert!(text(&state("member", false), "", &[], false).contains("next: tierce membership"));
         assert!(
-            text(&state("joining", true), "", &[], false).starts_with("joining: n1 has no copy")
+            text(&state(NodeRole::Member, false), "", &[], false)
+                .contains("next: tierce membership")
+        );
+        assert!(
+            text(&state(NodeRole::Joining, true), "", &[], false)
+                .starts_with("joining: n1 has no copy")
         );
     }
 

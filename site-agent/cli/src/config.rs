@@ -10,7 +10,7 @@ use tierce_agent::config::{
     Config, ConfigError, Finding, Level, check, check_keys, explain_timing,
 };
 use tierce_site::settings::File as NodeFile;
-use tierce_wire::control::Ask;
+use tierce_wire::control::{Ask, Role};
 
 use crate::Ctx;
 use crate::codes::{self, Exit};
@@ -378,7 +378,7 @@ fn diff(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
         table.row(vec![daemon.into(), (&status.digest).into(), "".into()]);
         let against = word(file == status.digest);
         table.row(vec![path.display().to_string().into(), file.into(), against.into()]);
-        for m in status.members.iter().filter(|m| m.name != status.member && m.role == "site") {
+        for m in status.members.iter().filter(|m| m.name != status.member && m.role == Role::Site) {
             let word = known(m).unwrap_or("unknown");
             table.row(vec![format!("daemon of {}", m.name).into(), "".into(), word.into()]);
         }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use tierce_site::control::{ControlError, USUAL_SOCKET, membership};
-use tierce_site::view::{MembershipView, NodeView, PathView};
+use tierce_site::view::{MembershipView, NodeView, PathCondition, PathView};
 
 use crate::Ctx;
 use crate::codes::{self, Exit};
@@ -87,7 +87,7 @@ fn standing(node: &NodeView) -> Cell {
 fn way(path: &PathView) -> String {
     let used = if path.in_use { "*" } else { "" };
     match path.round_trip_us {
-        Some(us) if path.condition == "up" => {
+        Some(us) if path.condition == PathCondition::Up => {
             format!("{}{used} {}.{:03} ms", path.remote, us / 1000, us % 1000)
         }
         _ => format!("{}{used} {}", path.remote, path.condition),
@@ -102,7 +102,7 @@ mod tests {
     fn who_is_missing_is_told_with_the_reason() {
         let path = PathView {
             remote: "10.0.0.2:5411".to_owned(),
-            condition: "up".to_owned(),
+            condition: PathCondition::Up,
             in_use: true,
             round_trip_us: Some(312),
         };

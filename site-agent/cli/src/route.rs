@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tierce_agent::config::{Config, RouteConfig};
 use tierce_agent::routes;
-use tierce_wire::control::RouteView;
+use tierce_wire::control::{RouteGrade, RouteView};
 
 use crate::Ctx;
 use crate::codes::{self, Exit};
@@ -148,7 +148,8 @@ fn by_itself(ctx: &Ctx, which: &Which) -> Result<Vec<Seen>, Failure> {
 
 /// Somebody hears it, and nothing that was found stands against it.
 fn would_work(route: &RouteView) -> bool {
-    route.peers.iter().any(|peer| peer.up) && route.findings.iter().all(|f| f.grade != "bad")
+    route.peers.iter().any(|peer| peer.up)
+        && route.findings.iter().all(|f| f.grade != RouteGrade::Bad)
 }
 
 // ----- output --------------------------------------------------------------------------------
@@ -180,9 +181,9 @@ fn show(ctx: &Ctx, seen: &[Seen]) -> Result<(), Failure> {
     }
     let mut text = table.text(ctx.out.colour());
     for Seen { ticket, route } in seen {
-        for finding in route.findings.iter().filter(|finding| finding.grade != "good") {
-            let paint = if finding.grade == "bad" { Paint::Bad } else { Paint::Warn };
-            let grade = paint.put(&plain(&finding.grade), ctx.out.colour());
+        for finding in route.findings.iter().filter(|finding| finding.grade != RouteGrade::Good) {
+            let paint = if finding.grade == RouteGrade::Bad { Paint::Bad } else { Paint::Warn };
+            let grade = paint.put(finding.grade.word(), ctx.out.colour());
             let _ = write!(text, "\n{grade}: {ticket}, {}: {}", route.by, plain(&finding.text));
         }
     }

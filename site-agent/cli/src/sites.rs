@@ -3,7 +3,7 @@
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 use std::time::Duration;
-use tierce_wire::control::{Ask, StatusView};
+use tierce_wire::control::{Ask, Role, SiteState, StatusView};
 
 use crate::Ctx;
 use crate::approve;
@@ -75,13 +75,12 @@ pub(crate) enum Declared {
 }
 
 impl Declared {
-    /// The word of the control socket.
-    fn word(self) -> &'static str {
+    fn state(self) -> SiteState {
         match self {
-            Declared::Outage => "outage",
-            Declared::Disaster => "disaster",
-            Declared::Disconnect => "disconnect",
-            Declared::Clear => "normal",
+            Declared::Outage => SiteState::Outage,
+            Declared::Disaster => SiteState::Disaster,
+            Declared::Disconnect => SiteState::Disconnect,
+            Declared::Clear => SiteState::Normal,
         }
     }
 }
@@ -106,14 +105,14 @@ pub(crate) fn run(ctx: &Ctx, command: SitesCommand) -> Result<Exit, Failure> {
         SitesCommand::List => list(ctx, &client, None),
         SitesCommand::Show { name } => list(ctx, &client, Some(&name)),
         SitesCommand::Declare { site, state, note } => {
-            let word = state.word();
-            let what = format!("{site} is declared: {word}");
-            if state == Declared::Disaster {
+            let state = state.state();
+            let what = format!("{site} is declared: {state}");
+            if state == SiteState::Disaster {
                 approve::grave(ctx, &what, &site)?;
             } else {
                 approve::ordinary(ctx, &format!("{what}. Go on?"))?;
             }
-            let ask = Ask::DeclareSite { site, state: word.to_owned(), note };
+            let ask = Ask::DeclareSite { site, state, note };
             change(ctx, &client, ask, Duration::ZERO)
         }
         SitesCommand::Admit { name } => {
@@ -143,7 +142,7 @@ fn may_go(status: &StatusView, name: &str, force: bool) -> Result<(), Failure> {
     let refused = |what: String, next: String| {
         Err(Failure::new(codes::UNSAFE, what, "nothing has changed", "tierce sites list", next))
     };
-    let sites: Vec<_> = status.members.iter().filter(|m| m.role == "site").collect();
+    let sites: Vec<_> = status.members.iter().filter(|m| m.role == Role::Site).collect();
     if let [last] = sites[..]
         && last.name == name
     {
@@ -223,7 +222,7 @@ fn list(ctx: &Ctx, client: &Client, only: Option<&str>) -> Result<Exit, Failure>
     if only.is_some() {
         let mut table = Table::new(&["HOLDS", "STATE", "TERM"]);
         for t in &status.tickets {
-            table.row(vec![(&t.name).into(), (&t.state).into(), t.term.into()]);
+            table.row(vec![(&t.name).into(), t.state.word().into(), t.term.into()]);
         }
         text.push('\n');
         text.push_str(&table.text(ctx.out.colour()));
@@ -242,7 +241,7 @@ mod tests {
     fn the_last_site_stays_and_who_serves_goes_only_with_force() {
         let member = |name: &str, role: &str, connected| MemberView {
             name: name.to_owned(),
-            role: role.to_owned(),
+            role: role.parse().unwrap(),
             connected,
             ..MemberView::default()
         };

@@ -6,7 +6,7 @@ use std::io::IsTerminal as _;
 use std::time::SystemTime;
 
 use clap::Args;
-use tierce_wire::control::{MemberView, StatusView, TicketView};
+use tierce_wire::control::{Health, MemberView, Role, StatusView, TicketView};
 use tierce_wire::finding::Finding;
 
 use crate::Ctx;
@@ -52,11 +52,11 @@ pub(crate) fn run(ctx: &Ctx, args: &StatusArgs) -> Result<Exit, Failure> {
 
 /// The exit code of a verdict.
 pub(crate) fn check(status: &StatusView) -> Exit {
-    match status.verdict.as_str() {
-        "ok" => Exit::Ok,
-        "degraded" => Exit::Unwell(codes::DEGRADED),
-        "critical" => Exit::Unwell(codes::ERROR),
-        _ => Exit::Unwell(codes::OUTCOME_UNKNOWN),
+    match status.verdict {
+        Health::Ok => Exit::Ok,
+        Health::Degraded => Exit::Unwell(codes::DEGRADED),
+        Health::Critical => Exit::Unwell(codes::ERROR),
+        Health::Unknown => Exit::Unwell(codes::OUTCOME_UNKNOWN),
     }
 }
 
@@ -80,14 +80,9 @@ fn watch(ctx: &Ctx, client: &Client, linear: bool) -> Result<Exit, Failure> {
 // ----- the text ------------------------------------------------------------------------------
 
 fn head(s: &StatusView, colour: bool) -> String {
-    let paint = Paint::of_verdict(&s.verdict);
-    let summary = plain(&s.summary);
-    let sentence = match summary.strip_prefix(&s.verdict) {
-        Some(rest) => format!("{}{rest}", paint.put(&s.verdict, colour)),
-        None => format!("{}: {summary}", paint.put(&plain(&s.verdict), colour)),
-    };
+    let verdict = Paint::of_verdict(s.verdict).put(s.verdict.word(), colour);
     let next = if s.next.is_empty() { "nothing to do" } else { &s.next };
-    format!("{sentence}\nnext: {}\n", plain(next))
+    format!("{verdict}: {}\nnext: {}\n", plain(s.reason()), plain(next))
 }
 
 fn text(s: &StatusView, ctx: &Ctx, now: SystemTime) -> String {
@@ -117,8 +112,7 @@ fn text(s: &StatusView, ctx: &Ctx, now: SystemTime) -> String {
 
 fn findings(findings: &[Finding], colour: bool) -> String {
     findings.iter().fold(String::new(), |mut out, f| {
-        let word = f.severity.word();
-        let word = Paint::of_verdict(word).put(word, colour);
+        let word = Paint::of_verdict(f.severity.into()).put(f.severity.word(), colour);
         let _ = writeln!(out, "{word}: {}\n  next: {}", plain(&f.text), plain(&f.next));
         out
     })
@@ -138,7 +132,7 @@ fn about(s: &StatusView) -> String {
             1 | 2 => "no automatic takeover".to_owned(),
             _ => format!("takeover within {} at worst", ms(s.worst_takeover_ms)),
         });
-    } else if !s.role.is_empty() {
+    } else if s.role == Role::Arbitrator {
         parts.push(format!("answered by an {}", s.role));
     }
     parts.extend(
@@ -177,8 +171,8 @@ pub(crate) fn members(members: &[MemberView], wide: bool) -> Table {
         let addresses = if wide { m.addresses.join(" ") } else { String::new() };
         table.row(vec![
             (&m.name).into(),
-            (&m.role).into(),
-            (&m.standing).into(),
+            m.role.word().into(),
+            m.standing.word().into(),
             link,
             m.rtt_ms.map(|rtt| format!("{rtt:.1} ms")).into(),
             m.session.into(),
@@ -202,7 +196,7 @@ pub(crate) fn tickets(tickets: &[TicketView], wide: bool, now: SystemTime) -> Ta
         let only_wide = |cell: Cell| if wide { cell } else { "".into() };
         table.row(vec![
             (&t.name).into(),
-            Cell::painted(&t.state, Paint::of_state(&t.state)),
+            Cell::painted(t.state.word(), Paint::of_state(t.state)),
             t.site.as_ref().into(),
             t.term.into(),
             only_wide(t.policy.mode.as_ref().into()),
@@ -237,9 +231,9 @@ fn protection(tickets: &[TicketView]) -> String {
 mod tests {
     use super::*;
 
-    fn status(verdict: &str, summary: &str) -> StatusView {
+    fn status(verdict: Health, summary: &str) -> StatusView {
         StatusView {
-            verdict: verdict.to_owned(),
+            verdict,
             summary: summary.to_owned(),
             next: "tierce sites list".to_owned(),
             ..StatusView::default()
@@ -248,21 +242,20 @@ mod tests {
 
     #[test]
     fn the_sentence_names_the_verdict_once() {
-        let s = status("degraded", "degraded: rome cannot be reached");
+        let s = status(Health::Degraded, "degraded: rome cannot be reached");
         assert_eq!(head(&s, false), "degraded: rome cannot be reached\nnext: tierce sites list\n");
-        let s = status("ok", "serving 3 tenants");
+        let s = status(Health::Ok, "serving 3 tenants");
         assert!(head(&s, false).starts_with("ok: serving 3 tenants\n"));
         assert!(head(&s, true).starts_with("\x1b[32mok\x1b[0m: "));
     }
 
     #[test]
     fn only_ok_checks_as_well() {
-        assert!(matches!(check(&status("ok", "")), Exit::Ok));
-        assert!(matches!(check(&status("critical", "")), Exit::Unwell(codes::ERROR)));
-        assert!(matches!(check(&status("degraded", "")), Exit::Unwell(codes::DEGRADED)));
-        for odd in ["unknown", "", "fine"] {
-            assert!(matches!(check(&status(odd, "")), Exit::Unwell(codes::OUTCOME_UNKNOWN)));
-        }
+        assert!(matches!(check(&status(Health::Ok, "")), Exit::Ok));
+        assert!(matches!(check(&status(Health::Critical, "")), Exit::Unwell(codes::ERROR)));
+        assert!(matches!(check(&status(Health::Degraded, "")), Exit::Unwell(codes::DEGRADED)));
+        let unknown = check(&status(Health::Unknown, ""));
+        assert!(matches!(unknown, Exit::Unwell(codes::OUTCOME_UNKNOWN)));
     }
 
     #[test]

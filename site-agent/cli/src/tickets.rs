@@ -6,7 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tierce_wire::control::{Ask, PlanView, PolicyView, Reply, TicketView};
+use tierce_wire::control::ResourceState;
+use tierce_wire::control::{
+    Ask, LossPolicy, Mode, PlanView, PolicyView, Proof, Regrant, Reply, Role, TicketView,
+};
 
 use crate::Ctx;
 use crate::approve;
@@ -163,13 +166,13 @@ pub(crate) struct SetArgs {
     ticket: String,
     /// Who decides: manual, observe, confirm, auto.
     #[arg(long, value_name = "WORD")]
-    mode: Option<String>,
+    mode: Option<Mode>,
     /// What a grant after a loss needs: lapse, fenced, operator.
     #[arg(long, value_name = "WORD")]
-    regrant: Option<String>,
+    regrant: Option<Regrant>,
     /// What happens when the lease ends: stop, fence, freeze.
     #[arg(long, value_name = "WORD")]
-    loss_policy: Option<String>,
+    loss_policy: Option<LossPolicy>,
     /// Sites, most wanted first.
     #[arg(long, value_name = "SITE,SITE", value_delimiter = ',')]
     prefer: Option<Vec<String>>,
@@ -190,9 +193,9 @@ pub(crate) struct SetArgs {
 impl SetArgs {
     fn policy(&self) -> PolicyView {
         PolicyView {
-            mode: self.mode.clone(),
-            regrant: self.regrant.clone(),
-            loss: self.loss_policy.clone(),
+            mode: self.mode,
+            regrant: self.regrant,
+            loss: self.loss_policy,
             prefer: self.prefer.clone(),
             one_move_per: self.one_move_per.clone(),
             require: self.require.clone().map(BTreeMap::from_iter),
@@ -227,7 +230,7 @@ pub(crate) fn run(ctx: &Ctx, command: TicketsCommand) -> Result<Exit, Failure> {
             change(
                 ctx,
                 &client,
-                Ask::ForceRevoke { name: ticket, wait_ms: wait.ms() },
+                Ask::LocalRevoke { name: ticket, wait_ms: wait.ms() },
                 wait.limit(),
             )
         }
@@ -248,11 +251,11 @@ pub(crate) fn run(ctx: &Ctx, command: TicketsCommand) -> Result<Exit, Failure> {
         }
         T::TakeBack { ticket, note, wait } => {
             let what = format!(
-                "Ticket {ticket} is taken back: the voters let its lease run out, and its \
+                "Ticket {ticket} is revoked by force: the voters let its lease run out, and its \
                  resources stop by then, however they are. Go on?"
             );
             approve::ordinary(ctx, &what)?;
-            let ask = Ask::TakeBack { name: ticket, note, wait_ms: wait.ms() };
+            let ask = Ask::ForcedRevoke { name: ticket, note, wait_ms: wait.ms() };
             change(ctx, &client, ask, wait.limit())
         }
         T::CancelMove { ticket, note } => {
@@ -293,7 +296,7 @@ fn approve_force(ctx: &Ctx, client: &Client, ticket: &str, to: &str) -> Result<(
             format!("run the same command at {to}"),
         ));
     }
-    let other = status.members.iter().find(|m| m.role == "site" && m.name != to);
+    let other = status.members.iter().find(|m| m.role == Role::Site && m.name != to);
     let other = other.map_or("the other site", |m| &m.name);
     let risk = format!(
         "Risk: {to} cannot tell whether {other} is down or only cut off. If {other} runs {ticket},\n\
@@ -397,10 +400,10 @@ pub(crate) fn ticket_text(t: &TicketView, colour: bool, now: SystemTime) -> Stri
         }
     };
     say("ticket", &t.name);
-    say("state", &t.state);
+    say("state", t.state.word());
     say("site", t.site.as_deref().unwrap_or("none"));
     say("term", &t.term.map(|t| t.to_string()).unwrap_or_default());
-    say("proof", t.proof.as_deref().unwrap_or_default());
+    say("proof", t.proof.map_or("", Proof::word));
     say("since", &when(&t.since, now));
     say("until", &t.until);
     say("because", &t.because);
@@ -408,10 +411,11 @@ pub(crate) fn ticket_text(t: &TicketView, colour: bool, now: SystemTime) -> Stri
     say("blip budget", &format!("a cut below {} never moves it", ms(t.blip_budget_ms)));
     say("protection", &t.protection.join(", "));
     let p = &t.policy;
+
     let word = |w: &Option<String>| w.clone().unwrap_or_default();
-    say("mode", &word(&p.mode));
-    say("regrant", &word(&p.regrant));
-    say("loss-policy", &word(&p.loss));
+    say("mode", p.mode.map_or("", Mode::word));
+    say("regrant", p.regrant.map_or("", Regrant::word));
+    say("loss-policy", p.loss.map_or("", LossPolicy::word));
     say("prefer", &p.prefer.as_ref().map(|s| s.join(", ")).unwrap_or_default());
     say("one-move-per", &word(&p.one_move_per));
     let pairs = |m: &BTreeMap<String, String>| {
@@ -431,13 +435,13 @@ pub(crate) fn ticket_text(t: &TicketView, colour: bool, now: SystemTime) -> Stri
     }
     let mut resources = Table::new(&["RESOURCE", "AGENT", "STATE", "FAILURES", "LAST"]);
     for r in &t.resources {
-        let paint = match r.state.as_str() {
-            "running" => Paint::Good,
-            "failed" | "unknown" => Paint::Bad,
+        let paint = match r.state {
+            ResourceState::Running => Paint::Good,
+            ResourceState::Failed | ResourceState::Unknown => Paint::Bad,
             _ => Paint::Plain,
         };
         let failures = (r.failures > 0).then_some(r.failures);
-        let state = Cell::painted(&r.state, paint);
+        let state = Cell::painted(r.state.word(), paint);
         resources.row(vec![
             (&r.id).into(),
             (&r.agent).into(),

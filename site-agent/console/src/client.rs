@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use socket2::{Domain, SockAddr, Socket, Type};
-use tierce_wire::control::{API_VERSION, Ask, MAX_LINE_BYTES, Reply, Request, StatusView};
+use tierce_wire::control::{API_VERSION, Ask, MAX_LINE_BYTES, Reply, Request, Role, StatusView};
 
 use crate::Ctx;
 use crate::codes;
@@ -76,7 +76,7 @@ impl Client {
     /// and an empty list would be no truth.
     pub fn status_of_site(&self) -> Result<StatusView, Failure> {
         let status = self.status(false)?;
-        if status.role == "arbitrator" {
+        if status.role == Role::Arbitrator {
             let text = "this is an arbitrator, which holds no tickets; ask the agent of a site";
             return Err(Failure::sentence(codes::USAGE, text, "tierce-arbitrator tenant list"));
         }

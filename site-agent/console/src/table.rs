@@ -1,6 +1,7 @@
 //! Aligned tables. Columns that nobody filled are left out; colour never changes the width.
 
 use serde::Serialize;
+use tierce_wire::control::{Health, TicketState};
 
 use crate::format::plain;
 
@@ -40,21 +41,22 @@ impl Paint {
     }
 
     /// The colour of a ticket's state.
-    pub fn of_state(state: &str) -> Self {
+    pub fn of_state(state: TicketState) -> Self {
+        use TicketState as S;
         match state {
-            "held" => Paint::Good,
-            "free" | "hold" | "handover" | "stopping" => Paint::Plain,
-            "suspect" => Paint::Warn,
-            _ => Paint::Bad,
+            S::Held => Paint::Good,
+            S::Free | S::Hold | S::Handover | S::Stopping => Paint::Plain,
+            S::Suspect => Paint::Warn,
+            S::WaitingProof | S::Blocked | S::Unknown => Paint::Bad,
         }
     }
 
     /// The colour of a verdict.
-    pub fn of_verdict(verdict: &str) -> Self {
+    pub fn of_verdict(verdict: Health) -> Self {
         match verdict {
-            "ok" => Paint::Good,
-            "degraded" => Paint::Warn,
-            _ => Paint::Bad,
+            Health::Ok => Paint::Good,
+            Health::Degraded => Paint::Warn,
+            Health::Critical | Health::Unknown => Paint::Bad,
         }
     }
 

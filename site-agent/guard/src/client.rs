@@ -93,7 +93,7 @@ impl GuardClient {
         self.request(|seq| Ok(Frame::arm_all(seq, lease)))
     }
 
-    /// Says that a ticket is being taken back: renewals no longer extend it.
+    /// Says that a ticket is being revoked by force: renewals no longer extend it.
     pub fn pin(&mut self, ticket: Ticket, term: Term) -> Result<u32, ClientError> {
         self.request(|seq| Ok(Frame::pin(seq, ticket, term)))
     }

@@ -80,7 +80,7 @@ pub enum Request<'a> {
         /// At most [`MAX_COMMAND`] bytes, at most [`MAX_WORDS`] words, ending in NUL.
         words: &'a [u8],
     },
-    /// This ticket is being taken back: it keeps its lease.
+    /// This ticket is being revoked by force: it keeps its lease.
     Pin(Ticket, Term),
     /// Process groups of the ticket's dependents, for the last resort `kill`.
     SetGroups {

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::limits::BY_HAND;
-use crate::view::Trial;
+use crate::view::{Trial, TrialSubject};
 
 /// All devices that can be used, the topology, and what is wrong with the others.
 pub(crate) fn of(doc: &Document) -> (Vec<Device>, Vec<Level>, Vec<String>) {
@@ -79,12 +79,14 @@ pub(crate) async fn try_all(
 ) -> Vec<Trial> {
     let (devices, levels, wrong) = of(&doc);
     let mut all: Vec<Trial> =
-        wrong.into_iter().map(|why| Trial::new("configuration", Err(why))).collect();
+        wrong.into_iter().map(|why| Trial::new(TrialSubject::Configuration, Err(why))).collect();
     let fencer = || Fencer::new(settings.clone(), devices.clone(), levels.clone());
     // Two, because a question about power would interrupt a monitor.
     let (monitors, plugs) = match (fencer(), fencer()) {
         (Ok(monitors), Ok(plugs)) => (monitors, plugs),
-        (Err(e), _) | (_, Err(e)) => return vec![Trial::new("configuration", Err(e.to_string()))],
+        (Err(e), _) | (_, Err(e)) => {
+            return vec![Trial::new(TrialSubject::Configuration, Err(e.to_string()))];
+        }
     };
     let mut tries = JoinSet::new();
     for device in &devices {
@@ -96,13 +98,14 @@ pub(crate) async fn try_all(
                 Ok(Err(e)) => Err(e.to_string()),
                 Err(_) => Err(format!("no answer within {BY_HAND:?}")),
             };
-            Trial::new(&format!("device {name}"), said)
+            Trial::new(TrialSubject::Device(name), said)
         });
     }
     for (node, runs) in nodes {
         let fencer = plugs.clone();
         tries.spawn(async move {
-            Trial::new(&format!("node {node}"), power(&fencer, &node, runs).await)
+            let said = power(&fencer, &node, runs).await;
+            Trial::new(TrialSubject::Node(node), said)
         });
     }
     all.extend(tries.join_all().await);

@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 
 use crate::limits::SCRAPE_LIFE;
 use crate::settings::File;
-use crate::view::{MembershipView, PathView};
+use crate::view::{MembershipView, PathCondition, PathView};
 use crate::{Ask, Site, SiteError, State, devices};
 
 /// Fencings that this node ordered, by what became of them.
@@ -135,7 +135,7 @@ fn votes(page: &mut Page, view: &MembershipView) {
 }
 
 fn works(path: &PathView) -> bool {
-    path.condition == "up"
+    path.condition == PathCondition::Up
 }
 
 /// A network is faulty when somebody who is present cannot be reached over it.

@@ -41,7 +41,7 @@ use crate::metrics::Fencings;
 use crate::settings::File;
 use crate::store::{Rule, Store};
 use crate::ticket_resources;
-use crate::view::{FencingView, MembershipView, Trial};
+use crate::view::{FencingView, MembershipView, NodeRole, Trial};
 use adopt::Running;
 use health::Health;
 use leaving::Leaving;
@@ -56,8 +56,8 @@ pub(crate) use underway::Place;
 pub struct State {
     /// Its name.
     pub node: String,
-    /// `joining`, `member`, `coordinator`.
-    pub role: String,
+    /// Its part in the site.
+    pub role: NodeRole,
     /// Number of the node that coordinates.
     pub coordinator: Option<u32>,
     /// Whether it may take itself for a part of a site with quorum.
@@ -621,11 +621,10 @@ impl Task {
         State {
             node: self.file.node.clone(),
             role: match role {
-                Role::Joining => "joining",
-                Role::Member => "member",
-                Role::Coordinator => "coordinator",
-            }
-            .to_owned(),
+                Role::Joining => NodeRole::Joining,
+                Role::Member => NodeRole::Member,
+                Role::Coordinator => NodeRole::Coordinator,
+            },
             coordinator: self.node.coordinator().map(|id| id.0),
             quorate: view.is_some_and(|view| view.quorum.quorate),
             ring: view.map(|view| view.ring.to_string()),

@@ -1,6 +1,7 @@
 //! What people and programs are shown: who is in the ring, who is not and why, by which ways; who
 //! was switched off.
 
+use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
@@ -64,12 +65,44 @@ pub struct NodeView {
 pub struct PathView {
     /// Where it leads.
     pub remote: String,
-    /// `up`, `late`, `deaf` (it does not hear us), `down`.
-    pub condition: String,
+    /// Whether it works.
+    pub condition: PathCondition,
     /// Whether messages take it.
     pub in_use: bool,
     /// Round trip in microseconds, averaged.
     pub round_trip_us: Option<u64>,
+}
+
+/// Whether a path to a node works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PathCondition {
+    /// Both ends hear each other.
+    Up,
+    /// Answers are overdue.
+    Late,
+    /// The other node does not hear this one.
+    Deaf,
+    /// Nothing arrives.
+    Down,
+}
+
+impl fmt::Display for PathCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// The part that a node has in its site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeRole {
+    /// It has no copy of the CIB yet.
+    Joining,
+    /// It follows the coordinator.
+    Member,
+    /// It plans for the whole site.
+    Coordinator,
 }
 
 /// A fencing that is over.
@@ -95,17 +128,63 @@ pub struct FencingView {
 /// The result of one harmless test of fencing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
-    /// What was tested: `device NAME`, `node NAME` or `configuration`.
-    pub of: String,
+    /// What was tested.
+    pub of: TrialSubject,
     /// Whether it works.
     pub works: bool,
     /// What was found.
     pub found: String,
 }
 
+/// What a [`Trial`] tested. In JSON it is `device NAME`, `node NAME` or `configuration`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum TrialSubject {
+    /// The fence devices in the CIB as a whole.
+    Configuration,
+    /// Whether this device answers.
+    Device(String),
+    /// Whether a device knows the power state of this node.
+    Node(String),
+}
+
+impl fmt::Display for TrialSubject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Configuration => f.write_str("configuration"),
+            Self::Device(name) => write!(f, "device {name}"),
+            Self::Node(name) => write!(f, "node {name}"),
+        }
+    }
+}
+
+impl From<TrialSubject> for String {
+    fn from(subject: TrialSubject) -> Self {
+        subject.to_string()
+    }
+}
+
+impl From<String> for TrialSubject {
+    fn from(text: String) -> Self {
+        match text.split_once(' ') {
+            Some(("device", name)) => Self::Device(name.to_owned()),
+            Some(("node", name)) => Self::Node(name.to_owned()),
+            _ => Self::Configuration,
+        }
+    }
+}
+
 impl Trial {
-    pub(crate) fn new(of: &str, said: Result<String, String>) -> Self {
-        Self { of: of.to_owned(), works: said.is_ok(), found: said.unwrap_or_else(|why| why) }
+    /// The device that this trial found working, if it was a trial of a device.
+    pub fn working_device(&self) -> Option<&str> {
+        match &self.of {
+            TrialSubject::Device(name) if self.works => Some(name),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn new(of: TrialSubject, said: Result<String, String>) -> Self {
+        Self { of, works: said.is_ok(), found: said.unwrap_or_else(|why| why) }
     }
 }
 
@@ -252,14 +331,14 @@ impl MembershipView {
 impl PathView {
     fn of(path: &PathStatus) -> Self {
         let condition = match path.condition {
-            Condition::Up => "up",
-            Condition::Late => "late",
-            Condition::Deaf => "deaf",
-            Condition::Down => "down",
+            Condition::Up => PathCondition::Up,
+            Condition::Late => PathCondition::Late,
+            Condition::Deaf => PathCondition::Deaf,
+            Condition::Down => PathCondition::Down,
         };
         Self {
             remote: path.remote.to_string(),
-            condition: condition.to_owned(),
+            condition,
             in_use: path.in_use,
             round_trip_us: path.round_trip.and_then(|t| u64::try_from(t.as_micros()).ok()),
         }

@@ -71,7 +71,8 @@ impl Agent {
             Event::TicketLost { ticket, site, term, .. } => {
                 let name = self.name(*ticket).await;
                 if *site == here && news {
-                    let text = format!("ticket {name} (term {term}) was taken back from this site");
+                    let text =
+                        format!("ticket {name} (term {term}) was revoked by force from this site");
                     self.trouble(&format!("taken-back-{name}"), text);
                 }
             }
@@ -89,7 +90,7 @@ impl Agent {
             Event::Released { ticket, .. }
             | Event::HandoverBegun { ticket, .. }
             | Event::HandoverCancelled { ticket, .. }
-            | Event::TakeBackBegun { ticket, .. }
+            | Event::ForcedRevokeBegun { ticket, .. }
             | Event::HoldChanged { ticket }
             | Event::Proposed { ticket, .. } => {
                 let name = self.name(*ticket).await;

@@ -114,7 +114,7 @@ impl Agent {
             StopReason::LeaseEnding => "the lease ends and was not renewed".to_owned(),
             StopReason::Clock(why) => why,
             StopReason::NotOurs => "the ledger says that it is not ours any more".to_owned(),
-            StopReason::Handover | StopReason::TakenBack | StopReason::Leaving => {
+            StopReason::Handover | StopReason::RevokedByForce | StopReason::Leaving => {
                 return tracing::info!(ticket = name, ?why, "resources are to stop");
             }
         };

@@ -83,7 +83,7 @@ impl StartError {
                 (format!("{effect}; {}", e.effect()), "the files under `data`/store", e.next_step())
             }
             Self::Host(HostError::Inconsistent(_)) => (
-                format!("{effect}; this store is no voter any more (R5)"),
+                format!("{effect}; this store is no voter any more (R5a)"),
                 "the files under `data`/store",
                 "keep the directory for a look, then have the member re-admitted with an empty one",
             ),

@@ -26,7 +26,6 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 pub use check::{Finding, Level, check};
-pub(crate) use derive::{loss, mode, regrant};
 pub use explain::explain_timing;
 pub use keys::check_keys;
 pub use place::nearest;

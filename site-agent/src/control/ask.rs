@@ -63,9 +63,9 @@ impl Client<'_> {
                 let n: TicketName = name(&n)?;
                 self.give_up(Command::Revoke { name: n.clone(), note }, n, wait_ms).await
             }
-            Ask::TakeBack { name: n, note, wait_ms } => {
+            Ask::ForcedRevoke { name: n, note, wait_ms } => {
                 let n: TicketName = name(&n)?;
-                self.give_up(Command::TakeBack { name: n.clone(), note }, n, wait_ms).await
+                self.give_up(Command::ForcedRevoke { name: n.clone(), note }, n, wait_ms).await
             }
             Ask::Move { name: n, to, note, wait_ms } => {
                 self.move_to(name(&n)?, name(&to)?, note, wait_ms).await
@@ -83,7 +83,7 @@ impl Client<'_> {
             Ask::SetAttribute { site, ticket, name: attribute, value } => {
                 self.set_attribute(&site, ticket.as_deref(), &attribute, value).await
             }
-            Ask::DeclareSite { site, state, note } => self.declare(&site, &state, note).await,
+            Ask::DeclareSite { site, state, note } => self.declare(&site, state, note).await,
             Ask::ConfirmDown { site, note } => {
                 let command =
                     Command::ConfirmDown { site: name(&site)?, proof: Proof::Operator, note };
@@ -100,7 +100,7 @@ impl Client<'_> {
             Ask::RemoveMember { member } => self.remove_member(&member).await,
             Ask::GoAlone { unsigned } => self.go_alone(unsigned).await,
             Ask::ForceGrant { name: n, wait_ms } => self.force_grant(name(&n)?, wait_ms).await,
-            Ask::ForceRevoke { name: n, wait_ms } => self.force_revoke(name(&n)?, wait_ms).await,
+            Ask::LocalRevoke { name: n, wait_ms } => self.local_revoke(name(&n)?, wait_ms).await,
             Ask::Dump { reason } => self.dump(reason).await,
             Ask::Reload => self.reload().await,
             Ask::Stop { release } => self.stop(release).await,
@@ -381,18 +381,8 @@ impl Client<'_> {
         self.simple(command, ticket, text).await
     }
 
-    async fn declare(&self, site: &str, state: &str, note: String) -> Answer {
-        let word = match state {
-            "normal" => SiteState::Normal,
-            "outage" => SiteState::Outage,
-            "disaster" => SiteState::Disaster,
-            "disconnect" => SiteState::Disconnect,
-            _ => {
-                let words = "normal, outage, disaster or disconnect";
-                return Err(usage(format!("{state:?} is none of {words}")));
-            }
-        };
-        let command = Command::DeclareSite { site: name(site)?, state: word, note };
+    async fn declare(&self, site: &str, state: SiteState, note: String) -> Answer {
+        let command = Command::DeclareSite { site: name(site)?, state, note };
         self.simple(command, None, format!("{site} is declared {state}")).await
     }
 
@@ -562,18 +552,9 @@ fn bare_ticket(name: &str) -> TicketConfig {
 /// The policy with what the client says; what it leaves out stays.
 fn policy_from(view: &PolicyView, old: Policy) -> Result<Policy, Failure> {
     let mut p = old;
-    let words = |allowed: &'static [&'static str]| {
-        move |word: &str| usage(format!("{word:?} is none of {}", allowed.join(", ")))
-    };
-    if let Some(w) = &view.mode {
-        p.mode = crate::config::mode(Some(w)).map_err(|a| words(a)(w))?;
-    }
-    if let Some(w) = &view.regrant {
-        p.regrant = crate::config::regrant(Some(w)).map_err(|a| words(a)(w))?;
-    }
-    if let Some(w) = &view.loss {
-        p.loss = crate::config::loss(Some(w)).map_err(|a| words(a)(w))?;
-    }
+    p.mode = view.mode.unwrap_or(p.mode);
+    p.regrant = view.regrant.unwrap_or(p.regrant);
+    p.loss = view.loss.unwrap_or(p.loss);
     if let Some(sites) = &view.prefer {
         p.prefer = sites.iter().map(|s| name(s)).collect::<Result<_, _>>()?;
     }
@@ -609,7 +590,7 @@ mod tests {
         let timing = Profile::Lan.timing();
         let old = bare_ticket("web").policy(&timing);
         let view = PolicyView {
-            mode: Some("auto".to_owned()),
+            mode: Some(Mode::Auto),
             max_lag: Some("5s".to_owned()),
             ..PolicyView::default()
         };
@@ -619,8 +600,8 @@ mod tests {
         assert_eq!(new.stop_budget, timing.stop_budget);
         let none = PolicyView { max_lag: Some("none".to_owned()), ..PolicyView::default() };
         assert_eq!(policy_from(&none, new).unwrap().max_lag, None);
-        let bad = PolicyView { mode: Some("automatic".to_owned()), ..PolicyView::default() };
+        let bad = PolicyView { max_lag: Some("soon".to_owned()), ..PolicyView::default() };
         let e = policy_from(&bad, old).unwrap_err();
-        assert!(e.0.code == 64 && e.0.error.contains("manual, observe"), "{e:?}");
+        assert!(e.0.code == 64 && e.0.error.contains("not a duration"), "{e:?}");
     }
 }

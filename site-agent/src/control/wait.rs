@@ -155,7 +155,8 @@ fn told_of(shared: &Shared, t: &Ticket, goal: &Goal) -> Option<StartReport> {
 
 /// Why the holder does not give the ticket up, if its stop has failed and nothing will end it.
 fn stuck(t: &Ticket) -> Option<String> {
-    let Holding::Held { site, term, handover: Some(_), taking_back: false, .. } = &t.holding else {
+    let Holding::Held { site, term, handover: Some(_), forced_revoke: false, .. } = &t.holding
+    else {
         return None;
     };
     let fault =
@@ -270,8 +271,8 @@ fn step_free(t: &Ticket, asked: Option<Term>) -> Step {
             format!("the revoke of {name} was called off"),
             format!("{site} keeps it under term {term}"),
         ),
-        Holding::Held { site, taking_back: true, .. } => Step::Wait(format!(
-            "{name} is being taken back from {site}; the voters' promises on it run out"
+        Holding::Held { site, forced_revoke: true, .. } => Step::Wait(format!(
+            "{name} is being revoked by force from {site}; the voters' promises on it run out"
         )),
         Holding::Held { site, .. } => {
             Step::Wait(format!("{site} stops the resources of {name} and then releases it"))
@@ -330,7 +331,7 @@ mod tests {
             term: Term(term),
             proof: Proof::New,
             handover,
-            taking_back: false,
+            forced_revoke: false,
         };
         ticket(holding, term)
     }

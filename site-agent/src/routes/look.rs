@@ -7,7 +7,7 @@ use tierce_bgp::{IpNet, SpeakerStatus};
 use tierce_gate::GateError;
 use tierce_ospf::{NeighbourState, SpeakerStatus as OspfStatus};
 use tierce_routers::{Finding, Grade, Proof, Router};
-use tierce_wire::control::{RouteFinding, RoutePeer, RouteView};
+use tierce_wire::control::{RouteFinding, RouteGrade, RoutePeer, RouteView};
 
 use super::speakers::{SpeakerSettings, Through};
 use super::{Announcer, ipv4, text};
@@ -36,15 +36,15 @@ fn empty(route: &RouteConfig) -> RouteView {
 }
 
 fn bad(what: impl Display) -> RouteFinding {
-    RouteFinding { grade: "bad".to_owned(), text: what.to_string() }
+    RouteFinding { grade: RouteGrade::Bad, text: what.to_string() }
 }
 
 fn weak(what: impl Display) -> RouteFinding {
-    RouteFinding { grade: "weak".to_owned(), text: what.to_string() }
+    RouteFinding { grade: RouteGrade::Weak, text: what.to_string() }
 }
 
 fn good(what: impl Display) -> RouteFinding {
-    RouteFinding { grade: "good".to_owned(), text: what.to_string() }
+    RouteFinding { grade: RouteGrade::Good, text: what.to_string() }
 }
 
 /// Whether this kernel shuts a gate by itself when its lease ends: tried, in a network of its own.
@@ -149,7 +149,7 @@ fn graded(finding: &Finding) -> RouteFinding {
 pub(super) fn lines(route: &RouteConfig, view: &RouteView) -> Vec<String> {
     let told = view.peers.iter().filter(|peer| peer.up && peer.metric.is_some()).count();
     if told == 0 {
-        let why = view.findings.iter().find(|finding| finding.grade == "bad");
+        let why = view.findings.iter().find(|finding| finding.grade == RouteGrade::Bad);
         let why = why.map_or("no router has been told", |finding| &finding.text);
         return vec![format!("no L4 route ({}): {why}", view.by)];
     }

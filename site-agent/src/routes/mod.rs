@@ -65,10 +65,10 @@ impl Routes {
         let prefix = route.prefix()?;
         match self.announcer(route)? {
             Announcer::Bgp { speakers, .. } => {
-                speakers.announce(prefix, tierce_bgp::Term(term.0)).map_err(text)
+                speakers.announce(prefix, tierce_bgp::BgpTerm(term.0)).map_err(text)
             }
             Announcer::Ospf(speaker) => {
-                speaker.announce(ipv4(prefix)?, tierce_ospf::Term(term.0)).map_err(text)
+                speaker.announce(ipv4(prefix)?, tierce_ospf::OspfTerm(term.0)).map_err(text)
             }
             Announcer::Daemon(daemon) => daemon.announce(prefix, term),
         }

@@ -129,7 +129,7 @@ impl BgpConfig {
         let (local, remote) = (Asn(self.local_as), Asn(peer.number));
         let mut config = SpeakerConfig::new(peer.address, remote, local, self.router_id);
         config.hold_time = self.hold_time.map_or(BGP_HOLD, Duration::from);
-        config.med_base = MedBase(tierce_bgp::Term(self.base_term.unwrap_or(0)));
+        config.med_base = MedBase(tierce_bgp::BgpTerm(self.base_term.unwrap_or(0)));
         match self.next_hop {
             IpAddr::V4(hop) => config.next_hop_v4 = Some(hop),
             IpAddr::V6(hop) => config.next_hop_v6 = Some(hop),
@@ -166,7 +166,7 @@ impl OspfConfig {
         config.hello_interval = self.hello_interval.map_or(config.hello_interval, Duration::from);
         config.dead_interval = self.dead_interval.map_or(config.dead_interval, Duration::from);
         config.method = Method::External { tag: self.tag.unwrap_or(0) };
-        config.base = tierce_ospf::Term(self.base_term.unwrap_or(0));
+        config.base = tierce_ospf::OspfTerm(self.base_term.unwrap_or(0));
         if let Some(path) = &self.key_file {
             let key = secret(path)?;
             let id = self.key_id.unwrap_or(1);

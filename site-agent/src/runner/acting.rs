@@ -213,7 +213,7 @@ impl Service {
                 Some(ready) => ready.await.unwrap_or(fresh),
                 None => fresh,
             };
-            let outcome = names.write(tierce_dns::Term(term.0), until).await;
+            let outcome = names.write(tierce_dns::DnsTerm(term.0), until).await;
             let outcome = outcome.map(|_| ()).map_err(|error| DnsTrouble {
                 overruled: matches!(
                     error,
@@ -278,7 +278,7 @@ impl Service {
         }
         self.tasks.spawn(async move {
             let until = Instant::now() + DNS_FOLLOW;
-            let seen = tierce_dns::verify(&settings, tierce_dns::Term(term.0), until).await;
+            let seen = tierce_dns::verify(&settings, tierce_dns::DnsTerm(term.0), until).await;
             Done::Followed { ticket: index, term, seen }
         });
     }

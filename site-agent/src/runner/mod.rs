@@ -118,7 +118,7 @@ pub enum RunnerOrder {
         /// D.
         deadline: HolderTime,
     },
-    /// A ticket's own deadline: it is being taken back.
+    /// A ticket's own deadline: it is being revoked by force.
     TicketLease {
         /// Which ticket.
         ticket: TicketId,
@@ -223,11 +223,33 @@ pub struct Concern {
     pub next: String,
 }
 
+tierce_ticket::keywords! {
+    /// What the resources of a ticket are doing on this node.
+    #[derive(Default)]
+    pub enum RunPhase {
+        /// They are being probed.
+        #[default]
+        Looking = "looking",
+        /// They are being started.
+        Starting = "starting",
+        /// All of them have started.
+        Running = "running",
+        /// The runner has given up starting them.
+        Failed = "failed",
+        /// They are being stopped.
+        Stopping = "stopping",
+        /// A stop has failed.
+        StopFailed = "stop-failed",
+        /// All of them are confirmed to be stopped.
+        Stopped = "stopped",
+    }
+}
+
 /// One ticket on this node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TicketRun {
-    /// looking, starting, running, failed, stopping, stop-failed, stopped.
-    pub phase: String,
+    /// What its resources are doing.
+    pub phase: RunPhase,
     /// Why it is so, where there is something to say.
     pub why: Option<String>,
     /// Why nothing runs although it may: the site's cluster leaves it at that.
@@ -238,6 +260,8 @@ pub struct TicketRun {
     pub resources: Vec<ResourceView>,
     /// The layers that protect it now, and those that are missing ("no L2 …").
     pub protection: Vec<String>,
+    /// Whether no guard would end it. The last resort `kill` ends no units, mounts or addresses.
+    pub lacks_guard: bool,
     /// What became of its routes.
     pub routes: Vec<RouteView>,
     /// Name servers, and whether they had this site's records when they were last asked.
@@ -251,8 +275,8 @@ pub struct TicketRun {
 impl TicketRun {
     /// Whether something may run under it here.
     pub fn is_active(&self) -> bool {
-        let active = ["starting", "running", "stopping", "stop-failed"];
-        active.contains(&self.phase.as_str())
+        use RunPhase::{Running, Starting, StopFailed, Stopping};
+        matches!(self.phase, Starting | Running | Stopping | StopFailed)
     }
 }
 

@@ -46,7 +46,7 @@ pub(crate) struct Leased {
     pub(crate) name: String,
     /// Its term.
     pub(crate) term: u64,
-    /// Time until its own lease ends, while it is being taken back.
+    /// Time until its own lease ends, while it is being revoked by force.
     pub(crate) own: Option<Duration>,
 }
 

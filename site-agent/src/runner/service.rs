@@ -44,7 +44,7 @@ pub(super) struct Full {
     pub(super) next: Option<Setting>,
     pub(super) id: Option<TicketId>,
     pub(super) machine: Machine,
-    /// Its own D, while it is being taken back.
+    /// Its own D, while it is being revoked by force.
     pub(super) own_deadline: Option<HolderTime>,
     pub(super) checks: Checks,
     /// Ends the action of each resource when dropped.
@@ -341,7 +341,7 @@ impl Service {
         let (orders, asks) = self
             .mailbox
             .with(|inbox| (std::mem::take(&mut inbox.orders), std::mem::take(&mut inbox.asks)));
-        // A ticket that is being taken back keeps its own deadline before the others' moves.
+        // A ticket that is being revoked by force keeps its own deadline before the others' moves.
         let (own, rest): (Vec<_>, Vec<_>) =
             orders.into_iter().partition(|o| matches!(o, RunnerOrder::TicketLease { .. }));
         for order in own.into_iter().chain(rest) {

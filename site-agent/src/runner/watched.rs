@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tierce_ticket::time::HolderTime;
 
+use super::RunPhase;
 use super::limits::CLUSTER_WATCH;
 use super::machine::Input;
 use super::nodes::Nodes;
@@ -117,6 +118,16 @@ impl Watched {
         (!seen.used).then(why)
     }
 
+    /// Whether another node that is online has no working guard.
+    pub(super) fn lacks_guard(&self) -> bool {
+        if self.acts() != Some(true) {
+            return false;
+        }
+        let heard = self.nodes.heard(self.patience, clock::now());
+        let mut others = self.look.online.iter().filter(|node| **node != self.look.node);
+        others.any(|node| !matches!(heard.get(node), Some(None)))
+    }
+
     /// Which nodes have guards, and what to do about the others.
     pub(super) fn lines(&self) -> Vec<String> {
         if self.acts() != Some(true) {
@@ -199,11 +210,11 @@ impl Service {
         let acts = self.watched.acts() == Some(true);
         let own = self.watched.is_own();
         match (full.machine.phase(), seen) {
-            ("running", Seen { failed: Some(why), .. }) if acts || own => {
+            (RunPhase::Running, Seen { failed: Some(why), .. }) if acts || own => {
                 self.step(now, index, Input::Hopeless(why));
             }
             _ if own => {} // it hears from this agent alone who may run what
-            ("running", Seen { granted, aside, allowed, .. })
+            (RunPhase::Running, Seen { granted, aside, allowed, .. })
                 if !allowed || (acts && (!granted || aside)) =>
             {
                 if acts && (!granted || aside) {
@@ -213,7 +224,7 @@ impl Service {
                 }
                 self.step(now, index, Input::Disturbed);
             }
-            ("stopped", Seen { granted: true, .. }) if acts => {
+            (RunPhase::Stopped, Seen { granted: true, .. }) if acts => {
                 let name = full.setting.name.clone();
                 self.tasks.spawn(async move {
                     Done::TakenBack { ticket: index, done: pacemaker::take_back(&name).await }

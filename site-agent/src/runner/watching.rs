@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_ticket::time::HolderTime;
-use tierce_wire::control::ResourceView;
+use tierce_wire::control::{ResourceState, ResourceView};
 
 use super::limits::CLUSTER_ANSWER;
 use super::machine::{Input, Part};
@@ -14,6 +14,7 @@ use super::service::{Done, Service};
 use super::settings::{Loss, Work};
 use super::{RunnerEvent, RunnerView, TicketRun, clock, cluster, handler, readiness};
 use crate::config::Cluster;
+use crate::runner::RunPhase;
 
 impl Service {
     // ---- time ---------------------------------------------------------------------------------
@@ -103,7 +104,9 @@ impl Service {
         let Some(Cluster::Nodes(socket)) = self.options.config.cluster() else { return };
         let runs = |full: &&usize| {
             let machine = &self.full[**full].machine;
-            let up = |part: &Part| matches!(part.word(), "starting" | "running");
+            let up = |part: &Part| {
+                matches!(part.shown(), ResourceState::Starting | ResourceState::Running)
+            };
             machine.wanted_up() && machine.parts().iter().any(up)
         };
         let indices: Vec<usize> = (0..self.full.len()).collect();
@@ -256,30 +259,41 @@ impl Service {
     pub(super) fn view_of(&self, index: usize) -> TicketRun {
         let full = &self.full[index];
         let idle = self.watched.idle(&full.setting, full.acted_at);
-        let idle = idle.filter(|_| full.machine.phase() == "running");
+        let idle = idle.filter(|_| full.machine.phase() == RunPhase::Running);
         let resource = |(part, work): (&Part, &Work)| {
             let idle = idle.as_ref().filter(|_| matches!(work, Work::Cluster(_)));
             ResourceView {
                 id: work.id().to_owned(),
                 agent: work.agent(),
-                state: if idle.is_some() { "stopped" } else { part.word() }.to_owned(),
+                state: if idle.is_some() { ResourceState::Stopped } else { part.shown() },
                 last: idle.unwrap_or(&part.last).clone(),
                 failures: part.failures,
             }
         };
         let why = full.machine.trouble().or(full.setting.plan.forbidden.as_deref());
         TicketRun {
-            phase: full.machine.phase().to_owned(),
+            phase: full.machine.phase(),
             why: why.map(str::to_owned),
             idle: idle.clone(),
             term: full.machine.term(),
             resources: full.machine.parts().iter().zip(&full.setting.specs).map(resource).collect(),
             protection: self.protection(index),
+            lacks_guard: self.lacks_guard(index),
             routes: self.endpoints.routes(&full.setting),
             names: full.dns.seen.clone(),
             name_error: full.dns.trouble.clone(),
             name_moves: full.setting.name_moves(),
         }
+    }
+
+    fn lacks_guard(&self, index: usize) -> bool {
+        let full = &self.full[index];
+        let lacks = if full.setting.plan.guarded {
+            !full.machine.armed() || self.guard.resort() == "kill"
+        } else {
+            !self.guard.is_on() && !matches!(self.options.config.cluster(), Some(Cluster::Nodes(_)))
+        };
+        full.machine.wanted_up() && (lacks || self.watched.lacks_guard())
     }
 
     /// The layers that protect a ticket now, as really active, and those that are missing.

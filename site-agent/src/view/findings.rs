@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use tierce_ticket::entry::{LossPolicy, Mode, Proof};
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::registry::{FreeBecause, Hold, Holding, Ticket};
+use tierce_wire::control::{Role, Suffrage};
 use tierce_wire::finding::Severity::{Critical, Degraded, Unknown};
 use tierce_wire::finding::{Cause, Finding, Severity};
 
@@ -16,7 +17,7 @@ use super::status::next_alone;
 use crate::abilities;
 use crate::health::{CURE, FAULT, Fault, STANDBY, cure};
 use crate::limits::{CERTIFICATE_ENDS, MAX_CONCERNS};
-use crate::runner::Concern;
+use crate::runner::{Concern, RunPhase};
 use crate::start_report::StartReport;
 
 const ADD_RESOURCES: &str = "add them to agent.toml, then: tierce config reload";
@@ -75,15 +76,15 @@ impl Scene {
         let f = &self.facts;
         let known = |t: &&Ticket| {
             let (fault, frozen) = (self.fault(t, &f.me), t.policy.loss == LossPolicy::Freeze);
-            match self.run_of(t)?.phase.as_str() {
-                "stop-failed" => Some(self.explain(t, &f.me, &fault?)),
-                "running" if frozen && fault.is_none() => {
+            match self.run_of(t)?.phase {
+                RunPhase::StopFailed => Some(self.explain(t, &f.me, &fault?)),
+                RunPhase::Running if frozen && fault.is_none() => {
                     let text = format!("{} runs at {} without a lease", t.name, f.me);
                     let next = "bring the other members back: tierce sites list".to_owned();
                     Some(of(t, Degraded, Cause::NoTicket, text + " (loss policy freeze)", next))
                 }
                 // Alone, it does not start again by itself: the other site may have forced it.
-                "failed" if frozen => {
+                RunPhase::Failed if frozen => {
                     let mut finding = self.explain(t, &f.me, &fault?);
                     finding.next = match f.sites().iter().find(|site| **site != f.me) {
                         Some(other) if f.configuration.as_ref()?.is_pair() => {
@@ -93,7 +94,7 @@ impl Scene {
                     };
                     Some(finding)
                 }
-                "running" if frozen => Some(self.explain(t, &f.me, &fault?)),
+                RunPhase::Running if frozen => Some(self.explain(t, &f.me, &fault?)),
                 _ => None,
             }
         };
@@ -156,7 +157,7 @@ impl Scene {
             let text = format!("{name} may still run at {site}, which has not rejoined");
             return Some(of(t, Unknown, Cause::NoTicket, text, self.force(t, other)));
         }
-        let stopped = *proof != Proof::Operator && self.run_of(t)?.phase == "stopped";
+        let stopped = *proof != Proof::Operator && self.run_of(t)?.phase == RunPhase::Stopped;
         let text = format!("{name} does not start at {site}: {other} may have forced it");
         stopped.then(|| of(t, Critical, Cause::NotRunning, text, self.force(t, other)))
     }
@@ -175,17 +176,19 @@ impl Scene {
         let starting = fault.as_ref().is_some_and(|fault| fault.cause == Cause::Starting);
         let elsewhere = *site != self.facts.me;
         // The result of a start arrives before the fault is brought up to date.
-        let fault =
-            match StartReport::by(t, site).filter(|told| told.term == term).map(|t| t.result) {
-                Some(Ok(_)) if starting && elsewhere => None,
-                Some(Err(why)) if starting || (elsewhere && fault.is_none()) => {
-                    Some(Fault { term, cause: Cause::StartFailed, why })
-                }
-                _ if !elsewhere && self.run_of(t).is_some_and(|run| run.phase == "stopped") => {
-                    Some(Fault { term, cause: Cause::Starting, why: "its lease".to_owned() })
-                }
-                _ => fault,
-            };
+        let fault = match StartReport::by(t, site)
+            .filter(|told| told.term == term)
+            .map(|t| t.result)
+        {
+            Some(Ok(_)) if starting && elsewhere => None,
+            Some(Err(why)) if starting || (elsewhere && fault.is_none()) => {
+                Some(Fault { term, cause: Cause::StartFailed, why })
+            }
+            _ if !elsewhere && self.run_of(t).is_some_and(|run| run.phase == RunPhase::Stopped) => {
+                Some(Fault { term, cause: Cause::Starting, why: "its lease".to_owned() })
+            }
+            _ => fault,
+        };
         let empty = || {
             let why = format!("{}{CURE}{}", self.nothing_to_run(t, site)?, ADD_RESOURCES);
             Some(Fault { term, cause: Cause::NotRunning, why })
@@ -354,11 +357,11 @@ impl Scene {
                     format!("bring it back; if it is gone for good: tierce sites remove {name}");
                 add(Cause::MemberLost, text, next);
             } else if !m.connected {
-                let daemon = if m.role == "site" { "agent" } else { "arbitrator" };
+                let daemon = if m.role == Role::Site { "agent" } else { "arbitrator" };
                 let text = format!("{name} cannot be reached; another loss may stop the services");
                 let next = format!("check the link; at {name}: systemctl status tierce-{daemon}");
                 add(Cause::MemberLost, text, next);
-            } else if m.standing != "voter" {
+            } else if m.standing != Suffrage::Voter {
                 let text = format!("{name} has no vote: its store is new or empty");
                 add(Cause::NoVote, text, format!("tierce sites admit {name}"));
             } else if m.promise_left_ms == Some(0) {

@@ -8,7 +8,7 @@ use tierce_ticket::ids::MemberName;
 use tierce_ticket::message::Readiness;
 use tierce_ticket::registry::Ticket;
 use tierce_ticket::timing::show;
-use tierce_wire::control::{PlanStep, PlanView};
+use tierce_wire::control::{PlanStep, PlanView, StepKind};
 
 use super::Scene;
 use super::format::{about, ms};
@@ -28,27 +28,34 @@ impl Scene {
         let mut outage = Duration::ZERO;
         let (decide, basis) = self.decision_time();
         let leader = self.facts.leader.as_ref().map_or("the leader", MemberName::as_str).to_owned();
-        let mut step = |site: &str, what: String, time: Duration, basis: &str, down: bool| {
+        let mut step = |site: &str, what: String, time: Duration, basis: &str, kind, down: bool| {
             outage += if down { time } else { Duration::ZERO };
             let (site, basis) = (site.to_owned(), basis.to_owned());
-            steps.push(PlanStep { site, what, predicted_ms: ms(time), basis });
+            steps.push(PlanStep { site, what, predicted_ms: ms(time), basis, kind: Some(kind) });
         };
         if let Some(from) = &from {
             let goal = to.map_or("revoke it".to_owned(), |to| format!("hand it over to {to}"));
-            step(&leader, format!("decide to {goal}"), decide, &basis, false);
-            let (stop, how) = self.stop_time(t, from);
-            step(from.as_str(), "stop its resources".to_owned(), stop, &how, true);
+            step(&leader, format!("decide to {goal}"), decide, &basis, StepKind::Decision, false);
+            let (stop, how, kind) = self.stop_time(t, from);
+            step(from.as_str(), "stop its resources".to_owned(), stop, &how, kind, true);
             let what = match to {
                 Some(to) => format!("release it and grant it to {to} in one batch"),
                 None => "release it".to_owned(),
             };
-            step(&leader, what, decide, &basis, true);
+            step(&leader, what, decide, &basis, StepKind::Decision, true);
         } else if let Some(to) = to {
-            step(&leader, format!("decide to grant it to {to}"), decide, &basis, false);
+            step(
+                &leader,
+                format!("decide to grant it to {to}"),
+                decide,
+                &basis,
+                StepKind::Decision,
+                false,
+            );
         }
         if let Some(to) = to {
-            let (start, how) = self.start_time(t, to);
-            step(to.as_str(), "start its resources".to_owned(), start, &how, true);
+            let (start, how, kind) = self.start_time(t, to);
+            step(to.as_str(), "start its resources".to_owned(), start, &how, kind, true);
         }
         PlanView {
             ticket: t.name.to_string(),
@@ -76,29 +83,41 @@ impl Scene {
         (rtt + to_leader + self.local.fsync, basis)
     }
 
-    fn stop_time(&self, t: &Ticket, from: &MemberName) -> (Duration, String) {
+    fn stop_time(&self, t: &Ticket, from: &MemberName) -> (Duration, String, StepKind) {
         let last = self.local.measured.get(&t.id).and_then(|m| m.stop);
         match last {
-            Some(d) if *from == self.facts.me => (d, "the last stop at this site".to_owned()),
-            Some(d) => (d, format!("as the last stop here; {from} knows its own")),
-            None => (t.policy.stop_budget, "the stop budget; no stop was measured here".to_owned()),
+            Some(d) if *from == self.facts.me => {
+                (d, "the last stop at this site".to_owned(), StepKind::MeasuredStop)
+            }
+            Some(d) => {
+                (d, format!("as the last stop here; {from} knows its own"), StepKind::MeasuredStop)
+            }
+            None => (
+                t.policy.stop_budget,
+                "the stop budget; no stop was measured here".to_owned(),
+                StepKind::BudgetedStop,
+            ),
         }
     }
 
-    fn start_time(&self, t: &Ticket, to: &MemberName) -> (Duration, String) {
+    fn start_time(&self, t: &Ticket, to: &MemberName) -> (Duration, String, StepKind) {
         let here = *to == self.facts.me;
         if let Some(d) = self.local.measured.get(&t.id).and_then(|m| m.start).filter(|_| here) {
-            return (d, "the last start at this site".to_owned());
+            return (d, "the last start at this site".to_owned(), StepKind::KnownStart);
         }
         let told = t.attributes.iter().find(|((s, n), _)| s == to && n.as_str() == ATTRIBUTE);
         if let Some(Ok(d)) = told.and_then(|(_, v)| StartReport::read(v)).map(|t| t.result) {
-            return (d, format!("the last start that {to} told of"));
+            return (d, format!("the last start that {to} told of"), StepKind::KnownStart);
         }
         let resources = self.config.ticket(t.name.as_str()).map_or(0, |c| c.resources.len());
         if resources == 0 && here {
-            return (Duration::ZERO, "nothing runs under it here".to_owned());
+            return (Duration::ZERO, "nothing runs under it here".to_owned(), StepKind::KnownStart);
         }
-        (Duration::ZERO, format!("unknown: no start at {to} was measured yet"))
+        (
+            Duration::ZERO,
+            format!("unknown: no start at {to} was measured yet"),
+            StepKind::UnknownStart,
+        )
     }
 
     fn refusal(
@@ -124,7 +143,7 @@ impl Scene {
                         let fault = from.and(self.fault(t, to)).filter(|f| f.term == STANDBY)?;
                         Some(format!("{to} could not run it: {}", fault.why))
                     }
-                    Some(Err(why)) => Some(why.clone()),
+                    Some(Err(why)) => Some(why.to_string()),
                     None => Some(format!("{to} is not a site")),
                 }
             }

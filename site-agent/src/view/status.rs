@@ -5,22 +5,19 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use tierce_ticket::configuration::Role;
-use tierce_ticket::entry::SiteState;
+
 use tierce_ticket::holder::VoterView;
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::member::{Alarm, Standing};
 use tierce_ticket::message::Refused;
 use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::timing::show;
-use tierce_wire::control::{API_VERSION, MemberView, StatusView, TicketView};
+use tierce_wire::control::{API_VERSION, Health, MemberView, StatusView, Suffrage, TicketView};
 use tierce_wire::finding::Finding;
 
 use super::Scene;
 use super::format::ms;
 use crate::limits::MAX_FINDINGS;
-
-/// The standing of a member whose store the cluster does not know.
-const NO_VOTE: &str = "no vote";
 
 impl Scene {
     /// The whole status.
@@ -29,18 +26,20 @@ impl Scene {
         let known: Vec<&Ticket> = f.registry.iter().flat_map(Registry::tickets).collect();
         let tickets: Vec<TicketView> = known.iter().map(|t| self.ticket_view(t)).collect();
         let mut findings = self.findings(&known);
-        let (summary, next) = self.summary(&findings, known.len());
+        let verdict = verdict(&findings);
+        let (reason, next) = self.reason(&findings, known.len());
         findings.truncate(MAX_FINDINGS);
         StatusView {
             api_version: API_VERSION.to_owned(),
-            verdict: verdict(&findings).to_owned(),
-            summary,
+            verdict,
+            summary: format!("{verdict}: {reason}"),
+            reason: Some(reason),
             next,
             findings,
             tenant: self.config.tenant.clone(),
             member: f.me.to_string(),
-            role: Role::Site.to_string(),
-            standing: standing_word(&f.standing).to_owned(),
+            role: Role::Site,
+            standing: (&f.standing).into(),
             leader: f.leader.as_ref().map(ToString::to_string),
             quorate: f.quorate(),
             applied: f.registry.as_ref().map_or(0, |d| d.applied().0),
@@ -65,20 +64,19 @@ impl Scene {
         timing.worst_takeover(rtt, self.local.fsync)
     }
 
-    /// The sentence that status begins with, and the next command.
-    fn summary(&self, findings: &[Finding], tickets: usize) -> (String, String) {
+    /// The reason for the verdict, and the next command.
+    fn reason(&self, findings: &[Finding], tickets: usize) -> (String, String) {
         let Some((worst, more)) = findings.split_first() else {
             let members = self.members().len();
-            let ok =
-                format!("ok: {members} members agree, {tickets} of {tickets} tickets are held");
+            let ok = format!("{members} members agree, {tickets} of {tickets} tickets are held");
             let next = if tickets == 0 { "tierce tickets set NAME" } else { "nothing to do" };
             return (ok, next.to_owned());
         };
-        let mut summary = format!("{}: {}", worst.severity.word(), worst.text);
+        let mut reason = worst.text.clone();
         if !more.is_empty() {
-            let _ = write!(summary, " (and {} more)", more.len());
+            let _ = write!(reason, " (and {} more)", more.len());
         }
-        (summary, worst.next.clone())
+        (reason, worst.next.clone())
     }
 
     fn timing_words(&self) -> BTreeMap<String, String> {
@@ -108,8 +106,8 @@ impl Scene {
         let mut all: BTreeMap<MemberName, MemberView> = BTreeMap::new();
         for m in self.config.plan().members {
             let view = MemberView {
-                role: m.role.to_string(),
-                standing: "planned".to_owned(),
+                role: m.role,
+                standing: Suffrage::Planned,
                 addresses: m.addresses,
                 ..MemberView::default()
             };
@@ -120,9 +118,9 @@ impl Scene {
             for (id, m) in c.members() {
                 let voter = c.is_voter(id);
                 let view = MemberView {
-                    role: m.role.to_string(),
+                    role: m.role,
                     number: id.0,
-                    standing: if voter { "voter" } else { "learner" }.to_owned(),
+                    standing: if voter { Suffrage::Voter } else { Suffrage::Learner },
                     addresses: m.addresses.clone(),
                     ..MemberView::default()
                 };
@@ -144,14 +142,13 @@ impl Scene {
 
     fn member_view(&self, name: &MemberName, view: MemberView) -> MemberView {
         let f = &self.facts;
-        let site = view.role == "site";
+        let site = view.role == Role::Site;
         let peer = f.peers.get(name);
         let voter = f.voter(name);
         let registry = f.registry.as_ref().filter(|_| site);
         let own = *name == f.me;
         let promised = |v: &VoterView| v.until.map(|u| ms(u.since(f.now.holder)));
-        let standing =
-            if f.without_vote(name) { NO_VOTE.to_owned() } else { view.standing.clone() };
+        let standing = if f.without_vote(name) { Suffrage::NoVote } else { view.standing };
         MemberView {
             standing,
             name: name.to_string(),
@@ -159,7 +156,7 @@ impl Scene {
             cut_from: self.cut_from(name, site),
             rtt_ms: self.local.rtts.get(name).map(|d| d.as_secs_f64() * 1_000.0),
             session: registry.and_then(|d| d.session_of(name)).map(|s| s.0),
-            declared: registry.map(|d| declared_word(d.site(name).map(|s| s.state)).to_owned()),
+            declared: registry.map(|d| d.site(name).map(|s| s.state).unwrap_or_default()),
             promise_left_ms: voter.and_then(promised),
             refused: voter.and_then(|v| v.refused).map(|r| refused_words(r).to_owned()),
             same_config: peer.filter(|_| site).map(|p| p.digest == f.digest),
@@ -169,8 +166,8 @@ impl Scene {
 }
 
 /// The word that status begins with.
-pub(crate) fn verdict(findings: &[Finding]) -> &'static str {
-    findings.first().map_or("ok", |worst| worst.severity.word())
+pub(crate) fn verdict(findings: &[Finding]) -> Health {
+    findings.first().map_or(Health::Ok, |worst| worst.severity.into())
 }
 
 pub(super) fn next_alone(facts: &crate::facts::Facts) -> String {
@@ -196,24 +193,6 @@ pub(super) fn next_alone(facts: &crate::facts::Facts) -> String {
         }
     }
     .to_owned()
-}
-
-pub(crate) fn standing_word(s: &Standing) -> &'static str {
-    match s {
-        Standing::Unformed => "unformed",
-        Standing::Confirming => "confirming",
-        Standing::TakingPart => "taking-part",
-        Standing::Out(_) => "out",
-    }
-}
-
-fn declared_word(s: Option<SiteState>) -> &'static str {
-    match s.unwrap_or_default() {
-        SiteState::Normal => "normal",
-        SiteState::Outage => "outage",
-        SiteState::Disaster => "disaster",
-        SiteState::Disconnect => "disconnect",
-    }
 }
 
 fn refused_words(r: Refused) -> &'static str {

@@ -9,6 +9,7 @@ use tierce_ticket::configuration::{Configuration, MemberInfo, Role};
 use tierce_ticket::entry::{
     Entry, FenceTarget, FenceVote, Mode, Op, Payload, Policy, Proof, Regrant, Scope,
 };
+use tierce_ticket::failover::NotEligible;
 use tierce_ticket::ids::{
     ClusterId, Generation, Incarnation, LogIndex, MemberId, MemberName, RaftTerm, SessionId,
     StoreId, Term, TicketId,
@@ -16,7 +17,8 @@ use tierce_ticket::ids::{
 use tierce_ticket::member::Standing;
 use tierce_ticket::registry::Registry;
 use tierce_ticket::time::{HolderTime, Now};
-use tierce_wire::control::{ResourceView, RoutePeer, RouteView, TicketView};
+use tierce_wire::control::StepKind;
+use tierce_wire::control::{Health, ResourceView, RoutePeer, RouteView, TicketState, TicketView};
 use tierce_wire::finding::Cause;
 use tierce_wire::finding::Severity::{Critical, Degraded};
 
@@ -24,7 +26,7 @@ use super::{Local, Scene};
 use crate::config::Config;
 use crate::facts::{Facts, PeerFacts, alive};
 use crate::health::{FAULT, Fault};
-use crate::runner::TicketRun;
+use crate::runner::{RunPhase, TicketRun};
 
 const WEB: TicketId = TicketId(1);
 const NAMES: [&str; 3] = ["paris", "rome", "zurich"];
@@ -141,7 +143,7 @@ impl World {
 #[test]
 fn a_free_ticket_says_how_to_grant_it() {
     let v = World::new().view();
-    assert_eq!((v.state.as_str(), v.site, v.term), ("free", None, None));
+    assert_eq!((v.state, v.site, v.term), (TicketState::Free, None, None));
     assert!(v.next.contains("tierce tickets grant web"), "{}", v.next);
     assert_eq!(v.since, "2023-11-14T22:13:20Z");
 }
@@ -151,8 +153,8 @@ fn a_held_ticket_names_holder_term_lease_and_proof() {
     let mut w = World::new();
     let term = w.grant(w.paris);
     let v = w.view();
-    assert_eq!((v.state.as_str(), v.site.as_deref()), ("held", Some("paris")));
-    assert_eq!((v.term, v.proof.as_deref()), (Some(term.0), Some("new")));
+    assert_eq!((v.state, v.site.as_deref()), (TicketState::Held, Some("paris")));
+    assert_eq!((v.term, v.proof), (Some(term.0), Some(Proof::New)));
     assert!(v.until.contains("900 ms"), "{}", v.until);
 }
 
@@ -165,7 +167,7 @@ fn without_a_majority_it_says_unknown_never_free() {
         }
         w.cut();
         let v = w.view();
-        assert_eq!((v.state.as_str(), v.site, v.term), ("unknown", None, None));
+        assert_eq!((v.state, v.site, v.term), (TicketState::Unknown, None, None));
         assert!(v.because.contains("no majority"), "{}", v.because);
     }
 }
@@ -175,14 +177,15 @@ fn what_is_held_here_is_known_until_the_lease_ends_and_no_longer() {
     let mut w = World::new();
     w.grant(w.paris);
     w.cut();
-    assert_eq!(w.view().state, "held");
+    assert_eq!(w.view().state, TicketState::Held);
     w.scene.facts.now.holder = w.scene.facts.deadline.unwrap() + Duration::from_millis(1);
-    assert_eq!(w.view().state, "unknown");
+    assert_eq!(w.view().state, TicketState::Unknown);
 }
 
 #[test]
 fn a_handover_names_both_sites_and_a_revoke_is_stopping() {
-    for (to, state) in [(Some(name("rome")), "handover"), (None, "stopping")] {
+    for (to, state) in [(Some(name("rome")), TicketState::Handover), (None, TicketState::Stopping)]
+    {
         let mut w = World::new();
         let term = w.grant(w.paris);
         let note = "by a test".to_owned();
@@ -195,32 +198,40 @@ fn a_handover_names_both_sites_and_a_revoke_is_stopping() {
 }
 
 #[test]
-fn a_ticket_being_taken_back_is_stopping() {
+fn a_ticket_being_revoked_by_force_is_stopping() {
     let mut w = World::new();
     let term = w.grant(w.rome);
-    w.decide(vec![Op::TakeBack { ticket: WEB, term, note: "stuck".to_owned() }]);
+    w.decide(vec![Op::ForcedRevoke { ticket: WEB, term, note: "stuck".to_owned() }]);
     let v = w.view();
-    assert!(v.state == "stopping" && v.because.contains("taken back from rome"), "{v:?}");
+    assert!(
+        v.state == TicketState::Stopping && v.because.contains("revoked by force from rome"),
+        "{v:?}"
+    );
 }
 
 #[test]
 fn a_holder_that_does_not_renew_is_suspect() {
     let mut w = World::new();
     w.grant(w.rome);
-    assert_eq!(w.view().state, "held");
+    assert_eq!(w.view().state, TicketState::Held);
     w.scene.facts.promises.insert(w.rome, Duration::ZERO);
-    assert_eq!(w.view().state, "suspect");
+    assert_eq!(w.view().state, TicketState::Suspect);
 }
 
 #[test]
 fn a_lost_ticket_waits_for_the_proof_that_its_policy_asks_for() {
-    for (regrant, state) in [(Regrant::Operator, "waiting-proof"), (Regrant::Lapse, "free")] {
+    for (regrant, state) in
+        [(Regrant::Operator, TicketState::WaitingProof), (Regrant::Lapse, TicketState::Free)]
+    {
         let mut w = World::with(|p| p.regrant = regrant);
         w.grant(w.rome);
         w.expire(w.rome);
         let v = w.view();
         assert_eq!(v.state, state, "{v:?}");
-        assert_eq!(v.next.contains("tierce fence confirm rome"), state == "waiting-proof");
+        assert_eq!(
+            v.next.contains("tierce fence confirm rome"),
+            state == TicketState::WaitingProof
+        );
     }
 }
 
@@ -229,11 +240,14 @@ fn a_ticket_that_no_site_may_hold_is_blocked_with_all_reasons() {
     let mut w = World::new();
     w.grant(w.rome);
     w.expire(w.rome);
-    let no = |why: &str| Err(why.to_owned());
+    let no = |why: &str| Err(NotEligible::NotReady(why.to_owned()));
     let sites = [(name("paris"), no("lag")), (name("rome"), no("no session"))];
     w.scene.facts.eligible.insert(WEB, sites.into());
     let v = w.view();
-    assert!(v.state == "blocked" && v.because.contains("paris: lag; rome: no session"), "{v:?}");
+    assert!(
+        v.state == TicketState::Blocked && v.because.contains("paris: lag; rome: no session"),
+        "{v:?}"
+    );
     assert_eq!(v.sites["paris"], "lag");
 }
 
@@ -243,7 +257,7 @@ fn a_ticket_held_in_place_says_how_it_moves_again() {
     w.grant(w.paris);
     w.decide(vec![Op::Hold { ticket: WEB, note: "backup".to_owned() }]);
     let v = w.view();
-    assert!(v.state == "hold" && v.because.contains("backup"), "{v:?}");
+    assert!(v.state == TicketState::Hold && v.because.contains("backup"), "{v:?}");
     assert_eq!(v.site.as_deref(), Some("paris"), "held in place is held");
     assert!(v.next.contains("resume web"), "{}", v.next);
     assert!(v.held_in_place);
@@ -272,8 +286,8 @@ fn a_fault_at_the_holder_reads_the_same_at_every_site() {
         run.routes = vec![RouteView { peers: up.map(peer).to_vec(), ..RouteView::default() }];
     }
     let cases: [(Change, _, _); 8] = [
-        (|r| r.phase = "failed".into(), Critical, Cause::StartFailed),
-        (|r| r.phase = "stop-failed".into(), Critical, Cause::StopFailed),
+        (|r| r.phase = RunPhase::Failed, Critical, Cause::StartFailed),
+        (|r| r.phase = RunPhase::StopFailed, Critical, Cause::StopFailed),
         (|r| r.idle = Some("stopped by hand".into()), Critical, Cause::NotRunning),
         (|r| r.resources.push(ResourceView::default()), Critical, Cause::NotRunning),
         (|r| routers(r, [false, false]), Critical, Cause::Unreachable),
@@ -288,7 +302,7 @@ fn a_fault_at_the_holder_reads_the_same_at_every_site() {
     for (change, severity, cause) in cases {
         let mut w = World::new();
         let term = w.grant(w.paris);
-        let mut run = TicketRun { phase: "running".into(), term, ..TicketRun::default() };
+        let mut run = TicketRun { phase: RunPhase::Running, term, ..TicketRun::default() };
         assert_eq!(Fault::of(&run, None), None);
         change(&mut run);
         let fault = Fault::of(&run, None).unwrap();
@@ -311,13 +325,17 @@ fn the_status_begins_with_a_verdict_a_reason_and_the_next_command() {
     let mut w = World::new();
     w.grant(w.paris);
     let s = w.scene.status_view();
-    assert!(s.verdict == "ok" && s.summary.contains("1 of 1 tickets are held"), "{}", s.summary);
+    assert!(
+        s.verdict == Health::Ok && s.summary.contains("1 of 1 tickets are held"),
+        "{}",
+        s.summary
+    );
     w.scene.facts.peers.remove("zurich");
     let s = w.scene.status_view();
-    assert!(s.verdict == "degraded" && s.summary.contains("zurich"), "{}", s.summary);
+    assert!(s.verdict == Health::Degraded && s.summary.contains("zurich"), "{}", s.summary);
     w.cut();
     let s = w.scene.status_view();
-    assert!(s.verdict == "unknown" && !s.quorate && !s.next.is_empty(), "{}", s.summary);
+    assert!(s.verdict == Health::Unknown && !s.quorate && !s.next.is_empty(), "{}", s.summary);
 }
 
 #[test]
@@ -354,7 +372,10 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
         ),
         (
             |w| {
-                let sites = [("paris", Ok(w.paris)), ("rome", Err("its disk is full".to_owned()))];
+                let sites = [
+                    ("paris", Ok(w.paris)),
+                    ("rome", Err(NotEligible::NotReady("its disk is full".to_owned()))),
+                ];
                 w.scene.facts.eligible.insert(WEB, sites.map(|(s, e)| (name(s), e)).into());
             },
             "degraded",
@@ -378,10 +399,10 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
     for (change, verdict, summary, next) in cases {
         let mut w = World::with(|p| p.mode = Mode::Auto);
         w.grant(w.paris);
-        assert_eq!(w.scene.status_view().verdict, "ok");
+        assert_eq!(w.scene.status_view().verdict, Health::Ok);
         change(&mut w);
         let s = w.scene.status_view();
-        assert_eq!((s.verdict.as_str(), s.next.as_str()), (verdict, next), "{}", s.summary);
+        assert_eq!((s.verdict.word(), s.next.as_str()), (verdict, next), "{}", s.summary);
         assert!(s.summary.contains(summary), "{}", s.summary);
     }
 }
@@ -398,7 +419,7 @@ fn a_ticket_that_was_lost_and_is_free_is_not_ok_and_the_next_command_grants_it()
     w.grant(w.rome);
     w.expire(w.rome);
     let s = w.scene.status_view();
-    assert!(s.verdict == "critical" && s.summary.contains("web"), "{}", s.summary);
+    assert!(s.verdict == Health::Critical && s.summary.contains("web"), "{}", s.summary);
     assert_eq!(s.next, "tierce tickets grant web --to rome");
 
     let term = w.grant(w.paris);
@@ -426,7 +447,12 @@ fn a_plan_shows_steps_outage_and_the_way_back() {
     let t = w.scene.facts.ticket("web").unwrap().clone();
     w.scene.facts.eligible.insert(WEB, [(name("rome"), Ok(SessionId(3)))].into());
     let p = w.scene.plan_view(&t, Some(&name("rome")), None);
-    assert_eq!((p.refused.as_deref(), p.steps.len()), (None, 4));
+    assert_eq!(p.refused, None);
+    let kinds: Vec<_> = p.steps.iter().filter_map(|step| step.kind).collect();
+    assert_eq!(
+        kinds,
+        [StepKind::Decision, StepKind::BudgetedStop, StepKind::Decision, StepKind::UnknownStart]
+    );
     assert!(p.outage_ms >= 300, "the stop budget stands in: {p:?}");
     assert_eq!(p.undo, "tierce tickets move web --to paris");
     let (scope, value) = (Scope::TicketAt(WEB, name("rome")), "0 standby-unfit no disk");

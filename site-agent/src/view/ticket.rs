@@ -5,28 +5,29 @@ use std::time::Duration;
 
 use tierce_ticket::configuration::Configuration;
 use tierce_ticket::entry::{FenceTarget, LossPolicy, Mode, Policy, Proof, Regrant};
+use tierce_ticket::failover::NotEligible;
 use tierce_ticket::ids::{MemberName, SessionId, Term};
 use tierce_ticket::registry::{FreeBecause, Hold, Holding, Registry, Ticket};
-use tierce_wire::control::{PolicyView, StartView, TicketView};
+use tierce_wire::control::{PolicyView, StartView, TicketState, TicketView};
 use tierce_wire::finding::{Cause, Finding};
 
 use super::Scene;
 use super::format::{about, ms, utc};
 use crate::config::Span;
-use crate::runner::TicketRun;
+use crate::runner::{RunPhase, TicketRun};
 use crate::start_report::{ATTRIBUTE, StartReport};
 
 /// State, until, because, next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Line {
-    pub(crate) state: &'static str,
+    pub(crate) state: TicketState,
     pub(crate) until: String,
     pub(crate) because: String,
     pub(crate) next: String,
 }
 
 fn line(
-    state: &'static str,
+    state: TicketState,
     until: impl Into<String>,
     because: impl Into<String>,
     next: impl Into<String>,
@@ -46,10 +47,10 @@ impl Scene {
     /// The whole view of one ticket.
     pub(crate) fn ticket_view(&self, t: &Ticket) -> TicketView {
         let Line { state, until, because, next } = self.line(t);
-        let known = state != "unknown";
+        let known = state != TicketState::Unknown;
         let (site, term, proof) = match &t.holding {
             Holding::Held { site, term, proof, .. } if known => {
-                (Some(site.to_string()), Some(term.0), Some(proof.to_string()))
+                (Some(site.to_string()), Some(term.0), Some(*proof))
             }
             _ => (None, None, None),
         };
@@ -59,7 +60,7 @@ impl Scene {
         });
         TicketView {
             name: t.name.to_string(),
-            state: state.to_owned(),
+            state,
             site,
             term,
             since: utc(t.since_ms),
@@ -68,6 +69,9 @@ impl Scene {
             next,
             policy: policy_view(&t.policy),
             protection: self.protection(t),
+            lacks_guard: Some(
+                self.local.runner.no_guard.is_some() || run.is_some_and(|r| r.lacks_guard),
+            ),
             blip_budget_ms: ms(blip),
             sites: self.against(t),
             attributes: self.attributes(t),
@@ -84,10 +88,10 @@ impl Scene {
             return self.line_alone(t);
         }
         match &t.holding {
-            Holding::Held { session, site, term, proof, handover, taking_back } => {
+            Holding::Held { session, site, term, proof, handover, forced_revoke } => {
                 let held = Held { session: *session, site, term: *term, proof: *proof };
                 let to = handover.as_ref().map(|h| (h.to.as_ref(), h.note.as_str()));
-                self.line_held(t, &held, to, *taking_back)
+                self.line_held(t, &held, to, *forced_revoke)
             }
             Holding::Free { because, wanted, .. } => self.line_free(t, because, *wanted),
         }
@@ -101,10 +105,10 @@ impl Scene {
         if let Some((session, _, term)) = t.holder()
             && Some(session) == self.facts.session
             && frozen
-            && self.run_of(t).is_some_and(|r| r.phase == "running" && r.idle.is_none())
+            && self.run_of(t).is_some_and(|r| r.phase == RunPhase::Running && r.idle.is_none())
         {
             return line(
-                "held",
+                TicketState::Held,
                 "it keeps running without a lease (loss policy freeze)",
                 format!("held here, term {term}; no majority is reached: {why}"),
                 format!("before another site takes it: tierce tickets revoke {name} --force"),
@@ -115,9 +119,11 @@ impl Scene {
             && !frozen
             && let Some(left) = self.lease_left()
         {
-            let stopping = self.run_of(t).is_some_and(|r| r.phase.starts_with("stop"));
+            let stopping = self.run_of(t).is_some_and(|r| {
+                matches!(r.phase, RunPhase::Stopping | RunPhase::StopFailed | RunPhase::Stopped)
+            });
             return line(
-                if stopping { "stopping" } else { "held" },
+                if stopping { TicketState::Stopping } else { TicketState::Held },
                 format!("the lease ends in {} unless it is renewed", about(left)),
                 format!("held here, term {term}; no majority is reached: {why}"),
                 "resources stop before the lease ends unless a majority answers",
@@ -134,7 +140,7 @@ impl Scene {
         } else {
             "ask a member that reaches a majority: tierce status".to_owned()
         };
-        line("unknown", "", format!("no majority is reached: {why}{last}"), next)
+        line(TicketState::Unknown, "", format!("no majority is reached: {why}{last}"), next)
     }
 
     fn line_held(
@@ -142,35 +148,35 @@ impl Scene {
         t: &Ticket,
         held: &Held<'_>,
         handover: Option<(Option<&MemberName>, &str)>,
-        taking_back: bool,
+        forced_revoke: bool,
     ) -> Line {
         let (site, term, name) = (held.site, held.term, &t.name);
         let ours = Some(held.session) == self.facts.session;
         let run = self.run_of(t).filter(|_| ours);
         let lease = self.lease_words(held.session, ours);
-        let stops = handover.is_some() || run.is_some_and(|r| r.phase == "stopping");
+        let stops = handover.is_some() || run.is_some_and(|r| r.phase == RunPhase::Stopping);
         let blocks = |f: &Finding| match f.cause {
             Cause::StopFailed | Cause::StartFailed => true,
             Cause::Starting | Cause::PathLost => false,
             _ => !stops,
         };
         if let Some(finding) = self.of_holder(t, site, term).filter(blocks) {
-            return line("blocked", lease, finding.text, finding.next);
+            return line(TicketState::Blocked, lease, finding.text, finding.next);
         }
-        if taking_back {
+        if forced_revoke {
             let note = handover.map_or("", |h| h.1);
             let bound = self.facts.timing().map_or(Duration::ZERO, |t| t.promise);
             return line(
-                "stopping",
+                TicketState::Stopping,
                 format!("at the most {} after the last voter stopped extending it", about(bound)),
-                format!("it is being taken back from {site}: {note}"),
+                format!("it is being revoked by force from {site}: {note}"),
                 format!("{site} stops its resources; then it is free"),
             );
         }
         match handover {
             Some((Some(to), note)) => {
                 return line(
-                    "handover",
+                    TicketState::Handover,
                     "",
                     format!("handover from {site} to {to}: {note}"),
                     self.after_handover(t, site, to),
@@ -178,13 +184,23 @@ impl Scene {
             }
             Some((None, note)) => {
                 let next = format!("{site} stops its resources and releases it");
-                return line("stopping", "", format!("revoked from {site}: {note}"), next);
+                return line(
+                    TicketState::Stopping,
+                    "",
+                    format!("revoked from {site}: {note}"),
+                    next,
+                );
             }
             None => {}
         }
-        if run.is_some_and(|r| matches!(r.phase.as_str(), "stopping" | "stop-failed")) {
+        if run.is_some_and(|r| matches!(r.phase, RunPhase::Stopping | RunPhase::StopFailed)) {
             let next = "resources stop here; with a new lease they start again";
-            return line("stopping", lease, format!("this site gives way, term {term}"), next);
+            return line(
+                TicketState::Stopping,
+                lease,
+                format!("this site gives way, term {term}"),
+                next,
+            );
         }
         if self.suspected(held.session) {
             let next = match t.policy.mode {
@@ -192,7 +208,7 @@ impl Scene {
                 _ => "once a majority's promises have run out, it is free and waits for a person",
             };
             let because = format!("{site} has not renewed its promises here lately");
-            return line("suspect", lease, because, next);
+            return line(TicketState::Suspect, lease, because, next);
         }
         let because = match held.proof {
             Proof::New => format!("granted to {site}, which is its first holder"),
@@ -201,17 +217,17 @@ impl Scene {
         match &t.hold {
             Some(Hold::Operator(note)) => {
                 let next = format!("tierce tickets resume {name} lets it move by itself again");
-                line("hold", lease, format!("{because}; held in place: {note}"), next)
+                line(TicketState::Hold, lease, format!("{because}; held in place: {note}"), next)
             }
             Some(Hold::OneMove { .. }) | None => {
                 let starting =
-                    run.is_some_and(|r| matches!(r.phase.as_str(), "looking" | "starting"));
+                    run.is_some_and(|r| matches!(r.phase, RunPhase::Looking | RunPhase::Starting));
                 let next = if starting { "its resources are starting" } else { "nothing to do" };
                 let window = t.hold.as_ref().map_or(String::new(), |_| {
                     let time = Span(t.policy.one_move_per);
                     format!("; for {time} after that move it leaves only if {site} cannot serve")
                 });
-                line("held", lease, because + &window, next)
+                line(TicketState::Held, lease, because + &window, next)
             }
         }
     }
@@ -234,9 +250,9 @@ impl Scene {
             FreeBecause::Lost { site, proof, .. } => format!("{site} lost it (proof `{proof}`)"),
         };
         if let Some(missing) = t.proof_missing() {
-            let (word, next) = match missing {
-                Regrant::Fenced => ("fenced", "a fence device or an operator must confirm"),
-                _ => ("operator", "an operator must confirm"),
+            let next = match missing {
+                Regrant::Fenced => "a fence device or an operator must confirm",
+                _ => "an operator must confirm",
             };
             let site = match because {
                 FreeBecause::Lost { site, .. } => site.to_string(),
@@ -245,15 +261,15 @@ impl Scene {
             let next = format!(
                 "{next} that {site} is down: tierce fence confirm {site} --note HOW_YOU_KNOW"
             );
-            let because = format!("{why}; its policy asks for proof `{word}`");
-            return line("waiting-proof", "", because, next);
+            let because = format!("{why}; its policy asks for proof `{missing}`");
+            return line(TicketState::WaitingProof, "", because, next);
         }
         if let Some(other) = self.facts.left_behind() {
-            return line("free", "", why, self.force(t, other));
+            return line(TicketState::Free, "", why, self.force(t, other));
         }
         if let Some(site) = self.frozen_at(t).filter(|site| !self.facts.alive.contains_key(*site)) {
             let next = format!("if {site} is off: tierce fence confirm {site} --note HOW_YOU_KNOW");
-            return line("free", "", why, next);
+            return line(TicketState::Free, "", why, next);
         }
         // The last holder has the newest data.
         let eligible = self.eligible_sites(t);
@@ -267,10 +283,10 @@ impl Scene {
             None => format!("see which site can take it: tierce tickets show {name}"),
         };
         if let Some(Hold::Operator(note)) = &t.hold {
-            return line("hold", "", format!("{why}; held in place: {note}"), grant);
+            return line(TicketState::Hold, "", format!("{why}; held in place: {note}"), grant);
         }
         if !wanted {
-            return line("free", "", why, grant);
+            return line(TicketState::Free, "", why, grant);
         }
         match (t.policy.mode, &t.proposed, self.facts.eligible.get(&t.id)) {
             (Mode::Auto, _, Some(sites))
@@ -282,17 +298,20 @@ impl Scene {
                     .collect();
                 let next =
                     format!("repair a site, and it starts there: tierce tickets show {name}");
-                line("blocked", "", format!("{why}; {}", reasons.join("; ")), next)
+                line(TicketState::Blocked, "", format!("{why}; {}", reasons.join("; ")), next)
             }
-            (Mode::Auto, ..) => line("free", "", why, "the best site is granted it now"),
+            (Mode::Auto, ..) => line(TicketState::Free, "", why, "the best site is granted it now"),
             (Mode::Confirm, Some((to, _)), _) => {
                 let next = format!("confirm it: tierce tickets grant {name} --to {to}");
-                line("free", "", format!("{why}; proposed: {to}"), next)
+                line(TicketState::Free, "", format!("{why}; proposed: {to}"), next)
             }
-            (Mode::Observe, Some((to, _)), _) => {
-                line("free", "", format!("{why}; mode auto would grant it to {to}"), grant)
-            }
-            _ => line("free", "", why, grant),
+            (Mode::Observe, Some((to, _)), _) => line(
+                TicketState::Free,
+                "",
+                format!("{why}; mode auto would grant it to {to}"),
+                grant,
+            ),
+            _ => line(TicketState::Free, "", why, grant),
         }
     }
 
@@ -343,7 +362,9 @@ impl Scene {
 
     fn against(&self, t: &Ticket) -> BTreeMap<String, String> {
         let Some(sites) = self.facts.eligible.get(&t.id) else { return BTreeMap::new() };
-        let words = |e: &Result<SessionId, String>| e.as_ref().err().cloned().unwrap_or_default();
+        let words = |e: &Result<SessionId, NotEligible>| {
+            e.as_ref().err().map(ToString::to_string).unwrap_or_default()
+        };
         sites.iter().map(|(s, e)| (s.to_string(), words(e))).collect()
     }
 
@@ -374,26 +395,12 @@ fn starts(t: &Ticket) -> BTreeMap<String, StartView> {
 
 /// A policy in the words of the file.
 pub(crate) fn policy_view(p: &Policy) -> PolicyView {
-    let word = |w: &str| Some(w.to_owned());
     let require: BTreeMap<String, String> =
         p.require.iter().map(|(k, v)| (k.as_str().to_owned(), v.clone())).collect();
     PolicyView {
-        mode: word(match p.mode {
-            Mode::Manual => "manual",
-            Mode::Observe => "observe",
-            Mode::Confirm => "confirm",
-            Mode::Auto => "auto",
-        }),
-        regrant: word(match p.regrant {
-            Regrant::Lapse => "lapse",
-            Regrant::Fenced => "fenced",
-            Regrant::Operator => "operator",
-        }),
-        loss: word(match p.loss {
-            LossPolicy::Stop => "stop",
-            LossPolicy::Fence => "fence",
-            LossPolicy::Freeze => "freeze",
-        }),
+        mode: Some(p.mode),
+        regrant: Some(p.regrant),
+        loss: Some(p.loss),
         prefer: Some(p.prefer.iter().map(ToString::to_string).collect()),
         one_move_per: Some(Span(p.one_move_per).to_string()),
         require: Some(require),

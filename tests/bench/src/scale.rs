@@ -16,7 +16,7 @@ use tierce_rig::booth::{self, Booth};
 use tierce_rig::net::{Count, Net};
 use tierce_rig::tierce::{self, Cluster, Options, THIRD, other};
 use tierce_rig::{Machine, Mono, rss_kib_of};
-use tierce_wire::control::{Ask, Reply};
+use tierce_wire::control::{Ask, Reply, TicketState};
 
 use crate::Run;
 use crate::row::Table;
@@ -224,7 +224,9 @@ fn held(cluster: &Cluster, holder: usize) -> anyhow::Result<usize> {
         Reply::Status(s) => Ok(s
             .tickets
             .iter()
-            .filter(|t| t.state == "held" && t.site.as_deref() == Some(tierce::NAMES[holder]))
+            .filter(|t| {
+                t.state == TicketState::Held && t.site.as_deref() == Some(tierce::NAMES[holder])
+            })
             .count()),
         other => anyhow::bail!("no status: {other:?}"),
     }

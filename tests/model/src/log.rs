@@ -24,8 +24,8 @@ pub struct Log {
     digest: u64,
     /// Sessions ever opened.
     pub sessions: Vec<SessionId>,
-    /// Tickets ever taken back, with the term.
-    pub taken_back: Vec<FenceTarget>,
+    /// Tickets ever revoked by force, with the term.
+    pub forced_revokes: Vec<FenceTarget>,
     newest_term: BTreeMap<TicketId, Term>,
     /// EPOCH: a term did not grow.
     pub term_fell: bool,
@@ -45,7 +45,7 @@ impl Log {
             events: vec![Arc::from([])],
             digest: 0,
             sessions: Vec::new(),
-            taken_back: Vec::new(),
+            forced_revokes: Vec::new(),
             newest_term: BTreeMap::new(),
             term_fell: false,
         }
@@ -110,8 +110,8 @@ impl Log {
     fn note(&mut self, event: &Event) {
         match event {
             Event::SessionOpened { session, .. } => self.sessions.push(*session),
-            Event::TakeBackBegun { ticket, term } => {
-                self.taken_back.push(FenceTarget::Ticket(*ticket, *term));
+            Event::ForcedRevokeBegun { ticket, term } => {
+                self.forced_revokes.push(FenceTarget::Ticket(*ticket, *term));
             }
             Event::Granted { ticket, term, .. } => {
                 let before = self.newest_term.insert(*ticket, *term);

@@ -114,7 +114,7 @@ pub struct Member {
     pub up: bool,
     /// Its process is frozen: its clock and its guard go on.
     pub paused: bool,
-    /// Its store is the one that the others know (R5); else it takes no part.
+    /// Its store is the one that the others know (R5a); else it takes no part.
     pub admitted: bool,
     /// How many entries it has applied.
     pub applied: usize,
@@ -185,10 +185,10 @@ impl Member {
                 Event::SessionOpened { session, .. } => {
                     promises.session_opened(now, *session, promise);
                 }
-                Event::TakeBackBegun { ticket, term } => {
+                Event::ForcedRevokeBegun { ticket, term } => {
                     let early = mutant == Some(Mutant::NamedTooShortly);
                     let since = if early { voter(self.clock - 100) } else { now };
-                    promises.take_back_begun(since, *ticket, *term);
+                    promises.forced_revoke_begun(since, *ticket, *term);
                 }
                 Event::ConfigurationChanged { .. } => {
                     let before = log.registry(self.applied - 1).configuration().voter_ids();
@@ -329,7 +329,7 @@ impl Member {
                 self.promises.remaining(now, *s).hash(h);
                 self.promises.vote_on(target).map(|v| v.basis as u8).hash(h);
             }
-            for t in &log.taken_back {
+            for t in &log.forced_revokes {
                 (left(*t), self.promises.vote_on(*t).is_some()).hash(h);
             }
         } else {

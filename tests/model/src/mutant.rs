@@ -51,17 +51,17 @@ mutants! {
     /// The leader puts in a vote that was never given.
     ForgedVote = "forged-vote" in "lapse", "R8";
     /// A restored older disk takes part.
-    OldDiskTakesPart = "old-disk-takes-part" in "disks", "R5";
+    OldDiskTakesPart = "old-disk-takes-part" in "disks", "R5c";
     /// A wiped voter comes back under its old number.
-    WipedKeepsNumber = "wiped-keeps-number" in "disks", "R5";
+    WipedKeepsNumber = "wiped-keeps-number" in "disks", "R5a";
     /// Stopping is confirmed when it is ordered, not when it is done.
     ConfirmedTooEarly = "confirmed-too-early" in "planned-move", "R17";
-    /// Answers do not name tickets that are being taken back.
-    NotNamed = "not-named" in "take-back", "One ticket of a live session";
+    /// Answers do not name tickets that are being revoked by force.
+    NotNamed = "not-named" in "forced-revoke", "One ticket of a live session";
     /// A vote on one ticket is given without waiting T after it was first named.
-    NamedTooShortly = "named-too-shortly" in "take-back", "One ticket of a live session";
+    NamedTooShortly = "named-too-shortly" in "forced-revoke", "One ticket of a live session";
     /// The guard extends a pinned ticket with all others.
-    PinIgnored = "pin-ignored" in "take-back", "PINNED";
+    PinIgnored = "pin-ignored" in "forced-revoke", "PINNED";
     /// A voter does not count a new session as promised from its opening.
     OpeningNotPromised = "opening-not-promised" in "coordinator", "A session that a minority has fenced";
     /// Power-off is reported of a node that runs.

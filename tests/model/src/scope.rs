@@ -30,7 +30,7 @@ pub enum Fault {
     Crash,
     Handover,
     Cancel,
-    TakeBack,
+    ForcedRevoke,
     Timing,
     PowerOff,
     Wipe,

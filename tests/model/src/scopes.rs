@@ -171,21 +171,21 @@ fn decisions(core: &Scope) -> Vec<Scope> {
             ..core.clone()
         },
         Scope {
-            name: "take-back",
-            words: "one ticket of a live session is taken back; voters name it as they learn of it",
-            budget: &[(Fault::TakeBack, 1)],
+            name: "forced-revoke",
+            words: "a forced revoke of one ticket; voters name it as they learn of it",
+            budget: &[(Fault::ForcedRevoke, 1)],
             lag: &[2],
             max_log: FIRST_ENTRIES + 3,
-            sometimes: &[Sign::TakenBack, Sign::ReleasedOnTakeBack],
+            sometimes: &[Sign::RevokedByForce, Sign::ReleasedOnForcedRevoke],
             ..core.clone()
         },
         Scope {
-            name: "taken-unseen",
-            words: "a ticket is taken back and granted again before its site knows of either",
-            budget: &[(Fault::TakeBack, 1)],
+            name: "revoke-unseen",
+            words: "a ticket is revoked by force and granted again before its site knows of either",
+            budget: &[(Fault::ForcedRevoke, 1)],
             lag: &[0],
             max_log: FIRST_ENTRIES + 3,
-            sometimes: &[Sign::TakenBack],
+            sometimes: &[Sign::RevokedByForce],
             live: false, // the operator's grant is not in the good schedule
             ..core.clone()
         },

@@ -69,8 +69,8 @@ pub enum Sign {
     GuardStoppedWhatWasFrozen,
     RefusedByRegistry,
     HandedOver,
-    TakenBack,
-    ReleasedOnTakeBack,
+    RevokedByForce,
+    ReleasedOnForcedRevoke,
     SessionRolled,
     FencedByAMinority,
     GrantedOnProof,
@@ -94,8 +94,10 @@ impl Sign {
             Sign::GuardStoppedWhatWasFrozen => "sometimes: the guard stops what a frozen agent ran",
             Sign::RefusedByRegistry => "sometimes: a decision from an old log view is refused",
             Sign::HandedOver => "sometimes: release and grant in one entry",
-            Sign::TakenBack => "sometimes: a ticket is taken from a session that lives on",
-            Sign::ReleasedOnTakeBack => "sometimes: a ticket being taken back is released",
+            Sign::RevokedByForce => "sometimes: a ticket is taken from a session that lives on",
+            Sign::ReleasedOnForcedRevoke => {
+                "sometimes: a ticket being revoked by force is released"
+            }
             Sign::SessionRolled => "sometimes: a session is superseded and keeps its ticket",
             Sign::FencedByAMinority => "sometimes: a minority has fenced a session that lives",
             Sign::GrantedOnProof => "sometimes: a ticket is granted on a device's proof",
@@ -328,9 +330,9 @@ impl World {
                     self.sign(Sign::HandedOver);
                 }
                 Event::Granted { proof: Proof::Fenced, .. } => self.sign(Sign::GrantedOnProof),
-                Event::TicketLost { .. } => self.sign(Sign::TakenBack),
-                Event::Released { .. } if !self.log.taken_back.is_empty() => {
-                    self.sign(Sign::ReleasedOnTakeBack);
+                Event::TicketLost { .. } => self.sign(Sign::RevokedByForce),
+                Event::Released { .. } if !self.log.forced_revokes.is_empty() => {
+                    self.sign(Sign::ReleasedOnForcedRevoke);
                 }
                 Event::SessionOpened { supersedes: Some(_), .. } => self.sign(Sign::SessionRolled),
                 _ => {}

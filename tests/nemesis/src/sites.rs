@@ -19,7 +19,7 @@ use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use tierce_rig::sites::{Manager, NAMES, NODES, Plan, Sites, THIRD, machines};
 use tierce_rig::{Mono, Random, until};
-use tierce_wire::control::{Ask, Reply};
+use tierce_wire::control::{Ask, Reply, TicketState};
 
 use crate::TICKET;
 use crate::store::Client;
@@ -345,7 +345,7 @@ impl Rig {
             let held = [0, 1].map(|site| self.sites.ticket(site, TICKET));
             let [Some(a), Some(b)] = held else { return None };
             let site = NAMES.iter().position(|name| Some(*name) == a.site.as_deref())?;
-            let same = a.state == "held" && (&a.site, a.term) == (&b.site, b.term);
+            let same = a.state == TicketState::Held && (&a.site, a.term) == (&b.site, b.term);
             let [place] = self.sites.places(TICKET)[..] else { return None };
             let whole = (0..2 * NODES).all(|n| self.sites.is_whole(n));
             (same && whole && machines(site).contains(&place)).then_some((site, place, a.term?))

@@ -14,7 +14,7 @@ use std::process::Command;
 use nix::sys::signal::{Signal, kill};
 
 use tempfile::TempDir;
-use tierce_wire::control::{Ask, Reply, StatusView, TicketView};
+use tierce_wire::control::{Ask, Participation, Reply, StatusView, TicketView};
 
 use crate::bmc::{Bmc, USER};
 use crate::build::Programs;
@@ -400,7 +400,9 @@ impl Sites {
     pub fn acting(&self, site: usize) -> Option<(usize, StatusView)> {
         machines(site).filter(|n| self.has_turn(*n)).find_map(|n| {
             match self.ask(n, &Ask::Status { linear: false })? {
-                Reply::Status(status) if status.standing == "taking-part" => Some((n, *status)),
+                Reply::Status(status) if status.standing == Participation::TakingPart => {
+                    Some((n, *status))
+                }
                 _ => None,
             }
         })

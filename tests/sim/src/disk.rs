@@ -2,7 +2,7 @@
 //!
 //! The journal makes a write atomic and cuts an unacknowledged torn tail (proved on real disks by
 //! the store's own tests); so a crash leaves a prefix of the writes that were under way, whole
-//! ones. Rot is found by checksum when the journal is opened, and the store is refused (R5).
+//! ones. Rot is found by checksum when the journal is opened, and the store is refused (R5a).
 
 use std::collections::VecDeque;
 

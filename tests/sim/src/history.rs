@@ -14,7 +14,7 @@ use tierce_ticket::registry::Event;
 #[derive(Debug, Default)]
 pub struct History {
     /// By index: what the entry did.
-    decided: BTreeMap<LogIndex, Vec<u8>>,
+    decided: BTreeMap<LogIndex, Vec<Event>>,
     asked: BTreeMap<RequestId, Asked>,
     /// Ended decisions: (when, index), in order of time.
     ended: Vec<(u64, LogIndex)>,
@@ -34,14 +34,13 @@ impl History {
     /// # Panics
     /// When another member applied another one at this place (HIST).
     pub fn decided(&mut self, who: &str, index: LogIndex, events: &[Event]) {
-        let bytes = postcard::to_stdvec(events).expect("events are plain data");
-        let known = self.decided.entry(index).or_insert_with(|| bytes.clone());
-        assert_eq!(*known, bytes, "HIST: {who} applied another entry {index}");
+        let known = self.decided.entry(index).or_insert_with(|| events.to_vec());
+        assert_eq!(known, events, "HIST: {who} applied another entry {index}");
     }
 
     /// A client asks.
     pub fn asked(&mut self, now: u64, request: RequestId, command: &Command) {
-        if matches!(command, Command::ForceGrant { .. } | Command::ForceRevoke { .. }) {
+        if matches!(command, Command::ForceGrant { .. } | Command::LocalRevoke { .. }) {
             return; // no majority has put it in order
         }
         // An admission or removal that finds its work done decides nothing: it is a read.

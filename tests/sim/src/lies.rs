@@ -49,7 +49,7 @@ impl World {
             if self.lots.percent(20) { MemberId(1 + self.lots.below(9) as u32) } else { own };
         let cluster = if self.lots.percent(5) { ClusterId::default() } else { cluster };
         let from = self.nodes[who].name.clone();
-        // What it says of its store is true: that is R5's, and it would only shut itself out.
+        // What it says of its store is true: that is R5b's, and it would only shut itself out.
         let age = Age { opened: 0, written: 0 };
         self.step(
             to,

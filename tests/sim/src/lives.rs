@@ -15,7 +15,7 @@ use crate::disk::Backup;
 use crate::world::{What, World, note};
 
 impl World {
-    /// Starts the member of a node on what its disk has; a rotten store is refused (R5).
+    /// Starts the member of a node on what its disk has; a rotten store is refused (R5a).
     pub fn start(&mut self, i: usize) {
         if self.nodes[i].disk.rotten {
             note!(self, "{:<6} refuses its damaged store", self.nodes[i].name);

@@ -64,7 +64,7 @@ pub struct Node {
     pub guard_d: BTreeMap<TicketId, HolderTime>,
     /// D of the session.
     pub session_d: HolderTime,
-    /// Tickets that `Lease` does not extend: they are being taken back.
+    /// Tickets that `Lease` does not extend: they are being revoked by force.
     pub pinned: BTreeSet<TicketId>,
     /// How long its resources take to stop.
     pub stopping: Stopping,

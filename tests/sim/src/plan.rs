@@ -86,7 +86,7 @@ pub enum Fault {
     Grant { at: usize, ticket: usize, to: usize },
     Move { at: usize, ticket: usize, to: usize },
     Revoke { at: usize, ticket: usize },
-    TakeBack { at: usize, ticket: usize },
+    ForcedRevoke { at: usize, ticket: usize },
     CallOff { at: usize, ticket: usize },
     Read { at: usize },
     Retime { at: usize, percent: u64 },
@@ -126,7 +126,7 @@ impl Fault {
             Self::Grant { .. } => "grant",
             Self::Move { .. } => "move",
             Self::Revoke { .. } => "revoke",
-            Self::TakeBack { .. } => "take-back",
+            Self::ForcedRevoke { .. } => "forced-revoke",
             Self::CallOff { .. } => "call-off",
             Self::Read { .. } => "read",
             Self::Retime { .. } => "retime",
@@ -166,7 +166,7 @@ pub const KINDS: [&str; 33] = [
     "grant",
     "move",
     "revoke",
-    "take-back",
+    "forced-revoke",
     "call-off",
     "read",
     "retime",
@@ -248,7 +248,7 @@ fn one(lots: &mut Lots, setting: &Setting, lasting: u64) -> Vec<(u64, Fault)> {
             vec![(0, Fault::Move { at: n, ticket: which, to: site }), (lots.below(400), call_off)]
         }
         21 => once(Fault::Revoke { at: n, ticket: which }),
-        22 => once(Fault::TakeBack { at: n, ticket: which }),
+        22 => once(Fault::ForcedRevoke { at: n, ticket: which }),
         _ if lots.percent(30) => once(Fault::Retime { at: n, percent: 100 + lots.below(50) }),
         _ => once(Fault::Read { at: n }),
     }
@@ -350,8 +350,8 @@ impl Conductor {
             Fault::Revoke { at, ticket: t } => {
                 return Self::ask(w, at, Command::Revoke { name: of(t), note: Note::new() });
             }
-            Fault::TakeBack { at, ticket: t } => {
-                return Self::ask(w, at, Command::TakeBack { name: of(t), note: Note::new() });
+            Fault::ForcedRevoke { at, ticket: t } => {
+                return Self::ask(w, at, Command::ForcedRevoke { name: of(t), note: Note::new() });
             }
             Fault::CallOff { at, ticket: t } => {
                 return Self::ask(w, at, Command::CancelMove { name: of(t), note: Note::new() });
@@ -399,7 +399,7 @@ impl Conductor {
         self.lost.contains_key(&n) || self.lost.len() < (w.nodes.len() - 1) / 2
     }
 
-    /// An older copy is found where all others can be asked (R5).
+    /// An older copy is found where all others can be asked (R5c).
     fn may_restore(&self, w: &World, n: usize) -> bool {
         let others = || (0..w.nodes.len()).filter(|i| *i != n);
         let asked = |i: usize| w.nodes[i].acts() && w.weather.connects(i, n);

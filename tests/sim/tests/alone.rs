@@ -194,7 +194,7 @@ fn a_holder_that_is_alone_revokes_and_the_other_site_forces_without_an_overlap()
     // With seed 56, site a renews after it has heard the new leader and before it has its ledger.
     for seed in seeds().chain([56]) {
         let mut w = cut_pair(seed);
-        let revoke = |t| Command::ForceRevoke { name: ticket(t) };
+        let revoke = |t| Command::LocalRevoke { name: ticket(t) };
         refused(&mut w, 1, revoke("web"), "at a:");
         for (t, id) in [("web", WEB), ("db", DB)] {
             w.done(0, revoke(t));
@@ -247,7 +247,7 @@ fn a_pair_becomes_whole_after_any_order_of_cuts_reboots_and_forced_grants() {
                     pause(&mut w, 0..200);
                     w.cut_off(i);
                 }
-                5 => drop(w.decide(i, Command::ForceRevoke { name: ticket("web") })),
+                5 => drop(w.decide(i, Command::LocalRevoke { name: ticket("web") })),
                 _ => drop(w.decide(i, force("web"))),
             }
             pause(&mut w, 20..2_000);

@@ -161,7 +161,7 @@ fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
         .chain([
             Op::RemoveTicket { ticket: WEB },
             Op::ConfirmDown { session: SessionId(3), proof: Proof::Fenced, note: String::new() },
-            Op::TakeBack { ticket: WEB, term: Term::default(), note: String::new() },
+            Op::ForcedRevoke { ticket: WEB, term: Term::default(), note: String::new() },
             Op::Hold { ticket: WEB, note: String::new() },
             Op::Resume { ticket: WEB },
             Op::DeclareSite { site: name("a"), state: SiteState::Disaster, note: String::new() },

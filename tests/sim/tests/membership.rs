@@ -1,4 +1,4 @@
-//! Stories of voters that come, go, and come back with less than they had: R5, R11.
+//! Stories of voters that come, go, and come back with less than they had: R5a to R5d, R11.
 
 use tierce_ticket::command::{AttributeScope, Command, Outcome};
 use tierce_ticket::configuration::Role;

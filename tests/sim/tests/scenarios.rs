@@ -151,12 +151,12 @@ fn a_move_to_a_site_that_has_just_died_is_refused_and_nothing_stops() {
 }
 
 #[test]
-fn proof_is_taken_for_a_ticket_whose_session_was_superseded_after_the_take_back() {
+fn proof_is_taken_for_a_ticket_whose_session_was_superseded_after_the_forced_revoke() {
     let mut w = World::with_ticket(6, 2, 1, Mode::Manual);
     let fenced = Policy { regrant: Regrant::Fenced, ..policy(Mode::Manual) };
     w.done(0, Command::SetTicket { name: ticket("web"), policy: fenced });
     w.nodes[0].stopping = Stopping::Beyond;
-    w.done(1, Command::TakeBack { name: ticket("web"), note: String::new() });
+    w.done(1, Command::ForcedRevoke { name: ticket("web"), note: String::new() });
     let lost = |w: &World| w.holder_of(1, WEB).is_none();
     assert!(w.run_until(5_000, lost), "{}", tail(&w.log));
     w.power_off(0);
@@ -303,7 +303,7 @@ fn a_revoked_ticket_stays_free_until_somebody_grants_it() {
 }
 
 #[test]
-fn a_ticket_is_taken_back_from_a_holder_that_does_not_stop_and_the_others_stay() {
+fn a_ticket_is_revoked_by_force_from_a_holder_that_does_not_stop_and_the_others_stay() {
     let mut w = World::with_ticket(9, 2, 1, Mode::Auto);
     w.done(0, Command::SetTicket { name: ticket("db"), policy: policy(Mode::Auto) });
     w.done(0, Command::Grant { name: ticket("db"), to: name("a") });
@@ -312,7 +312,7 @@ fn a_ticket_is_taken_back_from_a_holder_that_does_not_stop_and_the_others_stay()
     w.done(1, Command::Move { name: ticket("web"), to: name("b"), note: String::new() });
     w.run_for(1_000);
     assert_eq!(w.holder_of(1, WEB).as_deref(), Some("a"), "it does not stop by itself");
-    w.done(1, Command::TakeBack { name: ticket("web"), note: String::new() });
+    w.done(1, Command::ForcedRevoke { name: ticket("web"), note: String::new() });
     assert!(
         w.run_until(5_000, |w| w.holder_of(1, WEB).as_deref() == Some("b")),
         "{}",

@@ -16,7 +16,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
 use super::conn::{self, Conn, Streams, read_hello};
-use super::hello::{Accepted, Claim, DialSeq, Hello, Incarnation};
+use super::hello::{Accepted, Claim, DialSeq, Hello, ProcessId};
 use super::revoked::{self, REVOKED_ALPN};
 use super::table::Inner;
 use super::{LinkEvent, STANDBY_ALPN};
@@ -308,7 +308,7 @@ async fn greet(
     let answer = Hello {
         run: inner.run,
         dial: DialSeq(0),
-        accepted: Accepted { run: Incarnation(0), dial: DialSeq(0) },
+        accepted: Accepted { run: ProcessId(0), dial: DialSeq(0) },
     };
     inner.adopt(&tls.info.identity.name, &conn).await?;
     let streams = Streams { send, answer: Some(answer), recv, decoder, queue };

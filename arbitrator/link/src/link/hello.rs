@@ -20,7 +20,7 @@ const LEN: usize = 4 + 4 * 8;
 
 /// One run of a process: random, so that a restart is told from a reconnection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Incarnation(pub(super) u64);
+pub(super) struct ProcessId(pub(super) u64);
 
 /// A dial of one run, counted from 1; 0 is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,14 +29,14 @@ pub(super) struct DialSeq(pub(super) u64);
 /// The newest dial of the other side that one has accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Accepted {
-    pub(super) run: Incarnation,
+    pub(super) run: ProcessId,
     pub(super) dial: DialSeq,
 }
 
 /// What stands in the first frame. Only the dialler's last two fields mean anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Hello {
-    pub(super) run: Incarnation,
+    pub(super) run: ProcessId,
     pub(super) dial: DialSeq,
     pub(super) accepted: Accepted,
 }
@@ -61,9 +61,9 @@ impl Hello {
             Some(u64::from_be_bytes(rest.get(i * 8..i * 8 + 8)?.try_into().ok()?))
         };
         Some(Self {
-            run: Incarnation(field(0)?),
+            run: ProcessId(field(0)?),
             dial: DialSeq(field(1)?),
-            accepted: Accepted { run: Incarnation(field(2)?), dial: DialSeq(field(3)?) },
+            accepted: Accepted { run: ProcessId(field(2)?), dial: DialSeq(field(3)?) },
         })
     }
 }
@@ -74,7 +74,7 @@ pub(super) struct Claim {
     /// Whether this side dialled it.
     pub(super) ours: bool,
     /// The run of the peer's process at the other end.
-    pub(super) peer_run: Incarnation,
+    pub(super) peer_run: ProcessId,
     /// Which of the dialler's dials it is.
     pub(super) dial: DialSeq,
     /// Of the peer's dials: the newest of *ours*, of this run, that it had accepted before.
@@ -109,7 +109,7 @@ mod tests {
     use tierce_tests::fuzz;
 
     fn claim(ours: bool, run: u64, dial: u64, had: u64) -> Claim {
-        let (peer_run, dial, peer_had) = (Incarnation(run), DialSeq(dial), DialSeq(had));
+        let (peer_run, dial, peer_had) = (ProcessId(run), DialSeq(dial), DialSeq(had));
         Claim { ours, peer_run, dial, peer_had }
     }
 
@@ -152,9 +152,9 @@ mod tests {
         #[test]
         fn hellos_survive_the_wire(run: u64, dial: u64, had_run: u64, had: u64) {
             let hello = Hello {
-                run: Incarnation(run),
+                run: ProcessId(run),
                 dial: DialSeq(dial),
-                accepted: Accepted { run: Incarnation(had_run), dial: DialSeq(had) },
+                accepted: Accepted { run: ProcessId(had_run), dial: DialSeq(had) },
             };
             let frame = hello.frame();
             prop_assert_eq!(&frame[..4], &(LEN as u32).to_be_bytes());
@@ -168,9 +168,9 @@ mod tests {
     fn any_stream_is_a_greeting_and_frames_or_an_error_and_holds_no_more_than_its_bound() {
         const FRAME: usize = 1_000;
         let hello = Hello {
-            run: Incarnation(1),
+            run: ProcessId(1),
             dial: DialSeq(2),
-            accepted: Accepted { run: Incarnation(3), dial: DialSeq(4) },
+            accepted: Accepted { run: ProcessId(3), dial: DialSeq(4) },
         };
         let frame = |len: usize| [&frame_header(len, FRAME).unwrap()[..], &vec![7; len]].concat();
         let mut stream = hello.frame();

@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 
 use super::accept::peer_der;
 use super::conn::Conn;
-use super::hello::{Accepted, DialSeq, Hello, Incarnation, Keep, arbitrate};
+use super::hello::{Accepted, DialSeq, Hello, Keep, ProcessId, arbitrate};
 use super::{ConnId, LinkEvent, transport};
 use crate::counters::Counters;
 use crate::error::{DownReason, Refusal};
@@ -39,7 +39,7 @@ pub(super) struct Inner {
     pub(super) tenants: Arc<TenantTable>,
     pub(super) events: mpsc::Sender<LinkEvent>,
     pub(super) counters: Arc<Counters>,
-    pub(super) run: Incarnation,
+    pub(super) run: ProcessId,
     pub(super) joins: Mutex<HashMap<Tenant, Arc<Ca>>>,
     /// Members that the ledger of each tenant has removed.
     pub(super) removed: Mutex<HashMap<Tenant, Vec<Name>>>,
@@ -82,7 +82,7 @@ impl Slot {
             dialler: None,
             current: None,
             last_dial: DialSeq(0),
-            accepted: Accepted { run: Incarnation(0), dial: DialSeq(0) },
+            accepted: Accepted { run: ProcessId(0), dial: DialSeq(0) },
             changed: Arc::new(Notify::new()),
         }
     }
@@ -114,7 +114,7 @@ impl Inner {
             events,
             counters,
             // Zero means "none" in greetings.
-            run: Incarnation(u64::from_be_bytes(run).max(1)),
+            run: ProcessId(u64::from_be_bytes(run).max(1)),
             joins: Mutex::default(),
             removed: Mutex::default(),
             newcomers: Queue::default(),

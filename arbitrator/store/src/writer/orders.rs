@@ -108,7 +108,7 @@ fn submit(writer: &Writer, key: StoreKey, id: u64) {
 }
 
 /// The records that somebody finds who reads the directory now.
-fn on_disk(dir: &Path, store: &crate::ids::StoreId) -> Vec<OwnedRecord> {
+fn on_disk(dir: &Path, store: &crate::ids::StoreUuid) -> Vec<OwnedRecord> {
     let live = *segment::list(dir).unwrap().last().unwrap();
     let (_, mut reader) = Reader::open(dir, live, store).unwrap();
     let mut records = Vec::new();

@@ -6,9 +6,9 @@ use super::{HeldTicket, Holder, Request};
 use crate::ids::{ConfigIndex, MemberId, RenewalSeq};
 use crate::limits;
 use crate::message::{Answer, Refused, Renew, Verdict};
-use crate::mutants::{Bug, is_active};
 use crate::quorum;
 use crate::registry::Registry;
+use crate::rules;
 use crate::time::HolderTime;
 
 impl Holder {
@@ -28,7 +28,7 @@ impl Holder {
         let mut named = Vec::new();
         match &answer.verdict {
             Verdict::Promised { promise, revoking, .. } => {
-                let from = if is_active(Bug::CountedFromReceipt) { now } else { sent };
+                let from = rules::r12_lease_start(sent, now);
                 let end = from + self.timing.holder_time_of(*promise);
                 for (ticket, term) in revoking.iter().take(limits::MAX_REVOKING) {
                     if let Some(h) = self.tickets.get_mut(ticket)
@@ -65,7 +65,7 @@ impl Holder {
     /// A configuration is in somebody's log. One whose place holds something else in what is final
     /// here can never become final, and no quorum of it can decide anything: it does not count.
     pub(super) fn name_configuration(&mut self, index: ConfigIndex) {
-        if index.0 > self.settled.0 || is_active(Bug::OvertakenAwaited) {
+        if !rules::r12_own_ledger_decides(index, self.settled) {
             self.newest_named = self.newest_named.max(index);
         }
     }
@@ -74,9 +74,9 @@ impl Holder {
     pub(super) fn note_final(&mut self, registry: &Registry) {
         self.settled = registry.applied();
         self.settled_config = registry.config_index();
-        let overtaken =
-            self.newest_named.0 <= self.settled.0 && self.newest_named > self.settled_config;
-        if overtaken && !is_active(Bug::OvertakenAwaited) {
+        let overtaken = rules::r12_own_ledger_decides(self.newest_named, self.settled)
+            && self.newest_named > self.settled_config;
+        if overtaken {
             self.newest_named = self.settled_config;
             self.reckon();
         }
@@ -86,16 +86,13 @@ impl Holder {
     /// this member does not have, D stays where it is.
     pub(super) fn reckon(&mut self) {
         let newest = self.newest_named.max(self.settled_config);
-        if newest > self.config_index && !is_active(Bug::NewerVotersIgnored) {
+        if rules::r12_awaits_configuration(newest, self.config_index) {
             return;
         }
-        let own = quorum::reached_by_majority(&self.voters, |v| {
+        let majority = quorum::reached_by_majority(&self.voters, |v| {
             self.leases.get(&v).and_then(|l| l.until)
         });
-        let mut own = own;
-        if is_active(Bug::OneAnswerIsEnough) {
-            own = self.leases.values().filter_map(|l| l.until).max();
-        }
+        let own = rules::r12_deadline(majority, self.leases.values().filter_map(|l| l.until));
         self.deadline = own.max(self.inherited);
     }
 
@@ -137,8 +134,7 @@ impl Holder {
             return;
         }
         self.next_renewal = now + self.timing.renew_every;
-        let able = self.is_able(now) || is_active(Bug::RenewsUnable);
-        if !able || self.distrusted.is_some() {
+        if !rules::r15_may_renew(self.is_able(now)) || self.distrusted.is_some() {
             return; // R15
         }
         let fenced = self.leases.values().any(|l| l.last_refusal == Some(Refused::Fenced));
@@ -146,7 +142,7 @@ impl Holder {
         let crowded = taken >= limits::MAX_TAKEN;
         if (fenced || crowded) && now >= self.next_open && !self.leaving {
             // A minority fenced this session: without a new one it would be lost for good there. Or
-            // much was taken back from it, which every answer names until a new one begins.
+            // much was revoked by force from it, which every answer names until a new one begins.
             self.next_open = now + self.timing.renew_every * 2;
             self.supersede = Some(session);
             self.requests.push_back(Request::Open(Some(session)));

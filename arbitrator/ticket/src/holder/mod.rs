@@ -4,8 +4,8 @@
 //! The holder counts from when it *sent* a renewal, a voter from when it *received* it: so the
 //! holder always ends first (I1). For each voter it keeps the end of the newest answered renewal's
 //! lease; the deadline D is the largest instant that a majority of those reaches (R12). One answer
-//! serves all tickets; a ticket being taken back keeps, for each voter, the lease it had before
-//! that voter first named it.
+//! serves all tickets; a ticket being revoked by force keeps, for each voter, the lease it had
+//! before that voter first named it.
 //!
 //! It decides, the node obeys: `Run` and `Stop` go to the runner of resources, `Lease` to the guard
 //! and the kernel gate, which enforce D without this code (docs/protocol.md, layers L0 to L2).
@@ -36,8 +36,8 @@ pub enum StopReason {
     LeaseEnding,
     /// A handover was decided.
     Handover,
-    /// The ticket is being taken back.
-    TakenBack,
+    /// The ticket is being revoked by force.
+    RevokedByForce,
     /// The ledger says that it is not ours any more.
     NotOurs,
     /// This site is leaving.
@@ -84,7 +84,7 @@ pub enum Order {
         /// D.
         deadline: HolderTime,
     },
-    /// A ticket's own deadline: it is being taken back, and `Lease` is not for it any more.
+    /// A ticket's own deadline: it is being revoked by force, and `Lease` is not for it any more.
     TicketLease {
         /// Which ticket.
         ticket: TicketId,
@@ -126,9 +126,9 @@ struct HeldTicket {
     /// Loss policy freeze: the end of the lease stops nothing (manual tickets only).
     freeze: bool,
     phase: Phase,
-    /// Leases as they were when a voter first named the ticket as being taken back.
+    /// Leases as they were when a voter first named the ticket as being revoked by force.
     frozen: BTreeMap<MemberId, Option<HolderTime>>,
-    /// Its deadline when the session was rolled while it was being taken back: final.
+    /// Its deadline when the session was rolled while it was being revoked by force: final.
     capped: Option<HolderTime>,
     release_asked: Option<HolderTime>,
     told_deadline: Option<HolderTime>,

@@ -1,12 +1,11 @@
 //! What is due: the order of work of each tick, and what each ticket may do now (R13, R14, R17).
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::{Holder, Order, Phase, Request, Rest, StopReason};
 use crate::ids::{Term, TicketId};
-use crate::mutants::{Bug, is_active};
 use crate::registry::{Holding, Registry};
+use crate::rules;
 use crate::time::{HolderTime, earlier};
 
 impl Holder {
@@ -102,7 +101,7 @@ impl Holder {
         for (id, h) in &self.tickets {
             assert_eq!(h.rests.is_none(), self.restless.contains(id), "rests or is looked at");
             let Some(rest) = h.rests else { continue };
-            assert!(h.frozen.is_empty(), "what is taken back has no rest");
+            assert!(h.frozen.is_empty(), "what is revoked by force has no rest");
             match rest {
                 Rest::Lease(budget) => {
                     assert_eq!((h.phase, h.freeze), (Phase::Running, false));
@@ -135,8 +134,8 @@ impl Holder {
         }
     }
 
-    /// Tickets being taken back come first: whoever extends all tickets at once must know before
-    /// which of them are not meant.
+    /// Tickets being revoked by force come first: whoever extends all tickets at once must know
+    /// before which of them are not meant.
     fn tell_leases(&mut self) {
         let frozen = |id: &TicketId| {
             let h = self.tickets.get(id).filter(|h| !h.frozen.is_empty())?;
@@ -153,12 +152,8 @@ impl Holder {
         if self.deadline != self.told
             && let Some(deadline) = self.deadline
         {
-            let late = if is_active(Bug::GuardToldLate) {
-                self.timing.renew_every
-            } else {
-                Duration::ZERO
-            };
-            self.orders.push_back(Order::Lease { deadline: deadline + late });
+            let deadline = rules::r14_guard_deadline(deadline, &self.timing);
+            self.orders.push_back(Order::Lease { deadline });
         }
         self.told = self.deadline;
     }
@@ -177,7 +172,7 @@ impl Holder {
             h.release_asked.is_none_or(|t| now.since(t) >= self.timing.renew_every * 2);
         let gives_up = matches!(
             reason,
-            Some(StopReason::Handover | StopReason::TakenBack | StopReason::Leaving)
+            Some(StopReason::Handover | StopReason::RevokedByForce | StopReason::Leaving)
         );
         // It stops now, and is released once the ledger has the revoke.
         let reason = reason.or_else(|| self.withheld.contains(&id).then_some(StopReason::Handover));
@@ -185,7 +180,7 @@ impl Holder {
         let Some(h) = self.tickets.get_mut(&id) else { return false };
         // R17: a release that was asked for may come at any time, even after the handover was
         // called off. So this term never runs again: it is released, and granted anew.
-        let asked = h.release_asked.is_some() && !is_active(Bug::ReleasedRunsAgain);
+        let asked = rules::r17_term_is_over(h.release_asked.is_some());
         let going = !h.frozen.is_empty();
         match (phase, reason) {
             (Phase::Stopped, _) if asked && release_due => {
@@ -195,16 +190,14 @@ impl Holder {
                 }
             }
             (Phase::Stopped, _) if asked => {}
-            // It is being taken back, which this member's own log may not show yet. Started anew it
-            // would run under the session's deadline where its own has been forgotten with the
-            // stop.
-            (Phase::Stopped | Phase::Inherited, None) if going && !is_active(Bug::TakenStarted) => {
-            }
+            // It is being revoked by force, which this member's own log may not show yet. Started
+            // anew it would run under the session's deadline where its own has been forgotten with
+            // the stop.
+            (Phase::Stopped | Phase::Inherited, None) if rules::r13_refuses_start(going) => {}
             (Phase::Stopped | Phase::Inherited, None) if !registry.may_start(id) => {}
             (Phase::Stopped | Phase::Inherited, None) => {
                 h.phase = Phase::Running;
-                let other = u64::from(is_active(Bug::OtherTermTold));
-                self.orders.push_back(Order::Run { ticket: id, term: Term(term.0 + other) });
+                self.orders.push_back(rules::r18_run_order(id, term));
             }
             // It may run without any lease, so no deadline would stop it.
             (Phase::Inherited, Some(why)) if h.freeze && why != StopReason::LeaseEnding => {
@@ -217,7 +210,7 @@ impl Holder {
             (Phase::Running | Phase::Inherited, Some(why)) => {
                 h.phase = Phase::Stopping;
                 if gives_up
-                    && is_active(Bug::ReleasedRunning)
+                    && rules::r17_may_release(h.phase == Phase::Stopped)
                     && let Some(session) = session
                 {
                     self.requests.push_back(Request::Release(id, session, term));
@@ -245,7 +238,9 @@ impl Holder {
             return Some(StopReason::Clock(why.clone()));
         }
         match held {
-            Some(Holding::Held { taking_back: true, .. }) => return Some(StopReason::TakenBack),
+            Some(Holding::Held { forced_revoke: true, .. }) => {
+                return Some(StopReason::RevokedByForce);
+            }
             Some(Holding::Held { handover: Some(_), .. }) => return Some(StopReason::Handover),
             Some(Holding::Held { .. }) => {}
             _ => return Some(StopReason::NotOurs),
@@ -253,8 +248,7 @@ impl Holder {
         if self.leaving {
             return Some(StopReason::Leaving);
         }
-        let ends = now >= by && !is_active(Bug::RunsOn);
-        ends.then_some(StopReason::LeaseEnding) // R13, R14
+        rules::r14_must_stop(now, by).then_some(StopReason::LeaseEnding) // R13, R14
     }
 
     /// The runner has confirmed that nothing of the ticket runs (R17).
@@ -375,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_that_is_taken_back_has_no_rest() {
+    fn a_ticket_that_is_revoked_by_force_has_no_rest() {
         let mut h = holder();
         h.tickets.get_mut(&TicketId(3)).unwrap().frozen.insert(crate::ids::MemberId(1), None);
         h.wake(TicketId(3));

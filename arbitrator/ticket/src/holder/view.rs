@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::{HeldTicket, Holder, Order, Phase, StopReason};
 use crate::entry::{LossPolicy, Mode};
 use crate::ids::TicketId;
-use crate::mutants::{Bug, is_active};
 use crate::registry::{Holding, Registry, Ticket, Touched};
+use crate::rules;
 use crate::time::HolderTime;
 
 impl Holder {
@@ -102,12 +102,7 @@ impl Holder {
         if !named {
             self.prepared.remove(&id);
         } else if self.prepared.insert(id) {
-            self.orders.push_back(Order::Prepare { ticket: id });
-            if is_active(Bug::RunsWhenNamed)
-                && let Some(t) = ticket
-            {
-                self.orders.push_back(Order::Run { ticket: id, term: t.last_term });
-            }
+            self.orders.extend(rules::r13_successor_orders(id, ticket.map(|t| t.last_term)));
         }
     }
 
@@ -140,7 +135,7 @@ impl Holder {
         true
     }
 
-    /// What a new session inherits is not for tickets that are being taken back.
+    /// What a new session inherits is not for tickets that are being revoked by force.
     pub(super) fn cap_frozen(&mut self) {
         let capped = |(id, h): (&TicketId, &HeldTicket)| {
             let frozen = !h.frozen.is_empty() && h.capped.is_none();

@@ -15,13 +15,14 @@ use crate::configuration::{Configuration, ConfigurationError};
 use crate::entry::{Entry, Op, Payload};
 use crate::ids::{ConfigIndex, LogIndex, MemberId};
 use crate::limits::MAX_PENDING_COMMANDS;
-use crate::mutants::{Bug, is_active};
+use crate::rules;
 use crate::time::VoterTime;
 
 /// Nothing can be decided here now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this member takes no decisions now (leader: {leader:?}); nothing was changed; ask the leader, or again when there is one"
+    "this member takes no decisions now (leader: {leader:?}); nothing was changed; ask the \
+     leader, or again when there is one"
 )]
 pub struct NotLeader {
     /// Whom to ask instead; `None` while there is nobody, while the leadership is being handed
@@ -37,17 +38,20 @@ pub enum ChangeRefused {
     NotLeader(#[from] NotLeader),
     /// The last change is not final yet.
     #[error(
-        "the configuration of entry {0} is not committed yet (R11); nothing was changed; wait for it"
+        "the configuration of entry {0} is not committed yet (R11); nothing was changed; wait for \
+         it"
     )]
     Uncommitted(ConfigIndex),
     /// This leader has not committed anything yet.
     #[error(
-        "the leader has no committed entry of its own Raft term yet (R11); nothing was changed; ask again in a moment"
+        "the leader has no committed entry of its own Raft term yet (R11); nothing was changed; \
+         ask again in a moment"
     )]
     NewLeader,
     /// Promises counted over the former voters may still be running.
     #[error(
-        "voters changed less than the promise time ago (R11); nothing was changed; ask again in {wait:?}"
+        "voters changed less than the promise time ago (R11); nothing was changed; ask again in \
+         {wait:?}"
     )]
     TooSoon {
         /// Time left.
@@ -96,7 +100,7 @@ impl Ledger {
     /// R11, against the newest configuration in the log.
     fn change_allowed(&self, next: &Configuration) -> Result<(), ChangeRefused> {
         let (present, index) = self.log.configuration();
-        if index.0 > self.commit.0 && !is_active(Bug::TwoChangesOpen) {
+        if rules::r11_last_change_is_open(index, self.commit) {
             return Err(ChangeRefused::Uncommitted(index));
         }
         if self.log.raft_term_at(self.commit) != Some(self.hard.raft_term) {
@@ -107,7 +111,7 @@ impl Ledger {
             && let Some(changed) = self.voters_changed_at
         {
             let wait = self.settings.change_wait.saturating_sub(self.now.since(changed));
-            if !wait.is_zero() && !is_active(Bug::VotersChangeAtOnce) {
+            if rules::r11_too_soon(wait) {
                 return Err(ChangeRefused::TooSoon { wait });
             }
         }

@@ -11,8 +11,8 @@ use super::message::LedgerMessage;
 use super::progress::Mode;
 use super::{Ledger, LedgerEffect, State};
 use crate::ids::{LogIndex, MemberId};
-use crate::mutants::{Bug, is_active};
 use crate::quorum;
+use crate::rules;
 use crate::time::VoterTime;
 
 impl Ledger {
@@ -24,11 +24,10 @@ impl Ledger {
             let own = (m == self.settings.me).then_some(self.durability.index);
             own.or_else(|| l.progress.get(&m).map(|p| p.matched))
         });
-        let alone = is_active(Bug::LeaderAloneCommits).then_some(self.durability.index);
-        let Some(upto) = reached.max(alone).filter(|i| *i > self.commit) else { return };
-        let counted = is_active(Bug::OlderRaftTermCounted);
-        if self.log.raft_term_at(upto) != Some(self.hard.raft_term) && !counted {
-            return; // Of an older Raft term: it becomes final with one of this Raft term, not by count.
+        let reached = rules::r7_replicated(reached, self.durability.index);
+        let Some(upto) = reached.filter(|i| *i > self.commit) else { return };
+        if !rules::r7_commits_by_count(self.log.raft_term_at(upto), self.hard.raft_term) {
+            return; // It is committed together with a later entry of this Raft term.
         }
         self.commit_to(upto);
         for to in self.attended() {

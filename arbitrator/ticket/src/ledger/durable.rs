@@ -3,7 +3,7 @@
 //! The journal holds [`LedgerRecord`]s in the order in which the ledger asked for them. Reading
 //! them back in that order gives [`LedgerDurable`], from which a ledger starts. A journal that was
 //! written by this code replays without an error; one that does not replay is not this voter's
-//! memory any more (R5), so every broken order is refused with its numbers instead of repaired.
+//! memory any more (R5a), so every broken order is refused with its numbers instead of repaired.
 //!
 //! Invariants of the result: entries are without gaps and begin at most [`LOG_KEEP_ENTRIES`] before
 //! the snapshot's end; Raft terms never fall along the log; hard state never goes back; nothing
@@ -61,7 +61,8 @@ pub enum LedgerRecord {
 pub enum ReplayError {
     /// Raft term, vote or commit fell.
     #[error(
-        "hard state goes back from {old:?} to {new:?}; the journal is not this voter's memory; re-admit the member under a new store (R5)"
+        "hard state goes back from {old:?} to {new:?}; the journal is not this voter's memory; \
+         re-admit the member under a new store (R5a)"
     )]
     HardStateBack {
         /// Before.
@@ -71,7 +72,8 @@ pub enum ReplayError {
     },
     /// Entries leave a gap, are empty, overlap a snapshot, or their Raft terms fall.
     #[error(
-        "entries from {first} do not follow a log that ends at {last} ({why}); the journal is damaged; re-admit the member under a new store (R5)"
+        "entries from {first} do not follow a log that ends at {last} ({why}); the journal is \
+         damaged; re-admit the member under a new store (R5a)"
     )]
     Entries {
         /// First index in the record; 0 for an empty record.
@@ -83,7 +85,8 @@ pub enum ReplayError {
     },
     /// A snapshot older than the present one, or at odds with committed entries.
     #[error(
-        "a snapshot at {index} does not follow ({why}); the journal is damaged; re-admit the member under a new store (R5)"
+        "a snapshot at {index} does not follow ({why}); the journal is damaged; re-admit the \
+         member under a new store (R5a)"
     )]
     Snapshot {
         /// Its last entry.

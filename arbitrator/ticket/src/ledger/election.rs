@@ -15,8 +15,8 @@ use super::leader::Leading;
 use super::message::LedgerMessage;
 use super::{Ledger, LedgerEffect, State};
 use crate::ids::{LogIndex, MemberId, RaftTerm};
-use crate::mutants::{Bug, is_active};
 use crate::quorum;
+use crate::rules;
 use crate::time::VoterTime;
 
 /// Who has said yes in a campaign, or would.
@@ -59,7 +59,7 @@ impl Ledger {
         self.restart_election_timer();
         let raft_term = self.hard.raft_term;
         self.state = State::PreCandidate(RaftTerms { granted: [me].into(), own_record: 0 });
-        if self.elected() || is_active(Bug::NoPreVote) {
+        if rules::r7_may_campaign(self.elected()) {
             return self.campaign(false);
         }
         let (last_raft_term, last_index) = self.log_end();
@@ -155,9 +155,8 @@ impl Ledger {
             }
             self.adopt(raft_term);
         }
-        let free = self.hard.voted_for.is_none_or(|v| v == from)
-            || (self.leader.is_none() && is_active(Bug::TwoVotesInARaftTerm));
-        let complete = end >= self.log_end() || is_active(Bug::ShortLogElected);
+        let free = rules::r7_vote_is_free(self.hard.voted_for, from, self.leader);
+        let complete = rules::r7_log_is_up_to_date(end, self.log_end());
         let granted = raft_term == self.hard.raft_term && free && complete;
         if granted {
             assert!(self.leader != Some(self.settings.me), "a leader has voted for itself");
@@ -196,7 +195,7 @@ impl Ledger {
     fn elected(&self) -> bool {
         let (State::PreCandidate(b) | State::Candidate(b)) = &self.state else { return false };
         let voters = self.log.configuration().0.voter_ids();
-        if self.log.last_index() <= LogIndex(1) && !is_active(Bug::FoundedByAMajority) {
+        if rules::r7_needs_all_founders(self.log.last_index()) {
             return !voters.is_empty() && voters.is_subset(&b.granted);
         }
         quorum::has_majority(&voters, &b.granted)

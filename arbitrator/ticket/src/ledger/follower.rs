@@ -12,7 +12,7 @@ use super::{Ledger, LedgerEffect, State};
 use crate::entry::Entry;
 use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
 use crate::limits::MAX_UNSETTLED_OPS;
-use crate::mutants::{Bug, is_active};
+use crate::rules;
 
 /// A snapshot of which not all parts have come. Bounded by the check of each part.
 #[derive(Clone, Debug)]
@@ -52,7 +52,8 @@ impl Ledger {
         }
         if let Some(other) = self.leader.filter(|l| *l != from) {
             self.alarm(format!(
-                "members {other} and {from} both lead in Raft term {raft_term}; the second is refused"
+                "members {other} and {from} both lead in Raft term {raft_term}; the second is \
+                 refused"
             ));
             return false;
         }
@@ -102,8 +103,7 @@ impl Ledger {
             return Err(Refusal::Missing(last));
         }
         // Before the base everything is committed, so it agrees; what is kept can be compared.
-        let differs = self.log.raft_term_at(prev.0).is_some_and(|b| b != prev.1);
-        if differs && !is_active(Bug::GapAppended) {
+        if rules::r7_logs_differ(self.log.raft_term_at(prev.0), prev.1) {
             return Err(if prev.0 <= self.commit {
                 Refusal::Contradiction(prev.0)
             } else {

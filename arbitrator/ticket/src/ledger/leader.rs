@@ -15,8 +15,8 @@ use super::transfer::Transfer;
 use super::{Ledger, LedgerEffect, State};
 use crate::ids::{LogIndex, MemberId, RaftTerm};
 use crate::limits::SNAPSHOT_PART_BYTES;
-use crate::mutants::{Bug, is_active};
 use crate::quorum;
+use crate::rules;
 use crate::time::VoterTime;
 
 /// What only a leader knows; gone with its leadership.
@@ -88,7 +88,7 @@ impl Ledger {
             l.heartbeat_at = self.now + self.settings.heartbeat;
         }
         let State::Leader(l) = &self.state else { return };
-        if self.quorum_until(l) <= self.now && !is_active(Bug::DeafLeaderStays) {
+        if rules::r7_steps_down(self.quorum_until(l), self.now) {
             return self.follow_nobody();
         }
         if heartbeat {

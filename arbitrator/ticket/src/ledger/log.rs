@@ -379,7 +379,8 @@ mod tests {
                 log.invariants();
                 prop_assert_eq!(log.last_index().0, dumb.last());
                 prop_assert_eq!(log.base().0, dumb.kept_after);
-                prop_assert_eq!(log.last_raft_term(), dumb.all.last().map_or(RaftTerm(0), |e| e.raft_term));
+                let last = dumb.all.last().map_or(RaftTerm(0), |e| e.raft_term);
+                prop_assert_eq!(log.last_raft_term(), last);
                 let around = [dumb.kept_after, dumb.covered, dumb.last(), dumb.last() / 2];
                 for i in around.iter().flat_map(|i| i.saturating_sub(1)..=i + 1) {
                     let kept = dumb.at(i).filter(|_| i > dumb.kept_after);

@@ -9,8 +9,8 @@ use super::message::Round;
 use super::{Ledger, LedgerEffect, NotLeader, State};
 use crate::ids::LogIndex;
 use crate::limits::MAX_PENDING_COMMANDS;
-use crate::mutants::{Bug, is_active};
 use crate::quorum;
+use crate::rules;
 use crate::time::VoterTime;
 
 #[derive(Clone, Debug)]
@@ -52,9 +52,7 @@ impl Ledger {
             let own = (m == self.settings.me).then_some(l.round);
             own.or_else(|| l.progress.get(&m).and_then(|p| p.round))
         });
-        let alone = is_active(Bug::ReadAtOnce).then_some(l.round);
-        let confirmed = confirmed.max(alone);
-        let Some(confirmed) = confirmed else { return };
+        let Some(confirmed) = rules::r7_confirmed_round(confirmed, l.round) else { return };
         let commit = self.commit;
         while let Some(r) = l.reads.pop_front_if(|r| r.round <= confirmed && r.index <= commit) {
             let PendingRead { context, index, .. } = r;

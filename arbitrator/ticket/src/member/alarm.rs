@@ -2,11 +2,12 @@
 
 use crate::durable::Age;
 use crate::ids::{LogIndex, MemberName, Term};
+use crate::registry::Forgery;
 
 /// What somebody should look at.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Alarm {
-    /// R5: an older copy of this store, or a second running copy.
+    /// R5d: an older copy of this store, or a second running copy.
     #[error(
         "this store is an older copy: it has come to {own}, and {by} has seen {seen}; \
          it refuses to take part; move it away and re-admit this member under a new store"
@@ -19,7 +20,7 @@ pub enum Alarm {
         /// By whom.
         by: MemberName,
     },
-    /// R5: the cluster exists and does not know this store.
+    /// R5a: the cluster exists and does not know this store.
     #[error(
         "the cluster exists and does not know this store ({by} says so); until it is admitted this \
          member takes no part; next: tierce sites admit NAME at a member in service"
@@ -31,7 +32,7 @@ pub enum Alarm {
     /// Another member presented an older copy of its store.
     #[error(
         "{member} came with an older copy of its store (it comes with {told}, seen was {seen}); \
-         refused (R5)"
+         refused (R5c)"
     )]
     PeerOlder {
         /// Which member.
@@ -46,13 +47,15 @@ pub enum Alarm {
     Removed,
     /// The authority has taken this member's certificates back.
     #[error(
-        "this member's certificates were taken back: it was removed, or another site went on alone; it \
-         takes no part any more and stops what depends on its tickets; next: docs/disaster.md"
+        "this member's certificates were taken back: it was removed, or another site went on \
+         alone; it takes no part any more and stops what depends on its tickets; \
+         next: docs/disaster.md"
     )]
     Revoked,
     /// Another site's file differs in what must be equal.
     #[error(
-        "{member} has a different configuration file: digest {theirs}, here {ours}; compare with tierce config diff"
+        "{member} has a different configuration file: digest {theirs}, here {ours}; compare with \
+         tierce config diff"
     )]
     DigestDiffers {
         /// Which member.
@@ -64,7 +67,8 @@ pub enum Alarm {
     },
     /// Wall clocks differ; decides nothing, but logs will confuse people.
     #[error(
-        "the wall clock of {member} differs by {by_ms} ms; nothing is decided by it, but logs will not line up"
+        "the wall clock of {member} differs by {by_ms} ms; nothing is decided by it, but logs \
+         will not line up"
     )]
     WallSkew {
         /// Which member.
@@ -86,7 +90,8 @@ pub enum Alarm {
     },
     /// This node's own clock is at fault: it stops its dependents.
     #[error(
-        "{0}; everything is stopped and no lease is renewed; restart the agent once the cause is known"
+        "{0}; everything is stopped and no lease is renewed; restart the agent once the cause is \
+         known"
     )]
     OwnClock(String),
     /// R21: an entry has an operation without the signature that it needs.
@@ -99,7 +104,7 @@ pub enum Alarm {
         /// The entry.
         index: LogIndex,
         /// The first forgery in it.
-        what: String,
+        what: Forgery,
     },
     /// R21: the ledger has another key for this member than its store.
     #[error(
@@ -136,7 +141,8 @@ pub enum Alarm {
     /// Somebody has founded a second cluster under the same authority.
     #[error(
         "{member} belongs to another cluster of this tenant, so services may run twice; next: stop \
-         the members of the wrong cluster: tierce pki revoke --ca DIR --name NAME (docs/disaster.md)"
+         the members of the wrong cluster: tierce pki revoke --ca DIR --name NAME \
+         (docs/disaster.md)"
     )]
     OtherCluster {
         /// Which member.

@@ -33,7 +33,7 @@ impl Member {
         let done = match command {
             Command::GoAlone => self.go_alone(now),
             Command::ForceGrant { name } => self.force_grant(now, name),
-            Command::ForceRevoke { name } => self.force_revoke(name),
+            Command::LocalRevoke { name } => self.local_revoke(name),
             _ => Err(self.needs_both_sites(command)?),
         };
         Some(done.map_or_else(Outcome::Refused, |index| Outcome::Done { index, term: None }))
@@ -95,7 +95,7 @@ impl Member {
 
     /// Stops the ticket's services here. This founds no generation, or it could overrule the forced
     /// grant that the operator types next at the other site.
-    fn force_revoke(&mut self, name: &TicketName) -> Result<LogIndex, Refusal> {
+    fn local_revoke(&mut self, name: &TicketName) -> Result<LogIndex, Refusal> {
         let f = self.working_site()?;
         let ticket = f.registry.ticket_named(name).ok_or_else(|| no_such(name))?;
         let Some((_, site, _)) = ticket.holder() else {

@@ -464,12 +464,12 @@ impl Member {
 
 /// The outcome of a command from what its entry did: the first operation decides.
 fn outcome_of(entry: &Entry, events: &[Event]) -> Outcome {
+    let next = "look at the present state, then ask again";
+    let refused = |why: String| Outcome::Refused(refuse(RefusalCode::NotNow, why, next));
     for event in events {
         match event {
-            Event::Skipped { op: 0, why } | Event::Forged { op: 0, what: why } => {
-                let next = "look at the present state, then ask again";
-                return Outcome::Refused(refuse(RefusalCode::NotNow, why.clone(), next));
-            }
+            Event::Skipped { op: 0, why } => return refused(why.to_string()),
+            Event::Forged { op: 0, what } => return refused(what.to_string()),
             Event::Granted { term, .. } => {
                 return Outcome::Done { index: entry.index, term: Some(*term) };
             }

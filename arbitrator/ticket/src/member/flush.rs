@@ -32,8 +32,8 @@ impl Member {
 
     /// Turns collected records and messages into effects: one write, then what may leave after it.
     pub(super) fn flush(&mut self) {
-        // R5: a store that nobody has confirmed is not written to. Each record would bring an older
-        // copy nearer to what others have seen of the newer one, and in the end past it.
+        // R5c: a store that nobody has confirmed is not written to. Each record would bring an
+        // older copy nearer to what others have seen of the newer one, and in the end past it.
         let confirmed = self.standing == Standing::TakingPart;
         if confirmed && self.checkpoint {
             self.checkpoint = false;

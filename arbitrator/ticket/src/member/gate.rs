@@ -11,7 +11,7 @@ use crate::configuration::Role;
 use crate::entry::Proof;
 use crate::ids::{MemberId, MemberName, SessionId};
 use crate::message::Message;
-use crate::mutants::{Bug, is_active};
+use crate::rules;
 use crate::signature::Statement;
 
 /// What becomes of a message.
@@ -47,9 +47,9 @@ impl Member {
 
     /// Whether `from` is a member, or may have become one. Only those can report a removal.
     pub(super) fn may_know_better(&self, from: &MemberName) -> bool {
-        self.formed.as_ref().is_some_and(|f| {
+        rules::r20_may_judge(self.formed.as_ref().is_some_and(|f| {
             f.ledger.configuration().0.id_of(from).is_some() || self.may_be_new(f, from)
-        }) || is_active(Bug::RemovedJudges)
+        }))
     }
 
     /// Whether `from` can have been admitted without this member's knowledge.
@@ -59,7 +59,7 @@ impl Member {
         let newer = |name| self.peer_hello(name).is_some_and(|hello| hello.config_index > index);
         // A known leader brings the news itself. Without one, `from` may be the only member left.
         let led = f.ledger.leader().is_some_and(|leader| configuration.is_voter(leader));
-        others.any(newer) || !led && !self.was_removed(from) || is_active(Bug::UnknownIsHeard)
+        rules::r20_may_be_new(others.any(newer), led, self.was_removed(from))
     }
 }
 
@@ -74,7 +74,7 @@ impl Formed {
             // Numbers only grow: one that is missing below the next is a removed member's.
             let removed = id < committed.next_member;
             return if removed {
-                heard(is_active(Bug::RemovedIsHeard))
+                heard(rules::r20_hears_removed_member())
             } else {
                 Passage::Unconfirmed
             };
@@ -91,7 +91,7 @@ impl Formed {
                 heard(vote.is_none_or(|v| unsigned && v.voter == id && v.target == *target))
             }
             Message::FenceRequest { device_proof, .. } => {
-                heard(!device_proof || unsigned || is_active(Bug::UnsignedRequest))
+                heard(rules::r21_hears_fence_request(*device_proof, !unsigned))
             }
             Message::Signed(signed) => heard(match signed.statement {
                 Statement::Vote(vote) => vote.voter == id && signed.by == id,
@@ -115,7 +115,7 @@ impl Formed {
     /// Whether this site has opened the session; `None` when nobody has, as far as is known here.
     fn owns(&self, site: &MemberName, session: SessionId) -> Option<bool> {
         let opened = self.registry.session(session)?;
-        Some(opened.site == *site || is_active(Bug::SpeaksForOthers))
+        Some(rules::r20_speaks_for(site, &opened.site))
     }
 
     /// An arbitrator wants nothing decided, and an agent speaks for its own site only. A session

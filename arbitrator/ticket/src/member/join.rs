@@ -1,4 +1,4 @@
-//! How a member finds its place: hello, founding, admission, and the refusal of older stores (R5).
+//! How a member finds its place: hello, founding, admission, and the refusal of older stores (R5c).
 //!
 //! *Founding*: the first site by name waits until every planned member has said hello with a store
 //! that has no cluster yet; it writes the founding configuration, with all their stores in it, and
@@ -28,7 +28,7 @@ use crate::ids::{
 use crate::ledger::{LedgerRecord, Snapshot};
 use crate::limits;
 use crate::message::{Hello, HelloReply, Lane, Message};
-use crate::mutants::{Bug, is_active};
+use crate::rules;
 use crate::time::{HolderTime, Now, VoterTime};
 
 /// Wall clocks that differ by more are reported.
@@ -165,7 +165,7 @@ impl Member {
                 self.tell_readiness(Some(from));
             }
             Some((boot, _)) if boot != self.settings.boot => {}
-            Some(_) if self.was_removed(from) && !is_active(Bug::RemovedJudges) => {}
+            Some(_) if !rules::r20_may_judge(!self.was_removed(from)) => {}
             Some((_, HelloReply::Known)) => self.vouched_by(now, from),
             // For good. Somebody who is no member has no say in it.
             Some((_, HelloReply::Older { seen })) => {

@@ -35,7 +35,7 @@ use crate::command::{Command, Outcome};
 use crate::configuration::{Configuration, Role};
 use crate::durable::{Age, Durable, Inconsistent, Record};
 use crate::entry::{FenceTarget, Payload};
-use crate::failover::{FailoverController, Scene};
+use crate::failover::{FailoverController, NotEligible, Scene};
 use crate::holder::{Able, Holder, Order};
 use crate::ids::{
     ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, PersistId, RequestId,
@@ -82,7 +82,7 @@ pub struct MemberSettings {
     /// How far that store has come, this opening included.
     pub age: Age,
     /// Whether this machine itself knows that nothing written is missing from the store: a mark
-    /// outside of it has survived since the process before (R5).
+    /// outside of it has survived since the process before (R5c).
     pub continued: bool,
     /// Random number of this start.
     pub boot: Incarnation,
@@ -223,7 +223,7 @@ pub enum Effect {
 pub enum Standing {
     /// It has no cluster yet.
     Unformed,
-    /// It has one and waits until peers confirm that its store is no older copy (R5).
+    /// It has one and waits until peers confirm that its store is no older copy (R5c).
     Confirming,
     /// It votes, promises and may hold.
     TakingPart,
@@ -456,12 +456,12 @@ impl Member {
         now: Now,
         ticket: TicketId,
         site: &MemberName,
-    ) -> Result<SessionId, String> {
-        let f = self.formed.as_ref().ok_or("there is no cluster yet")?;
-        let t = f.registry.ticket(ticket).ok_or("there is no such ticket")?;
+    ) -> Result<SessionId, NotEligible> {
+        let f = self.formed.as_ref().ok_or(NotEligible::NoCluster)?;
+        let t = f.registry.ticket(ticket).ok_or(NotEligible::NoSuchTicket)?;
         let voters = f.ledger.configuration().0.voter_ids();
         let scene = f.scene(now, &voters);
-        f.failover.eligible(&scene, &f.registry, t, site).map_err(|n| n.why)
+        f.failover.eligible(&scene, &f.registry, t, site)
     }
 
     // ----- step --------------------------------------------------------------------------

@@ -32,9 +32,9 @@ impl Member {
                 let (ticket, term) = self.held(&name)?;
                 Ok(vec![Op::Handover { ticket, term, to: None, note }])
             }
-            Command::TakeBack { name, note } => {
+            Command::ForcedRevoke { name, note } => {
                 let (ticket, term) = self.held(&name)?;
-                Ok(vec![Op::TakeBack { ticket, term, note }])
+                Ok(vec![Op::ForcedRevoke { ticket, term, note }])
             }
             Command::CancelMove { name, note } => {
                 let (ticket, term) = self.held(&name)?;
@@ -67,7 +67,7 @@ impl Member {
                 Ok(ops)
             }
             Command::Signed { statements, note } => self.signed_ops(now, statements, &note),
-            Command::GoAlone | Command::ForceGrant { .. } | Command::ForceRevoke { .. } => {
+            Command::GoAlone | Command::ForceGrant { .. } | Command::LocalRevoke { .. } => {
                 let next = "ask the agent of the site that is left";
                 Err(refuse(RefusalCode::Invalid, "no other member can decide this", next))
             }
@@ -83,14 +83,14 @@ impl Member {
     /// under a new term.
     pub(super) fn successor(&self, now: Now, ticket: TicketId, term: Term) -> Option<Op> {
         let t = self.registry()?.ticket(ticket)?;
-        let Holding::Held { term: held, handover, site, taking_back, .. } = &t.holding else {
+        let Holding::Held { term: held, handover, site, forced_revoke, .. } = &t.holding else {
             return None;
         };
         let to = match handover {
             Some(h) => h.to.as_ref()?,
             None => site,
         };
-        if *held != term || (*taking_back && handover.is_none()) {
+        if *held != term || (*forced_revoke && handover.is_none()) {
             return None;
         }
         let session = self.eligibility(now, ticket, to).ok()?;
@@ -173,7 +173,11 @@ impl Member {
         self.check_site(to)?;
         let t = self.ticket(name)?;
         if let Some(why) = self.registry().and_then(|d| d.second_copy(t, to)) {
-            return Err(refuse(RefusalCode::Unsafe, format!("{name} could run at two sites"), why));
+            return Err(refuse(
+                RefusalCode::Unsafe,
+                format!("{name} could run at two sites"),
+                why.to_string(),
+            ));
         }
         if let Some((_, site, _)) = t.holder() {
             let next = format!("tierce tickets move {name} --to {to}");
@@ -264,7 +268,7 @@ impl Member {
 
 fn check_notes(command: &Command) -> Result<(), Refusal> {
     let (Command::Revoke { note, .. }
-    | Command::TakeBack { note, .. }
+    | Command::ForcedRevoke { note, .. }
     | Command::Move { note, .. }
     | Command::CancelMove { note, .. }
     | Command::Signed { note, .. }

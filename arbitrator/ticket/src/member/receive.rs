@@ -13,14 +13,13 @@ use crate::ids::{ClusterId, MemberId, MemberName};
 use crate::ledger::LedgerMessage;
 use crate::limits;
 use crate::message::{Answer, Envelope, Lane, Message, Refused, Renew, Verdict};
-use crate::mutants::{Bug, is_active};
+use crate::rules;
 use crate::time::Now;
 
 impl Member {
     pub(super) fn receive(&mut self, now: Now, from: &MemberName, envelope: Envelope) {
         // Another node may have this member by now: what that one says counts (R19).
-        let elsewhere = self.until.is_some_and(|until| now.holder >= until);
-        if elsewhere && !is_active(Bug::AnswersTwice) {
+        if !rules::r19_may_answer(now.holder, self.until) {
             return;
         }
         let Envelope { cluster, from: id, age, message } = envelope;
@@ -73,8 +72,8 @@ impl Member {
             Passage::Unconfirmed => return self.ask_all_for_hello(now),
             Passage::Heard | Passage::Refused(_) => {}
         }
-        // What comes over a connection before any hello is no better (R5).
-        if self.unheard(from) && !is_active(Bug::HeardWithoutHello) {
+        // What comes over a connection before any hello is no better (R5b).
+        if rules::r5b_drops_message(self.unheard(from)) {
             return self.ask_for_hello(now, from);
         }
         if let (Passage::Refused(r), Message::Command { request, .. }) = (passage, &message) {
@@ -192,10 +191,10 @@ impl Member {
         };
         let free_at = self.promises().map(|p| p.free_at(target));
         let wait = free_at.filter(|_| vote.is_none()).map(|t| t.since(now.voter));
-        let sworn = !is_active(Bug::VoteHeardFirst);
+
         let reply =
             vote.map_or(Message::FenceReply { target, vote, wait }, |v| self.vote_message(v));
-        self.send(from, Lane::Stream, reply, sworn);
+        self.send(from, Lane::Stream, reply, rules::r2_vote_waits_for_disk());
     }
 
     /// Writes a vote down together with how far the registry had come under which it was given.
@@ -203,7 +202,7 @@ impl Member {
     /// fenced one had superseded, and promise it (R3; found by `tests/model`, scope
     /// restart-on-ledger).
     pub(super) fn write_vote(&mut self, now: Now, vote: FenceVote) {
-        if !is_active(Bug::VoteWithoutRegistry) {
+        if rules::r3_vote_records_commit() {
             if let Some(f) = &mut self.formed {
                 f.ledger.note_commit(now.voter);
             }

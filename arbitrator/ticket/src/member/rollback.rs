@@ -1,4 +1,4 @@
-//! How far each member's store has come, as this one knows it: what R5 rests on.
+//! How far each member's store has come, as this one knows it: what R5b rests on.
 //!
 //! Openings are told in the hello, records with every message; both are remembered, and written
 //! down before or with what rests on them. A store that comes with less than was seen is an older
@@ -13,7 +13,7 @@ use crate::configuration::MemberInfo;
 use crate::durable::{Age, Durable, Record};
 use crate::ids::{ClusterId, Incarnation, MemberId, MemberName, StoreId};
 use crate::message::{Hello, HelloReply};
-use crate::mutants::{Bug, is_active};
+use crate::rules;
 use crate::time::{Now, VoterTime};
 
 /// What is known of another member's store.
@@ -131,9 +131,8 @@ impl Member {
         }
         let voters = f.ledger.configuration().0.voters.values().map(|m| &m.name);
         let mut others = voters.filter(|n| **n != self.settings.name);
-        let enough = self.settings.continued
-            || now.voter >= self.stores.alone_from
-            || is_active(Bug::OlderStoreTakesPart);
+        let waited = now.voter >= self.stores.alone_from;
+        let enough = rules::r5c_one_confirmation_is_enough(self.settings.continued, waited);
         if enough || others.all(|n| self.stores.vouched.contains(n)) {
             self.standing = Standing::TakingPart;
             self.stores.vouched.clear();
@@ -147,7 +146,7 @@ impl Member {
         let own = Age { written: self.written, ..self.settings.age };
         let news = !matches!(self.standing, Standing::Out(Alarm::OlderStore { .. }));
         self.out(Alarm::OlderStore { own, seen, by });
-        if news && self.formed.is_some() && !is_active(Bug::FoundOutForgotten) {
+        if news && self.formed.is_some() && rules::r5d_records_rollback() {
             let (store, boot) = (self.settings.store, self.settings.boot);
             let records = vec![Record::Seen { store, age: seen, boot }];
             let id = self.new_batch(&records);
@@ -163,9 +162,9 @@ impl Member {
     pub(super) fn sight(&mut self, now: Now, from: &MemberName, id: MemberId, told: Age) {
         let Some(f) = &self.formed else { return };
         let Some(hello) = self.peers.get(from).and_then(|p| p.hello.as_ref()) else { return };
-        let own = |m: &&MemberInfo| m.name == *from || is_active(Bug::SightedForOthers);
+        let own = |m: &&MemberInfo| rules::r20_reports_store_of(from, &m.name);
         let its = f.ledger.configuration().0.member(id).filter(own).map(|m| m.store);
-        if its != Some(hello.store) && !is_active(Bug::LateWordsCount) {
+        if !rules::r5b_is_current_store(its, hello.store) {
             return;
         }
         if told != Age::default() && told.opened != hello.opened {
@@ -180,7 +179,7 @@ impl Member {
                 s.age.written = if more { written } else { s.age.written };
                 more
             }
-            Entry::Vacant(place) if !is_active(Bug::AdmittedUnseen) => {
+            Entry::Vacant(place) if rules::r5b_tracks_new_store() => {
                 let age = Age { opened: hello.opened, written };
                 place.insert(Sighting { age, boot: hello.boot, noted: Age::default() });
                 true
@@ -219,8 +218,7 @@ impl Member {
         let same = known.is_some_and(|s| s.age.opened == told.opened && s.boot == hello.boot);
         if let Some(s) = known
             && !same
-            && !s.age.may_become(told)
-            && !is_active(Bug::OlderStoreTakesPart)
+            && !rules::r5c_confirms_store(s.age.may_become(told))
         {
             let alarm = Alarm::PeerOlder { member: from.clone(), told, seen: s.age };
             self.alarm_once(&format!("older {from} {}", hello.boot), alarm);

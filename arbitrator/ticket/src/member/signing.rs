@@ -13,8 +13,8 @@ use crate::entry::{FenceTarget, FenceVote, Op, Proof};
 use crate::ids::{MemberId, MemberName, PersistId, SessionId, Term, TicketId};
 use crate::limits;
 use crate::message::{Lane, Message};
-use crate::mutants::{Bug, is_active};
 use crate::registry::{Denied, Registry, SessionState};
+use crate::rules;
 use crate::signature::{MemberKey, PublicKey, Scheme, Signed, Statement};
 use crate::time::{Now, VoterTime};
 
@@ -79,7 +79,7 @@ impl Member {
         }
         let key = self.signing.scheme.public_key();
         if let Some(known) = f.registry.key_of(f.me) {
-            if known.key != key && !is_active(Bug::WrongKeyIgnored) {
+            if !rules::r21_may_take_part(known.key == key) {
                 self.out(Alarm::WrongKey);
             }
             return;
@@ -327,7 +327,7 @@ impl Member {
         let signed: Vec<&Signed> = ops.iter().filter_map(Op::signed).collect();
         let what = match ops.iter().find_map(|op| self.registry()?.authorize(op, &signed).err()) {
             None => return Ok(ops),
-            Some(Denied::Stale(why)) => why.to_owned(),
+            Some(Denied::Stale(why)) => why.to_string(),
             Some(Denied::Forged(what)) => format!("{what} needs a site's signature"),
         };
         let next = "ask again at a site when tierce status there shows that the session has ended";

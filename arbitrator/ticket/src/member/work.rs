@@ -13,9 +13,9 @@ use crate::ids::{LogIndex, MemberId, MemberName, Term, TicketId};
 use crate::ledger::{LedgerEffect, Snapshot};
 use crate::limits;
 use crate::message::{Lane, Message, Renew};
-use crate::mutants::{Bug, is_active};
 use crate::registry::{Event, Registry, Touched};
 use crate::remote_fencing;
+use crate::rules;
 use crate::signature::Statement;
 use crate::time::{Now, VoterTime};
 
@@ -204,7 +204,7 @@ impl Member {
             if let Some(Event::Forged { what, .. }) =
                 events.iter().find(|e| matches!(e, Event::Forged { .. }))
             {
-                let (index, what) = (entry.index, what.clone());
+                let (index, what) = (entry.index, *what);
                 self.news.push(Effect::Alarm(Alarm::Forged { index, what }));
             }
             let promise = f.config_seen.timing.promise;
@@ -216,8 +216,8 @@ impl Member {
                     }
                     // The leader has dropped an unsigned opening that was under way.
                     Event::SignaturesEnforced => f.holder.iter_mut().for_each(Holder::open_at_once),
-                    Event::TakeBackBegun { ticket, term } => {
-                        f.promises.take_back_begun(now.voter, *ticket, *term);
+                    Event::ForcedRevokeBegun { ticket, term } => {
+                        f.promises.forced_revoke_begun(now.voter, *ticket, *term);
                     }
                     _ => {}
                 }
@@ -290,7 +290,7 @@ impl Member {
         for (asked_by, vote) in due {
             if let Some(name) = self.name_of(asked_by) {
                 let reply = self.vote_message(vote);
-                self.send(&name, Lane::Stream, reply, !is_active(Bug::VoteHeardFirst));
+                self.send(&name, Lane::Stream, reply, rules::r2_vote_waits_for_disk());
             }
         }
     }

@@ -91,8 +91,8 @@ impl Fixture {
         (ticket, Term::new(Generation(0), index))
     }
 
-    fn take_back(&mut self, (ticket, term): (TicketId, Term)) {
-        self.apply(Op::TakeBack { ticket, term, note: "a test".to_owned() });
+    fn forced_revoke(&mut self, (ticket, term): (TicketId, Term)) {
+        self.apply(Op::ForcedRevoke { ticket, term, note: "a test".to_owned() });
     }
 
     /// The session's votes of both voters: it ends in the registry.
@@ -256,17 +256,17 @@ fn a_session_counts_as_promised_from_its_opening() {
 }
 
 #[test]
-fn a_ticket_is_fenced_only_while_it_is_taken_back_and_t_after_it_was_first_named() {
+fn a_ticket_is_fenced_only_while_it_is_revoked_by_force_and_t_after_it_was_first_named() {
     let mut d = Fixture::new();
     let session = d.open("paris");
     let (ticket, term) = d.grant(session);
     let target = FenceTarget::Ticket(ticket, term);
-    assert!(!d.may_fence(at(99), target), "nobody takes it back");
+    assert!(!d.may_fence(at(99), target), "no forced revoke has begun");
     assert_eq!(promised(&d.renew(at(20), session, T)), []);
 
-    d.take_back((ticket, term));
-    d.voter.take_back_begun(at(30), ticket, term);
-    d.voter.take_back_begun(at(35), ticket, term);
+    d.forced_revoke((ticket, term));
+    d.voter.forced_revoke_begun(at(30), ticket, term);
+    d.voter.forced_revoke_begun(at(35), ticket, term);
     assert_eq!(promised(&d.renew(at(31), session, T)), [(ticket, term)], "R3: named");
     assert_eq!(d.voter.free_at(target), at(40), "from the first time on");
     assert!(!d.may_fence(at(39), target));
@@ -287,7 +287,7 @@ fn what_was_never_named_here_counts_from_this_voters_start() {
     let mut d = Fixture::new();
     let session = d.open("paris");
     let (ticket, term) = d.grant(session);
-    d.take_back((ticket, term));
+    d.forced_revoke((ticket, term));
     d.voter = Promises::new(ME, at(50), T, BTreeMap::new());
     assert_eq!(d.voter.free_at(FenceTarget::Ticket(ticket, term)), at(60));
 }
@@ -344,7 +344,7 @@ fn what_a_snapshot_brings_counts_as_seen_from_now_on() {
     let mut d = Fixture::new();
     let (known, news) = (d.open("paris"), d.open("rome"));
     let (ticket, term) = d.grant(known);
-    d.take_back((ticket, term));
+    d.forced_revoke((ticket, term));
     d.renew(at(20), known, seconds(3));
     d.voter.registry_replaced(at(30), &d.registry, seconds(2));
     let free = |d: &Fixture, s| d.voter.free_at(FenceTarget::Session(s));
@@ -371,7 +371,7 @@ fn a_snapshot_leaves_behind_only_what_has_ended_in_it() {
     }
     d.fence(at(20), FenceTarget::Session(ended));
     for (id, t) in [(ticket, term), (free, free_term), (ticket, old_term), (ticket, later_term)] {
-        d.voter.take_back_begun(at(1), id, t);
+        d.voter.forced_revoke_begun(at(1), id, t);
         let target = FenceTarget::Ticket(id, t);
         d.voter.fences.insert(target, FenceVote { voter: ME, target, basis: Proof::Lapsed });
     }

@@ -3,12 +3,29 @@
 
 use std::collections::BTreeMap;
 
-use super::{FreeBecause, Holding, Registry, SessionState, Ticket, Touched};
+use super::{Change, FreeBecause, Holding, Registry, SessionState, Ticket, Touched};
 use crate::entry::{Entry, LossPolicy, Op, Payload, Proof};
 use crate::generation::GAP;
 use crate::ids::{
     ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, RaftTerm, SessionId, Term, TicketId,
+    TicketName,
 };
+
+/// Why an ordinary grant could start a second copy of a service, and what to do about it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // the messages document the variants
+pub enum SecondCopy {
+    #[error(
+        "{other} has not rejoined since a forced grant; wait for it, or at {here}: \
+         tierce tickets grant {ticket} --to {here} --force"
+    )]
+    NotRejoined { ticket: TicketName, other: MemberName, here: MemberName },
+    #[error(
+        "{0} may still run it (loss policy freeze); grant it to {0} and move it, or \
+         if {0} is off: tierce fence confirm {0} --note HOW_YOU_KNOW"
+    )]
+    Frozen(MemberName),
+}
 
 impl Registry {
     /// Begins the next generation, with `me` as its only voter and the others as learners. Returns
@@ -71,14 +88,14 @@ impl Registry {
         for t in self.tickets.values_mut() {
             t.last_term = new;
             if t.id == ticket {
-                t.remember(&entry, format!("{site} forces a grant without a majority"));
+                t.remember(&entry, Change::ForcedGrant(site.clone()));
                 t.free_by_operator(&entry);
             } else if let Holding::Held { term, proof, .. } = &mut t.holding {
                 *term = new;
                 if first && *proof == Proof::Operator {
                     *proof = Proof::Lapsed; // an earlier word says nothing of this cut
                 }
-                t.remember(&entry, format!("stays in place under term {new}"));
+                t.remember(&entry, Change::NewTerm(new));
             }
         }
         let decide = |registry: &mut Self, op| {
@@ -130,15 +147,15 @@ impl Registry {
         !c.is_pair() || orphan || (c.left_behind().is_none() && !self.held_by(session).any(frozen))
     }
 
-    /// Why an ordinary grant to `to` could start a second copy, and what to do about it.
-    pub(crate) fn second_copy(&self, ticket: &Ticket, to: &MemberName) -> Option<String> {
-        let name = &ticket.name;
+    /// Whether an ordinary grant to `to` could start a second copy.
+    pub(crate) fn second_copy(&self, ticket: &Ticket, to: &MemberName) -> Option<SecondCopy> {
         if let Some((_, other)) = self.configuration.left_behind() {
-            let (other, here) = (&other.name, &self.configuration.voters.values().next()?.name);
-            return Some(format!(
-                "{other} has not rejoined since a forced grant; wait for it, or at {here}: \
-                 tierce tickets grant {name} --to {here} --force"
-            ));
+            let here = self.configuration.voters.values().next()?.name.clone();
+            return Some(SecondCopy::NotRejoined {
+                ticket: ticket.name.clone(),
+                other: other.name.clone(),
+                here,
+            });
         }
         let Holding::Free { because: FreeBecause::Lost { site, proof: Proof::Lapsed, .. }, .. } =
             &ticket.holding
@@ -146,12 +163,8 @@ impl Registry {
             return None;
         };
         let frozen = ticket.policy.loss == LossPolicy::Freeze;
-        (frozen && site != to && self.configuration.id_of(site).is_some()).then(|| {
-            format!(
-                "{site} may still run it (loss policy freeze); grant it to {site} and move it, or \
-                 if {site} is off: tierce fence confirm {site} --note HOW_YOU_KNOW"
-            )
-        })
+        (frozen && site != to && self.configuration.id_of(site).is_some())
+            .then(|| SecondCopy::Frozen(site.clone()))
     }
 }
 

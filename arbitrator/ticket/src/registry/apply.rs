@@ -4,14 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::Registry;
 use super::state::{Event, FreeBecause, Handover, Hold, Holding, Session, SessionState, Ticket};
+use super::{Change, Registry, Skip};
 use crate::entry::{Entry, FenceTarget, FenceVote, Note, Op, Policy, Proof, Scope};
 use crate::ids::{AttributeName, Incarnation, MemberName, SessionId, Term, TicketId, TicketName};
-use crate::mutants::{Bug, is_active};
-use crate::{limits, quorum};
-
-type Skip = String;
+use crate::{limits, rules};
 
 impl Registry {
     pub(super) fn apply_op(&mut self, entry: &Entry, op: &Op) -> Result<Event, Skip> {
@@ -29,7 +26,9 @@ impl Registry {
             Op::CancelHandover { ticket, term, note } => {
                 self.cancel_handover(entry, *ticket, *term, note)
             }
-            Op::TakeBack { ticket, term, note } => self.take_back(entry, *ticket, *term, note),
+            Op::ForcedRevoke { ticket, term, note } => {
+                self.forced_revoke(entry, *ticket, *term, note)
+            }
             Op::ExpireTicket { ticket, term, votes } => {
                 self.expire_ticket(entry, *ticket, *term, votes)
             }
@@ -41,19 +40,19 @@ impl Registry {
             Op::Hold { ticket, note } => {
                 let t = self.known(*ticket)?;
                 t.hold = Some(Hold::Operator(note.clone()));
-                t.remember(entry, format!("held in place: {note}"));
+                t.remember(entry, Change::HeldInPlace(note.clone()));
                 Ok(Event::HoldChanged { ticket: *ticket })
             }
             Op::Resume { ticket } => {
                 let t = self.known(*ticket)?;
-                t.hold.take().ok_or("nothing holds it in place")?;
-                t.remember(entry, "may move again".to_owned());
+                t.hold.take().ok_or(Skip::NoHold)?;
+                t.remember(entry, Change::Resumed);
                 Ok(Event::HoldChanged { ticket: *ticket })
             }
             Op::Propose { ticket, to, note } => {
                 let t = self.known(*ticket)?;
                 t.proposed = Some((to.clone(), note.clone()));
-                t.remember(entry, format!("proposed: grant to {to}: {note}"));
+                t.remember(entry, Change::Proposed { to: to.clone(), note: note.clone() });
                 Ok(Event::Proposed { ticket: *ticket, to: to.clone(), mode: t.policy.mode })
             }
             Op::SetAttribute { scope, name, value } => {
@@ -61,7 +60,7 @@ impl Registry {
             }
             Op::DeclareSite { site, state, note } => {
                 if !self.site_names().contains(site) {
-                    return Err(format!("{site} is not a site of this cluster"));
+                    return Err(Skip::NoSuchSite(site.clone()));
                 }
                 let s = self.sites.entry(site.clone()).or_default();
                 s.state = *state;
@@ -70,12 +69,12 @@ impl Registry {
             }
             Op::EnforceSignatures(keys) => self.enforce_signatures(keys),
             Op::AddKey(key) => self.add_key(key),
-            Op::Signed(_) => Err("a statement decides nothing".to_owned()),
+            Op::Signed(_) => Err(Skip::OnlyAStatement),
         }
     }
 
     fn known(&mut self, ticket: TicketId) -> Result<&mut Ticket, Skip> {
-        self.tickets.get_mut(&ticket).ok_or_else(|| format!("there is no ticket number {ticket}"))
+        self.tickets.get_mut(&ticket).ok_or(Skip::NoSuchTicket(ticket))
     }
 
     fn open_session(
@@ -86,16 +85,16 @@ impl Registry {
         supersedes: Option<SessionId>,
     ) -> Result<Event, Skip> {
         if !self.site_names().contains(site) {
-            return Err(format!("{site} is not a site of this cluster"));
+            return Err(Skip::NoSuchSite(site.clone()));
         }
         let ours = |s: &Session| s.site == *site && s.incarnation == incarnation;
         let open = self.open_sessions().find(|(_, s)| ours(s)).map(|(id, _)| id);
         if open.is_some() && open != supersedes {
-            return Err("this incarnation has a session already".to_owned());
+            return Err(Skip::HasSession);
         }
         let id = SessionId(entry.index.0);
         if self.sessions.contains_key(&id) {
-            return Err("one session for each entry".to_owned());
+            return Err(Skip::SecondSession);
         }
         let mut handed = None;
         if let Some(old) = supersedes
@@ -126,7 +125,7 @@ impl Registry {
 
     fn close_session(&mut self, session: SessionId) -> Result<Event, Skip> {
         if self.held_by(session).next().is_some() {
-            return Err("it still holds tickets".to_owned());
+            return Err(Skip::HoldsTickets);
         }
         let s = self.open(session)?;
         s.end(SessionState::Closed);
@@ -136,20 +135,18 @@ impl Registry {
     fn open(&mut self, session: SessionId) -> Result<&mut Session, Skip> {
         match self.sessions.get_mut(&session) {
             Some(s) if s.state == SessionState::Open => Ok(s),
-            _ => Err(format!("session {session} is not open")),
+            _ => Err(Skip::NotOpen(session)),
         }
     }
 
     /// R8: votes for exactly this target from a majority of the configuration in force here.
     fn evidence(&self, target: FenceTarget, votes: &[FenceVote]) -> Result<Proof, Skip> {
         if votes.len() > limits::MAX_VOTERS || votes.iter().any(|v| v.target != target) {
-            return Err("the votes are for something else (R8)".to_owned());
+            return Err(Skip::WrongVotes);
         }
         let who: BTreeSet<_> = votes.iter().map(|v| v.voter).collect();
-        let enough = quorum::has_majority(&self.configuration.voter_ids(), &who)
-            || (!who.is_empty() && is_active(Bug::OneVoteExpires));
-        if !enough {
-            return Err("no majority of fence votes (R8)".to_owned());
+        if !rules::r8_enough_votes(&self.configuration.voter_ids(), who.iter()) {
+            return Err(Skip::TooFewVotes);
         }
         let device = votes.iter().any(|v| self.proves_power_off(v));
         Ok(if device { Proof::Fenced } else { Proof::Lapsed })
@@ -185,21 +182,23 @@ impl Registry {
         let site = self.open(to)?.site.clone();
         let term = Term::new(self.configuration.generation, entry.index);
         let t = self.known(ticket)?;
-        let because = match &t.holding {
-            Holding::Free { because, .. } => because,
-            Holding::Held { .. } if is_active(Bug::GrantedWhileHeld) => &FreeBecause::New,
-            Holding::Held { .. } => return Err(format!("{} has a holder (R9)", t.name)), // R9
-        };
+        if rules::r9_refuses_grant(t.holder().is_some()) {
+            return Err(Skip::HasHolder(t.name.clone()));
+        }
         if let Some(missing) = t.proof_missing() {
-            return Err(format!("{} waits for proof ({missing:?})", t.name));
+            return Err(Skip::ProofMissing(t.name.clone(), missing));
         }
         if term <= t.last_term {
-            return Err("one grant of a ticket in each entry".to_owned());
+            return Err(Skip::SecondGrant);
         }
-        let (proof, moved) = match because {
-            FreeBecause::New => (Proof::New, false),
-            FreeBecause::Released { by } => (Proof::Released, *by != site),
-            FreeBecause::Lost { proof, site: from, .. } => (*proof, *from != site),
+        let (proof, moved) = match &t.holding {
+            Holding::Free { because: FreeBecause::Released { by }, .. } => {
+                (Proof::Released, *by != site)
+            }
+            Holding::Free { because: FreeBecause::Lost { proof, site: from, .. }, .. } => {
+                (*proof, *from != site)
+            }
+            _ => (Proof::New, false),
         };
         if automatic && moved && !t.policy.one_move_per.is_zero() {
             t.hold = Some(Hold::OneMove { since: entry.index });
@@ -212,10 +211,10 @@ impl Registry {
             term,
             proof,
             handover: None,
-            taking_back: false,
+            forced_revoke: false,
         };
         t.since_ms = entry.wall_ms;
-        t.remember(entry, format!("granted to {site}, term {term}, proof {proof}"));
+        t.remember(entry, Change::Granted { site: site.clone(), term, proof });
         Ok(Event::Granted { ticket, session: to, site, term, proof, automatic })
     }
 
@@ -224,8 +223,10 @@ impl Registry {
         let t = self.known(ticket)?;
         match t.holder() {
             Some((_, _, now)) if now == term => Ok(t),
-            Some((_, _, now)) => Err(format!("{} is held under term {now}, not {term}", t.name)),
-            None => Err(format!("{} is not held", t.name)),
+            Some((_, _, now)) => {
+                Err(Skip::OtherTerm { ticket: t.name.clone(), held: now, asked: term })
+            }
+            None => Err(Skip::NotHeld(t.name.clone())),
         }
     }
 
@@ -238,10 +239,11 @@ impl Registry {
     ) -> Result<Event, Skip> {
         let t = self.held(ticket, term)?;
         let Holding::Held { session: holder, site, handover, .. } = &t.holding else {
-            return Err("it is not held".to_owned());
+            return Err(Skip::NotHeld(t.name.clone()));
         };
         if *holder != session {
-            return Err(format!("session {holder} holds {}, not {session}", t.name));
+            let (ticket, holder) = (t.name.clone(), *holder);
+            return Err(Skip::OtherSession { ticket, holder, asked: session });
         }
         let by = site.clone();
         let wanted = handover.as_ref().is_none_or(|h| h.to.is_some());
@@ -249,7 +251,7 @@ impl Registry {
         t.holding =
             Holding::Free { because: FreeBecause::Released { by: by.clone() }, wanted, successor };
         t.since_ms = entry.wall_ms;
-        t.remember(entry, format!("released by {by}, term {term}"));
+        t.remember(entry, Change::Released { site: by.clone(), term });
         Ok(Event::Released { ticket, site: by, term })
     }
 
@@ -263,19 +265,19 @@ impl Registry {
     ) -> Result<Event, Skip> {
         let t = self.held(ticket, term)?;
         let Holding::Held { site, handover, .. } = &mut t.holding else {
-            return Err("it is not held".to_owned());
+            return Err(Skip::NotHeld(t.name.clone()));
         };
         if Some(&*site) == to {
-            return Err(format!("{site} holds it already"));
+            return Err(Skip::HoldsAlready(site.clone()));
         }
         if let Some(h) = handover {
-            let to = h.to.as_ref().map_or("nobody", MemberName::as_str);
-            return Err(format!("a handover to {to} is under way"));
+            return Err(Skip::HandoverUnderWay(h.to.clone()));
         }
         *handover = Some(Handover { to: to.cloned(), note: note.clone() });
         let from = site.clone();
-        let goal = to.map_or("nobody (revoke)".to_owned(), ToString::to_string);
-        t.remember(entry, format!("handover from {from} to {goal} begun: {note}"));
+        let begun =
+            Change::HandoverBegun { from: from.clone(), to: to.cloned(), note: note.clone() };
+        t.remember(entry, begun);
         Ok(Event::HandoverBegun { ticket, term, from, to: to.cloned() })
     }
 
@@ -287,15 +289,15 @@ impl Registry {
         note: &Note,
     ) -> Result<Event, Skip> {
         let t = self.held(ticket, term)?;
-        let Holding::Held { handover, taking_back: false, .. } = &mut t.holding else {
-            return Err("it is being taken back".to_owned());
+        let Holding::Held { handover, forced_revoke: false, .. } = &mut t.holding else {
+            return Err(Skip::ForcedRevokeUnderWay);
         };
-        handover.take().ok_or("no handover is under way")?;
-        t.remember(entry, format!("handover called off: {note}"));
+        handover.take().ok_or(Skip::NoHandover)?;
+        t.remember(entry, Change::HandoverCancelled(note.clone()));
         Ok(Event::HandoverCancelled { ticket, term, note: note.clone() })
     }
 
-    fn take_back(
+    fn forced_revoke(
         &mut self,
         entry: &Entry,
         ticket: TicketId,
@@ -304,21 +306,21 @@ impl Registry {
     ) -> Result<Event, Skip> {
         let session = self.held(ticket, term)?.holder().map(|h| h.0);
         if session.is_some_and(|s| self.not_extended(s).len() >= limits::MAX_REVOKING) {
-            return Err("too many tickets are being taken back from one session".to_owned());
+            return Err(Skip::TooManyForcedRevokes);
         }
         let t = self.held(ticket, term)?;
-        let Holding::Held { taking_back, handover, .. } = &mut t.holding else {
-            return Err("it is not held".to_owned());
+        let Holding::Held { forced_revoke, handover, .. } = &mut t.holding else {
+            return Err(Skip::NotHeld(t.name.clone()));
         };
-        if *taking_back {
-            return Err("it is being taken back already".to_owned());
+        if *forced_revoke {
+            return Err(Skip::ForcedRevokeUnderWay);
         }
-        *taking_back = true;
+        *forced_revoke = true;
         if handover.is_none() {
             *handover = Some(Handover { to: None, note: note.clone() });
         }
-        t.remember(entry, format!("being taken back: {note}"));
-        Ok(Event::TakeBackBegun { ticket, term })
+        t.remember(entry, Change::ForcedRevokeBegun(note.clone()));
+        Ok(Event::ForcedRevokeBegun { ticket, term })
     }
 
     fn expire_ticket(
@@ -330,15 +332,13 @@ impl Registry {
     ) -> Result<Event, Skip> {
         let proof = self.evidence(FenceTarget::Ticket(ticket, term), votes)?;
         let t = self.held(ticket, term)?;
-        let Holding::Held { session, site, taking_back: true, .. } = &t.holding else {
-            return Err("it is not being taken back".to_owned());
+        let Holding::Held { session, site, forced_revoke: true, .. } = &t.holding else {
+            return Err(Skip::NoForcedRevoke);
         };
         let (session, site) = (*session, site.clone());
         t.lose(entry, session, &site, proof);
-        if let Ok(s) = self.open(session)
-            && !is_active(Bug::TakenForgotten)
-        {
-            s.taken.insert((ticket, term));
+        if let Ok(s) = self.open(session) {
+            rules::r3_remember_revoked(&mut s.taken, (ticket, term));
         }
         Ok(Event::TicketLost { ticket, site, term, proof })
     }
@@ -351,13 +351,13 @@ impl Registry {
         note: &Note,
     ) -> Result<Event, Skip> {
         if !matches!(new, Proof::Fenced | Proof::Operator) {
-            return Err(format!("{new} is no proof of power-off"));
+            return Err(Skip::NoPowerOff(new));
         }
         match self.sessions.get_mut(&session).map(|s| &mut s.state) {
             Some(SessionState::Expired(p)) => *p = new,
-            // It lost a ticket by take-back and was superseded later: that ticket still waits.
+            // It lost a ticket by forced revoke and was superseded later: that ticket still waits.
             Some(SessionState::Closed) => {}
-            _ => return Err(format!("session {session} has not ended")),
+            _ => return Err(Skip::NotEnded(session)),
         }
         for t in self.tickets.values_mut() {
             if let Holding::Free { because: FreeBecause::Lost { session: s, proof, .. }, .. } =
@@ -365,7 +365,7 @@ impl Registry {
                 && *s == session
             {
                 *proof = new;
-                t.remember(entry, format!("the old holder is down, proof {new}: {note}"));
+                t.remember(entry, Change::ConfirmedDown { proof: new, note: note.clone() });
             }
         }
         Ok(Event::ProofImproved { session, proof: new })
@@ -380,11 +380,11 @@ impl Registry {
         if let Some(id) = self.names.get(name).copied() {
             let t = self.known(id)?;
             t.policy = policy.clone();
-            t.remember(entry, "policy changed".to_owned());
+            t.remember(entry, Change::PolicyChanged);
             return Ok(Event::TicketSet { ticket: id });
         }
         if self.tickets.len() >= limits::MAX_TICKETS {
-            return Err(format!("there are {} tickets, the most allowed", limits::MAX_TICKETS));
+            return Err(Skip::TooManyTickets);
         }
         let id = self.next_ticket;
         self.next_ticket = TicketId(id.0 + 1);
@@ -400,7 +400,7 @@ impl Registry {
             since_ms: entry.wall_ms,
             history: VecDeque::new(),
         };
-        t.remember(entry, "made".to_owned());
+        t.remember(entry, Change::Created);
         self.tickets.insert(id, t);
         self.names.insert(name.clone(), id);
         Ok(Event::TicketSet { ticket: id })
@@ -409,13 +409,10 @@ impl Registry {
     fn remove_ticket(&mut self, ticket: TicketId) -> Result<Event, Skip> {
         let t = self.known(ticket)?;
         if t.holder().is_some() {
-            return Err(format!("{} has a holder", t.name));
+            return Err(Skip::HasHolder(t.name.clone()));
         }
         if let Some(missing) = t.proof_missing() {
-            return Err(format!(
-                "{} waits for proof ({missing:?}) that its old holder is down",
-                t.name
-            ));
+            return Err(Skip::ProofMissing(t.name.clone(), missing));
         }
         let name = t.name.clone();
         self.tickets.remove(&ticket);
@@ -430,24 +427,25 @@ impl Registry {
         value: Option<&String>,
     ) -> Result<Event, Skip> {
         if value.is_some_and(|v| v.len() > limits::ATTRIBUTE_VALUE_BYTES) {
-            return Err("the value is too long".to_owned());
+            return Err(Skip::ValueTooLong);
         }
         let sites = self.site_names();
-        let full = || format!("there are {} attributes, the most allowed", limits::MAX_ATTRIBUTES);
+
         match scope {
             Scope::Site(site) => {
                 if !sites.contains(site) {
-                    return Err(format!("{site} is not a site of this cluster"));
+                    return Err(Skip::NoSuchSite(site.clone()));
                 }
                 let a = &mut self.sites.entry(site.clone()).or_default().attributes;
-                set_bounded(a, name.clone(), value).ok_or_else(full)?;
+                set_bounded(a, name.clone(), value).ok_or(Skip::TooManyAttributes)?;
             }
             Scope::TicketAt(ticket, site) => {
                 if !sites.contains(site) {
-                    return Err(format!("{site} is not a site of this cluster"));
+                    return Err(Skip::NoSuchSite(site.clone()));
                 }
                 let a = &mut self.known(*ticket)?.attributes;
-                set_bounded(a, (site.clone(), name.clone()), value).ok_or_else(full)?;
+                set_bounded(a, (site.clone(), name.clone()), value)
+                    .ok_or(Skip::TooManyAttributes)?;
             }
         }
         Ok(Event::AttributeSet { scope: scope.clone(), name: name.clone() })

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Event, Registry, SessionState};
+use super::{Event, Forgery, Registry, SessionState, Skip};
 use crate::configuration::Role;
 use crate::entry::{FenceVote, Op, Proof};
 use crate::ids::{MemberId, MemberName, SessionId};
-use crate::mutants::{Bug, is_active};
+use crate::rules;
 use crate::signature::{MemberKey, Scheme, Signed, Statement};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,16 +24,16 @@ pub(super) struct Keyring {
 }
 
 /// Why an operation is not authorized.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Denied {
     /// Another entry came first. This happens to honest leaders.
-    Stale(&'static str),
+    Stale(Skip),
     /// No honest leader writes this.
-    Forged(&'static str),
+    Forged(Forgery),
 }
 
-fn require(signed: bool, bug: Bug, what: &'static str) -> Result<(), Denied> {
-    if signed || is_active(bug) { Ok(()) } else { Err(Denied::Forged(what)) }
+fn require(signed: bool, otherwise: Forgery) -> Result<(), Denied> {
+    rules::r21_require(signed, otherwise).map_err(Denied::Forged)
 }
 
 impl Registry {
@@ -60,17 +60,17 @@ impl Registry {
 
     /// Whether this registry has every key of an earlier one.
     pub(crate) fn keeps_keys_of(&self, earlier: &Self) -> bool {
-        earlier.keyring.keys.iter().all(|(id, key)| self.key_of(*id) == Some(key))
-            || is_active(Bug::SnapshotDropsKeys)
+        let mut keys = earlier.keyring.keys.iter();
+        rules::r21_accepts_snapshot(keys.all(|(id, key)| self.key_of(*id) == Some(key)))
     }
 
     /// Whether the signature is its signer's. A key does not count for a member that a leader has
     /// given another name or role.
     pub(crate) fn verifies(&self, scheme: &dyn Scheme, signed: &Signed) -> bool {
+        let cluster = self.configuration.cluster;
         self.key_of(signed.by).is_some_and(|k| {
             (self.configuration.member(k.member).is_none() || self.fits(k))
-                && (signed.is_valid(scheme, self.configuration.cluster, &k.key)
-                    || is_active(Bug::AnySignatureCounts))
+                && rules::r21_signature_counts(signed.is_valid(scheme, cluster, &k.key))
         })
     }
 
@@ -92,8 +92,7 @@ impl Registry {
     pub(crate) fn proves_power_off(&self, vote: &FenceVote) -> bool {
         vote.basis == Proof::Fenced
             && (!self.enforces_signatures()
-                || self.may_attest(vote.voter)
-                || is_active(Bug::AnyBasisCounts))
+                || rules::r21_vote_proves_power_off(self.may_attest(vote.voter)))
     }
 
     /// Whether the verified statements in `signed` authorize an operation.
@@ -104,7 +103,7 @@ impl Registry {
         let said_by = |by| signed.iter().filter(move |s| s.by == by).map(|s| &s.statement);
         let owner_said = |session: &SessionId| {
             let owner = self.keyring.owners.get(session);
-            owner.map(|by| said_by(*by)).ok_or(Denied::Stale("the session or its member is gone"))
+            owner.map(|by| said_by(*by)).ok_or(Denied::Stale(Skip::OwnerGone))
         };
         match op {
             Op::OpenSession { site, incarnation, supersedes } => {
@@ -119,40 +118,40 @@ impl Registry {
                 });
                 match opening {
                     Some((by, after)) => self.may_open(by, after, *supersedes),
-                    None => require(false, Bug::UnsignedOpening, "the opening of a session"),
+                    None => require(false, Forgery::Opening),
                 }
             }
             Op::CloseSession { session } => {
                 let closed = owner_said(session)?.any(|s| *s == Statement::Close(*session));
-                require(closed, Bug::UnsignedClosing, "the closing of a session")
+                require(closed, Forgery::Closing)
             }
             Op::Release { ticket, session, term } => {
                 let released = owner_said(session)?.any(|s| {
                     matches!(s, Statement::Release { session: of, tickets }
                         if of == session && tickets.contains(&(*ticket, *term)))
                 });
-                require(released, Bug::UnsignedRelease, "the release of a ticket")
+                require(released, Forgery::Release)
             }
             Op::Expire { votes, .. } | Op::ExpireTicket { votes, .. } => {
                 let given = |v: &FenceVote| said_by(v.voter).any(|s| *s == Statement::Vote(*v));
-                require(votes.iter().all(given), Bug::UnsignedVote, "a fence vote")
+                require(votes.iter().all(given), Forgery::Vote)
             }
             Op::ConfirmDown { session, proof, .. } => {
                 let down = Statement::Down { session: *session, proof: *proof };
-                require(self.attested(&down, signed)?, Bug::UnsignedDown, "a proof of power-off")
+                require(self.attested(&down, signed)?, Forgery::PowerOff)
             }
-            Op::EnforceSignatures(_) => require(false, Bug::KeyReplaced, "a second set of keys"),
+            Op::EnforceSignatures(_) => require(false, Forgery::SecondKeySet),
             Op::AddKey(key) => {
                 let first = self.key_of(key.member).is_none_or(|known| known == key);
-                require(first, Bug::KeyReplaced, "a second key for a member")?;
+                require(first, Forgery::SecondKey)?;
                 let vouched = self.attested(&Statement::Vouch(key.clone()), signed)?;
-                require(vouched, Bug::UnvouchedKey, "the key of a new member")
+                require(vouched, Forgery::NewKey)
             }
             // These speak for no member.
             Op::Grant { .. }
             | Op::Handover { .. }
             | Op::CancelHandover { .. }
-            | Op::TakeBack { .. }
+            | Op::ForcedRevoke { .. }
             | Op::SetTicket { .. }
             | Op::RemoveTicket { .. }
             | Op::Hold { .. }
@@ -172,14 +171,13 @@ impl Registry {
     ) -> Result<(), Denied> {
         let inherits = supersedes
             .filter(|old| self.session(*old).is_some_and(|s| s.state == SessionState::Open));
+        let owner = |old| self.keyring.owners.get(&old).copied();
         if !self.may_attest(by) {
-            Err(Denied::Stale("the signer is not a voting site"))
-        } else if after != self.last_opened_by(by) && !is_active(Bug::OpeningReplayed) {
-            Err(Denied::Stale("the site has opened another session since"))
-        } else if inherits.is_some_and(|old| self.keyring.owners.get(&old) != Some(&by))
-            && !is_active(Bug::NamesakeInherits)
-        {
-            Err(Denied::Stale("the session of the site's earlier store has to expire first"))
+            Err(Denied::Stale(Skip::SignerNotVoting))
+        } else if !rules::r21_opening_is_fresh(after == self.last_opened_by(by)) {
+            Err(Denied::Stale(Skip::OpeningOutdated))
+        } else if inherits.is_some_and(|old| !rules::r21_may_supersede(owner(old), by)) {
+            Err(Denied::Stale(Skip::EarlierStoreHasSession))
         } else {
             Ok(())
         }
@@ -188,7 +186,7 @@ impl Registry {
     /// Whether a site has signed this statement.
     fn attested(&self, statement: &Statement, signed: &[&Signed]) -> Result<bool, Denied> {
         match signed.iter().find(|s| s.statement == *statement && self.has_site_key(s.by)) {
-            Some(s) if !self.may_attest(s.by) => Err(Denied::Stale("the signer does not vote")),
+            Some(s) if !self.may_attest(s.by) => Err(Denied::Stale(Skip::SignerNotVoting)),
             found => Ok(found.is_some()),
         }
     }
@@ -203,10 +201,10 @@ impl Registry {
         }
     }
 
-    pub(super) fn enforce_signatures(&mut self, keys: &[MemberKey]) -> Result<Event, String> {
+    pub(super) fn enforce_signatures(&mut self, keys: &[MemberKey]) -> Result<Event, Skip> {
         let of_voters = keys.iter().map(|k| &k.member).eq(self.configuration.voters.keys());
         if !of_voters || !keys.iter().all(|k| self.fits(k)) {
-            return Err("signatures need one key for each voter".to_owned());
+            return Err(Skip::KeysIncomplete);
         }
         self.keyring.keys = keys.iter().map(|k| (k.member, k.clone())).collect();
         self.keyring.owners = self
@@ -216,9 +214,9 @@ impl Registry {
         Ok(Event::SignaturesEnforced)
     }
 
-    pub(super) fn add_key(&mut self, key: &MemberKey) -> Result<Event, String> {
+    pub(super) fn add_key(&mut self, key: &MemberKey) -> Result<Event, Skip> {
         if !self.enforces_signatures() || !self.fits(key) || self.key_of(key.member) == Some(key) {
-            return Err(format!("{} needs no key", key.name));
+            return Err(Skip::NeedsNoKey(key.name.clone()));
         }
         self.keyring.keys.insert(key.member, key.clone());
         Ok(Event::KeyAdded { member: key.name.clone() })

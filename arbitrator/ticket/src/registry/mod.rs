@@ -11,7 +11,9 @@
 
 mod alone;
 mod apply;
+mod history;
 mod keys;
+mod rejected;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -20,10 +22,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use alone::SecondCopy;
+pub use history::{Change, Decision};
 pub(crate) use keys::Denied;
+pub use rejected::{Forgery, Skip};
 pub use state::{
-    Decision, Event, FreeBecause, Handover, Hold, Holding, Session, SessionState, Site, Ticket,
-    Touched,
+    Event, FreeBecause, Handover, Hold, Holding, Session, SessionState, Site, Ticket, Touched,
 };
 
 use crate::configuration::{Configuration, Role};
@@ -51,7 +55,7 @@ pub struct Registry {
     sites: BTreeMap<MemberName, Site>,
     /// Tickets that want a holder or wait out a window: what a leader looks at each time.
     watched: BTreeSet<TicketId>,
-    /// Tickets being taken back: what a voter names in each answer.
+    /// Tickets being revoked by force: what a voter names in each answer.
     revoking: BTreeSet<TicketId>,
     /// `to_bytes` writes it only once there are keys.
     #[serde(skip)]
@@ -127,10 +131,10 @@ impl Registry {
     pub fn held_by(&self, session: SessionId) -> impl Iterator<Item = &Ticket> {
         self.tickets.values().filter(move |t| t.holder().is_some_and(|h| h.0 == session))
     }
-    /// Tickets of `session` that are being taken back, with their terms.
-    pub fn taking_back(&self, session: SessionId) -> Vec<(TicketId, Term)> {
+    /// Tickets of `session` that are being revoked by force, with their terms.
+    pub fn forced_revokes(&self, session: SessionId) -> Vec<(TicketId, Term)> {
         let back = |t: &Ticket| match &t.holding {
-            Holding::Held { session: s, term, taking_back: true, .. } if *s == session => {
+            Holding::Held { session: s, term, forced_revoke: true, .. } if *s == session => {
                 Some((t.id, *term))
             }
             _ => None,
@@ -138,9 +142,9 @@ impl Registry {
         self.revoking.iter().filter_map(|id| self.tickets.get(id)).filter_map(back).collect()
     }
     /// Tickets and terms that an answer to `session` names as not extended: those that are being
-    /// taken back, and those that were, which its site may not know yet.
+    /// revoked by force, and those that were, which its site may not know yet.
     pub fn not_extended(&self, session: SessionId) -> BTreeSet<(TicketId, Term)> {
-        let mut all: BTreeSet<_> = self.taking_back(session).into_iter().collect();
+        let mut all: BTreeSet<_> = self.forced_revokes(session).into_iter().collect();
         all.extend(self.session(session).into_iter().flat_map(|s| &s.taken));
         all
     }
@@ -216,8 +220,8 @@ impl Registry {
                     let skipped = |why| Event::Skipped { op: n, why };
                     events.push(match authorize(self, op) {
                         Ok(()) => self.apply_op(entry, op).unwrap_or_else(skipped),
-                        Err(Denied::Stale(why)) => skipped(why.to_owned()),
-                        Err(Denied::Forged(what)) => Event::Forged { op: n, what: what.to_owned() },
+                        Err(Denied::Stale(why)) => skipped(why),
+                        Err(Denied::Forged(what)) => Event::Forged { op: n, what },
                     });
                 }
                 self.forget_ended_sessions();
@@ -242,7 +246,7 @@ impl Registry {
         for id in ids {
             let t = self.tickets.get(&id);
             put(&mut self.watched, id, t.is_some_and(Ticket::is_watched));
-            put(&mut self.revoking, id, t.is_some_and(Ticket::is_taken_back));
+            put(&mut self.revoking, id, t.is_some_and(Ticket::is_in_forced_revoke));
         }
     }
 
@@ -290,7 +294,7 @@ impl Registry {
             self.tickets.values().filter(move |t| which(t)).map(|t| &t.id)
         };
         holds(of(Ticket::is_watched).eq(&self.watched), "none is watched but those")?;
-        holds(of(Ticket::is_taken_back).eq(&self.revoking), "none is named but those")?;
+        holds(of(Ticket::is_in_forced_revoke).eq(&self.revoking), "none is named but those")?;
         holds(self.tickets.len() <= limits::MAX_TICKETS, "the tickets are bounded")?;
         holds(self.names.len() == self.tickets.len(), "each name has a ticket")
     }

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::{Change, Decision, Forgery, Skip};
 use crate::entry::{Entry, Mode, Note, Policy, Proof, Regrant, Scope, SiteState};
 use crate::ids::{
     AttributeName, ConfigIndex, Incarnation, LogIndex, MemberName, SessionId, Term, TicketId,
     TicketName,
 };
 use crate::limits;
-use crate::mutants::{Bug, is_active};
+use crate::rules;
 
 /// One session of a site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +22,8 @@ pub struct Session {
     pub incarnation: Incarnation,
     /// Open, or how it ended.
     pub state: SessionState,
-    /// What was taken back from it while it was open. Its site may not know yet, however long ago
-    /// that was: every answer names these as long as the session is open.
+    /// What was revoked by force from it while it was open. Its site may not know yet, however long
+    /// ago that was: every answer names these as long as the session is open.
     pub taken: BTreeSet<(TicketId, Term)>,
 }
 
@@ -69,8 +70,9 @@ pub enum Holding {
         proof: Proof,
         /// A handover under way.
         handover: Option<Handover>,
-        /// It is being taken back: no voter extends it any more.
-        taking_back: bool,
+        /// It is being revoked by force: no voter extends it any more.
+        #[serde(rename = "taking_back")]
+        forced_revoke: bool,
     },
 }
 
@@ -116,17 +118,6 @@ pub enum Hold {
     },
 }
 
-/// One line of a ticket's recent history.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Decision {
-    /// Ledger index.
-    pub index: LogIndex,
-    /// The leader's wall clock then, milliseconds since 1970.
-    pub wall_ms: u64,
-    /// What was decided, in words.
-    pub what: String,
-}
-
 /// One ticket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket {
@@ -166,13 +157,7 @@ impl Ticket {
         let Holding::Free { because: FreeBecause::Lost { proof, .. }, .. } = &self.holding else {
             return None;
         };
-        match (self.policy.regrant, proof) {
-            _ if is_active(Bug::LapseIsProof) => None,
-            (Regrant::Lapse, _)
-            | (Regrant::Fenced, Proof::Fenced | Proof::Operator)
-            | (Regrant::Operator, Proof::Operator) => None,
-            (missing, _) => Some(missing),
-        }
+        Some(self.policy.regrant).filter(|required| !rules::fence_proof_suffices(*required, *proof))
     }
 
     /// Whether it should have a holder and has none.
@@ -185,9 +170,9 @@ impl Ticket {
         self.wants_holder() || matches!(self.hold, Some(Hold::OneMove { .. }))
     }
 
-    /// Whether voters have to name it: it is being taken back.
-    pub(super) fn is_taken_back(&self) -> bool {
-        matches!(self.holding, Holding::Held { taking_back: true, .. })
+    /// Whether voters have to name it: it is being revoked by force.
+    pub(super) fn is_in_forced_revoke(&self) -> bool {
+        matches!(self.holding, Holding::Held { forced_revoke: true, .. })
     }
 
     /// Sites that may hold it by policy, most wanted first, out of `sites`.
@@ -228,10 +213,10 @@ impl Ticket {
         let successor = handover.and_then(|h| h.to.clone());
         self.holding = Holding::Free { because, wanted, successor };
         self.since_ms = entry.wall_ms;
-        self.remember(entry, format!("lost by {site}, proof {proof}"));
+        self.remember(entry, Change::Lost { site: site.clone(), proof });
     }
 
-    pub(super) fn remember(&mut self, entry: &Entry, what: String) {
+    pub(super) fn remember(&mut self, entry: &Entry, what: Change) {
         if self.history.len() >= limits::HISTORY_PER_TICKET {
             self.history.pop_front();
         }
@@ -240,7 +225,7 @@ impl Ticket {
 }
 
 /// What applying an entry did; the same on every member.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // the fields repeat those of the operations
 pub enum Event {
     ConfigurationChanged {
@@ -285,7 +270,7 @@ pub enum Event {
         term: Term,
         note: Note,
     },
-    TakeBackBegun {
+    ForcedRevokeBegun {
         ticket: TicketId,
         term: Term,
     },
@@ -325,7 +310,7 @@ pub enum Event {
     /// An operation that did not hold; nothing changed by it.
     Skipped {
         op: usize,
-        why: String,
+        why: Skip,
     },
     SignaturesEnforced,
     KeyAdded {
@@ -334,7 +319,7 @@ pub enum Event {
     /// An operation without the signature that it needs; nothing changed by it (R21).
     Forged {
         op: usize,
-        what: String,
+        what: Forgery,
     },
     /// An operator has removed a member for good.
     MemberRemoved {
@@ -378,7 +363,7 @@ impl Touched {
             | Event::Released { ticket, .. }
             | Event::HandoverBegun { ticket, .. }
             | Event::HandoverCancelled { ticket, .. }
-            | Event::TakeBackBegun { ticket, .. }
+            | Event::ForcedRevokeBegun { ticket, .. }
             | Event::TicketLost { ticket, .. }
             | Event::TicketSet { ticket }
             | Event::TicketRemoved { ticket, .. }

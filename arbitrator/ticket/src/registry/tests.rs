@@ -80,14 +80,14 @@ fn story() -> (Vec<Entry>, Registry) {
             Op::CancelHandover { ticket: a, term, note: String::new() },
             Op::Handover { ticket: a, term, to: None, note: note() },
             Op::Release { ticket: a, session: paris, term },
-            Op::TakeBack { ticket: b, term, note: note() },
+            Op::ForcedRevoke { ticket: b, term, note: note() },
             Op::ExpireTicket { ticket: b, term, votes: votes(FenceTarget::Ticket(b, term)) },
             Op::Expire { session: nobody, votes: votes(FenceTarget::Session(nobody)) },
             Op::ConfirmDown { session: nobody, proof: Proof::Fenced, note: note() },
             Op::Propose { ticket: b, to: name("paris"), note: note() },
             Op::Hold { ticket: c, note: note() },
             Op::Resume { ticket: c },
-            Op::TakeBack { ticket: c, term, note: String::new() },
+            Op::ForcedRevoke { ticket: c, term, note: String::new() },
         ],
     ];
     let mut registry = Registry::new(configuration());
@@ -107,8 +107,8 @@ fn story() -> (Vec<Entry>, Registry) {
 fn entries_commands_and_snapshots_have_the_bytes_of_the_last_release() {
     let (entries, registry) = story();
     let commands = [
-        Command::TakeBack { name: name("a"), note: "stuck".to_owned() },
-        Command::ForceRevoke { name: name("a") },
+        Command::ForcedRevoke { name: name("a"), note: "stuck".to_owned() },
+        Command::LocalRevoke { name: name("a") },
     ];
     let lines = [
         hex(&postcard::to_stdvec(&entries).unwrap()),
@@ -122,4 +122,14 @@ fn entries_commands_and_snapshots_have_the_bytes_of_the_last_release() {
 fn a_snapshot_gives_the_same_state_as_the_entries() {
     let (_, registry) = story();
     assert_eq!(Registry::from_bytes(&registry.to_bytes()), Ok(registry));
+}
+
+#[test]
+fn history_that_this_version_cannot_read_keeps_its_bytes() {
+    for text in ["", "renamed to web", "released by paris, term +5", "lost by Paris, proof new"] {
+        let bytes = postcard::to_stdvec(text).unwrap();
+        let change: Change = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!(change, Change::Unknown(text.to_owned()));
+        assert_eq!(postcard::to_stdvec(&change).unwrap(), bytes);
+    }
 }

@@ -4,13 +4,13 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use tierce_bgp::{
-    Asn, Collector, CollectorConfig, CollectorHandle, IpNet, MedBase, PeerId, SpeakerConfig,
-    SpeakerHandle, SpeakerStatus, State, Term,
+    Asn, BgpTerm, Collector, CollectorConfig, CollectorHandle, IpNet, MedBase, PeerId,
+    SpeakerConfig, SpeakerHandle, SpeakerStatus, State,
 };
 use tokio::time::{Instant, timeout};
 
 pub(crate) const ROUTER_AS: Asn = Asn(65_000);
-pub(crate) const BASE: Term = Term(1_000);
+pub(crate) const BASE: BgpTerm = BgpTerm(1_000);
 
 pub(crate) fn prefix() -> IpNet {
     "192.0.2.10/32".parse().unwrap()

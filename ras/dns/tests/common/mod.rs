@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use tierce_dns::{
-    Applied, DnsError, FenceRecord, FencedUpdate, Key, Name, Nonce, RecordType, SiteName, Term,
+    Applied, DnsError, DnsTerm, FenceRecord, FencedUpdate, Key, Name, Nonce, RecordType, SiteName,
     query,
 };
 use tokio::time::Instant;
@@ -33,7 +33,7 @@ pub(crate) fn claim(server: SocketAddr, site: usize, term: u64) -> FencedUpdate 
         name: name("www.demo.test."),
         addrs: vec![address_of(site)],
         ttl: 1,
-        term: Term(term),
+        term: DnsTerm(term),
         site: site_name(site),
         nonce: Nonce::random().unwrap(),
         tsig: None,
@@ -75,7 +75,7 @@ pub(crate) async fn race(server: SocketAddr, terms: [u64; 4], key: Option<&Key>)
     let context = format!("terms {terms:?}, results {results:?}");
     let newest = terms.into_iter().max().unwrap();
     let fence = fence_at(server).await.expect("a fence is in place after a race");
-    assert_eq!(fence.term, Term(newest), "a stale term was left in the fence: {context}");
+    assert_eq!(fence.term, DnsTerm(newest), "a stale term was left in the fence: {context}");
 
     let winners: Vec<usize> = (0..4).filter(|&site| results[site].is_ok()).collect();
     for term in terms {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tierce_dns::{Prepared, Term};
+use tierce_dns::{DnsTerm, Prepared};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -90,7 +90,7 @@ async fn when_bind_is_killed_in_the_middle_of_an_update_the_fence_tells_what_bec
         let applied = writing.await.unwrap().unwrap();
         assert_eq!(applied.read_back, read_back, "{applied:?}");
         assert!(applied.attempts > 1, "{applied:?}");
-        assert_eq!(fence_at(bind.addr).await.unwrap().term, Term(5));
+        assert_eq!(fence_at(bind.addr).await.unwrap().term, DnsTerm(5));
         assert_eq!(addresses_at(bind.addr).await, [address_of(0)]);
     }
 }
@@ -103,7 +103,7 @@ async fn a_prepared_connection_that_the_server_closed_is_opened_again_within_the
         assert_eq!(prepared.connect(soon()).await.unwrap(), None);
         server.kill();
         server.run().await;
-        prepared.write(Term(1), soon()).await.unwrap();
-        assert_eq!(fence_at(server.addr).await.unwrap().term, Term(1), "{kind:?}");
+        prepared.write(DnsTerm(1), soon()).await.unwrap();
+        assert_eq!(fence_at(server.addr).await.unwrap().term, DnsTerm(1), "{kind:?}");
     }
 }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use tierce_dns::{Prepared, Term};
+use tierce_dns::{DnsTerm, Prepared};
 
 use super::servers::{Kind, NameServer, SECRET};
 use crate::common::{fence_at, soon};
@@ -50,7 +50,7 @@ async fn a_prepared_write_is_faster_than_nsupdate() {
                 let mut prepared = Prepared::new(server.settings(0)).unwrap();
                 prepared.connect(soon()).await.unwrap();
                 let begun = Instant::now();
-                let applied = prepared.write(Term(term), soon()).await.unwrap();
+                let applied = prepared.write(DnsTerm(term), soon()).await.unwrap();
                 ready.push(begun.elapsed());
                 assert_eq!(applied.attempts, 1);
             }
@@ -61,7 +61,7 @@ async fn a_prepared_write_is_faster_than_nsupdate() {
             }
             _ => script.push(nsupdate(&server, term)),
         }
-        assert_eq!(fence_at(server.addr).await.unwrap().term, Term(term));
+        assert_eq!(fence_at(server.addr).await.unwrap().term, DnsTerm(term));
     }
     let (ready, fresh, script) = (median(ready), median(fresh), median(script));
     println!(

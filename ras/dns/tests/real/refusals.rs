@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tierce_dns::error::TsigFault;
-use tierce_dns::{DnsError, Key, Prepared, Term};
+use tierce_dns::{DnsError, DnsTerm, Key, Prepared};
 use tokio::time::Instant;
 
 use super::servers::{Kind, NameServer, Role, SECRET, free_port, settings};
@@ -84,7 +84,7 @@ async fn each_server_takes_signed_updates_and_the_newer_term_stays() {
         server.claim(0, 1).apply(soon()).await.unwrap();
         server.claim(1, 2).apply(soon()).await.unwrap();
         let late = server.claim(0, 1).apply(soon()).await;
-        assert_eq!(late, Err(DnsError::Superseded { term: Term(2), site: site_name(1) }));
+        assert_eq!(late, Err(DnsError::Superseded { term: DnsTerm(2), site: site_name(1) }));
         assert_eq!(addresses_at(server.addr).await, [address_of(1)], "{kind:?}");
     }
 }

@@ -3,7 +3,7 @@
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
-use tierce_dns::{DnsError, Prepared, Severity, Term, preflight, verify};
+use tierce_dns::{DnsError, DnsTerm, Prepared, Severity, preflight, verify};
 use tokio::time::Instant;
 
 use super::servers::{Kind, NameServer, Role, free_port};
@@ -38,14 +38,14 @@ async fn every_authority_is_asked_until_it_serves_what_was_written() {
     settings.verify = vec![primary.addr, secondary.addr];
     let mut prepared = Prepared::new(settings.clone()).unwrap();
     for term in 1..=3 {
-        prepared.write(Term(term), soon()).await.unwrap();
-        let seen = verify(&settings, Term(term), soon()).await;
+        prepared.write(DnsTerm(term), soon()).await.unwrap();
+        let seen = verify(&settings, DnsTerm(term), soon()).await;
         println!("term {term}: {seen:?}");
         assert_eq!(seen.iter().map(|s| s.server).collect::<Vec<_>>(), settings.verify);
         assert!(seen.iter().all(|sight| sight.outcome.is_ok()), "{seen:?}");
     }
     // A term that another has overtaken is not waited for.
-    let seen = verify(&settings, Term(1), soon()).await;
+    let seen = verify(&settings, DnsTerm(1), soon()).await;
     assert!(matches!(seen[0].outcome, Err(DnsError::Superseded { .. })), "{seen:?}");
 }
 
@@ -54,8 +54,8 @@ async fn an_authority_that_hears_of_nothing_is_named_with_what_it_serves() {
     let Some((primary, secondary)) = pair(false).await else { return };
     let mut settings = primary.settings(0);
     settings.verify = vec![secondary.addr];
-    Prepared::new(settings.clone()).unwrap().write(Term(1), soon()).await.unwrap();
-    let seen = verify(&settings, Term(1), Instant::now() + Duration::from_millis(300)).await;
+    Prepared::new(settings.clone()).unwrap().write(DnsTerm(1), soon()).await.unwrap();
+    let seen = verify(&settings, DnsTerm(1), Instant::now() + Duration::from_millis(300)).await;
     let server = secondary.addr;
     let serves = "no fence, no address".to_owned();
     assert_eq!(seen[0].outcome, Err(DnsError::Behind { server, serves }));

@@ -31,7 +31,7 @@ use crate::database::{Database, Spread};
 use crate::error::OspfError;
 use crate::finding::Finding;
 use crate::limits::{HELLO_GAP, MAX_FINDINGS, MAX_PREFIXES, SHUTDOWN_WAIT};
-use crate::metric::{Metric, Term};
+use crate::metric::{Metric, OspfTerm};
 use crate::neighbour::{Here, Neighbour, NeighbourState};
 use crate::wire::lsa::{self, FLAG_E, FLAG_H, Lsa, LsaKey, RouterLink};
 use crate::wire::{ALL_D_ROUTERS, ALL_SPF_ROUTERS, Body, Hello, room};
@@ -55,7 +55,7 @@ pub enum Input<'a> {
         /// The prefix.
         prefix: Ipv4Net,
         /// The term of the grant.
-        term: Term,
+        term: OspfTerm,
         /// Its metric.
         metric: Metric,
     },
@@ -137,7 +137,7 @@ pub enum InterfaceState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Announced {
     /// Its term.
-    pub term: Term,
+    pub term: OspfTerm,
     /// The term's metric.
     pub metric: Metric,
     /// How far it has come.
@@ -163,7 +163,7 @@ pub struct NeighbourStatus {
 #[derive(Debug, Clone, Copy)]
 struct Route {
     /// The newest term seen, kept after withdrawal.
-    term: Term,
+    term: OspfTerm,
     /// The metric, while the prefix is to be announced.
     metric: Option<Metric>,
 }
@@ -303,7 +303,7 @@ impl Speaker {
 
     // ---- Commands --------------------------------------------------------------------------
 
-    fn announce(&mut self, prefix: Ipv4Net, term: Term, metric: Metric) {
+    fn announce(&mut self, prefix: Ipv4Net, term: OspfTerm, metric: Metric) {
         let known = self.routes.get(&prefix).map(|route| route.term);
         if let Some(known) = known.filter(|known| *known > term) {
             return self.note(Finding::StaleTerm { prefix, asked: term, known });

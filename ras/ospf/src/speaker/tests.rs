@@ -139,7 +139,7 @@ impl Lab {
     }
 
     fn announce(&mut self, term: u64) {
-        let (prefix, term) = (prefix(), Term(term));
+        let (prefix, term) = (prefix(), OspfTerm(term));
         let metric = self.speaker.config.metric(prefix, term).unwrap();
         self.speaker.step(self.now, Input::Announce { prefix, term, metric });
         self.exchange();

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use tierce_bfd::BfdConfig;
-use tierce_ospf::{Ipv4Net, OspfConfig, Speaker, SpeakerHandle, SpeakerStatus, Term};
+use tierce_ospf::{Ipv4Net, OspfConfig, OspfTerm, Speaker, SpeakerHandle, SpeakerStatus};
 use tierce_rig::net::Namespace;
 use tokio::runtime::{Builder, Runtime};
 
@@ -194,7 +194,7 @@ impl Site {
         let mut config = OspfConfig::new("eth0", self.router_id);
         config.hello_interval = Duration::from_secs(1);
         config.dead_interval = Duration::from_secs(4);
-        config.base = Term(1_000);
+        config.base = OspfTerm(1_000);
         config
     }
 

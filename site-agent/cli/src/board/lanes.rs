@@ -1,14 +1,13 @@
 //! Who held what when, out of the ledger's decisions.
 //!
-//! The agent tells of decisions in words (`site-agent/src/history.rs`); what they say of holders is
-//! read here, and nothing else. A row that is missing (an index that could not keep up, a history
-//! that is not old enough) shortens a bar and never makes two of them meet.
+//! A missing row shortens a bar and never makes two bars overlap. Rows are missing if the agent's
+//! index could not keep up, or if its history does not reach back far enough.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
-use tierce_wire::control::{DecisionView, TicketView};
+use tierce_wire::control::{DecisionView, HolderChange, Role, TicketState, TicketView};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -32,33 +31,6 @@ pub(super) fn stamp_ms(text: &str) -> Option<u64> {
     u64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok()
 }
 
-/// What a decision says of holders.
-#[derive(Debug, PartialEq, Eq)]
-enum Said<'a> {
-    Granted { site: &'a str, term: u64 },
-    Ended { site: &'a str, term: u64 },
-    SiteLost { site: &'a str },
-}
-
-fn read(what: &str) -> Option<Said<'_>> {
-    let term = |rest: &str| {
-        let number = rest.split_once(", term ")?.1;
-        number.split(',').next()?.trim().parse().ok()
-    };
-    let site = |rest: &'_ str| rest.find([' ', ',']).unwrap_or(rest.len());
-    if let Some(rest) = what.strip_prefix("granted to ") {
-        return Some(Said::Granted { site: &rest[..site(rest)], term: term(rest)? });
-    }
-    for word in ["released by ", "taken back from "] {
-        if let Some(rest) = what.strip_prefix(word) {
-            return Some(Said::Ended { site: &rest[..site(rest)], term: term(rest)? });
-        }
-    }
-    let (_, rest) = what.strip_prefix("session ")?.split_once(" of ")?;
-    let site = rest.split_once(" expired")?.0;
-    Some(Said::SiteLost { site })
-}
-
 /// The bars of each ticket, oldest first. `decisions`: newest first, as the agent gives them.
 pub(super) fn bars(
     decisions: &[DecisionView],
@@ -66,18 +38,18 @@ pub(super) fn bars(
 ) -> BTreeMap<String, Vec<Bar>> {
     let mut found: BTreeMap<&str, Vec<Bar>> = BTreeMap::new();
     for d in decisions.iter().rev() {
-        let (Some(said), Some(at)) = (read(&d.what), stamp_ms(&d.at)) else { continue };
-        match (said, d.ticket.as_deref()) {
-            (Said::Granted { site, term }, Some(ticket)) => {
+        let Some(at) = stamp_ms(&d.at) else { continue };
+        match (d.holder(), d.ticket.as_deref()) {
+            (HolderChange::Granted { site, term }, Some(ticket)) => {
                 let bars = found.entry(ticket).or_default();
                 end(bars, at, |_| true);
-                bars.push(Bar { site: site.to_owned(), term, from_ms: at, to_ms: None });
+                bars.push(Bar { site, term, from_ms: at, to_ms: None });
             }
-            (Said::Ended { site, term }, Some(ticket)) => {
+            (HolderChange::Ended { site, term }, Some(ticket)) => {
                 let bars = found.entry(ticket).or_default();
                 end(bars, at, |bar| bar.site == site && bar.term == term);
             }
-            (Said::SiteLost { site }, _) => {
+            (HolderChange::SiteLost { site }, _) => {
                 for bars in found.values_mut() {
                     end(bars, at, |bar| bar.site == site);
                 }
@@ -105,7 +77,7 @@ fn present(t: &TicketView, bars: Option<Vec<Bar>>) -> Vec<Bar> {
         }
         (Some(_), Some(_)) => {}
         // Without a majority nobody knows who holds it: the last word stands.
-        _ if t.state == "unknown" => {}
+        _ if t.state == TicketState::Unknown => {}
         _ => end(&mut bars, since, |_| true),
     }
     bars
@@ -193,7 +165,7 @@ impl Board {
     /// Sites that have a track: all that are members,
     /// and those that held one of these tickets once.
     pub(crate) fn lane_sites<'a>(&'a self, shown: &[&'a TicketRow]) -> Vec<&'a str> {
-        let members = self.sites.iter().filter(|s| s.role == "site").map(|s| s.name.as_str());
+        let members = self.sites.iter().filter(|s| s.role == Role::Site).map(|s| s.name.as_str());
         let mut sites: Vec<&str> = members.collect();
         for bar in shown.iter().flat_map(|t| &t.bars) {
             if !sites.contains(&bar.site.as_str()) {
@@ -208,22 +180,31 @@ impl Board {
 mod tests {
     use super::*;
 
-    fn decision(minute: u32, ticket: Option<&str>, what: &str) -> DecisionView {
+    fn decision(minute: u32, ticket: Option<&str>, holder: HolderChange) -> DecisionView {
         DecisionView {
             index: u64::from(minute),
             at: format!("2026-01-02T03:{minute:02}:00Z"),
             ticket: ticket.map(str::to_owned),
-            what: what.to_owned(),
+            what: String::new(),
+            holder: Some(holder),
         }
     }
 
-    fn ticket(site: Option<&str>, term: u64, minute: u32, state: &str) -> TicketView {
+    fn granted(site: &str, term: u64) -> HolderChange {
+        HolderChange::Granted { site: site.to_owned(), term }
+    }
+
+    fn ended(site: &str, term: u64) -> HolderChange {
+        HolderChange::Ended { site: site.to_owned(), term }
+    }
+
+    fn ticket(site: Option<&str>, term: u64, minute: u32, state: TicketState) -> TicketView {
         TicketView {
             name: "web".to_owned(),
             site: site.map(str::to_owned),
             term: site.map(|_| term),
             since: format!("2026-01-02T03:{minute:02}:00Z"),
-            state: state.to_owned(),
+            state,
             ..TicketView::default()
         }
     }
@@ -238,17 +219,17 @@ mod tests {
     #[test]
     fn grants_begin_bars_and_releases_losses_and_expiries_end_them() {
         let decisions = [
-            decision(1, Some("web"), "granted to paris, term 6, proof new"),
-            decision(2, Some("web"), "handover from paris to rome begun"),
-            decision(3, Some("web"), "released by paris, term 6"),
-            decision(3, Some("web"), "granted to rome by itself, term 9, proof released"),
-            decision(5, None, "session 4 of rome expired, proof lapsed; 1 tickets lost"),
-            decision(6, Some("web"), "granted to paris by itself, term 12, proof lapsed"),
-            decision(8, Some("web"), "taken back from paris, term 12, proof lapsed"),
+            decision(1, Some("web"), granted("paris", 6)),
+            decision(2, Some("web"), HolderChange::Unchanged),
+            decision(3, Some("web"), ended("paris", 6)),
+            decision(3, Some("web"), granted("rome", 9)),
+            decision(5, None, HolderChange::SiteLost { site: "rome".to_owned() }),
+            decision(6, Some("web"), granted("paris", 12)),
+            decision(8, Some("web"), ended("paris", 12)),
         ];
         let bars = bars(
             &decisions.iter().rev().cloned().collect::<Vec<_>>(),
-            &[ticket(None, 0, 8, "free")],
+            &[ticket(None, 0, 8, TicketState::Free)],
         );
         let minutes: Vec<_> = bars["web"]
             .iter()
@@ -259,15 +240,19 @@ mod tests {
 
     #[test]
     fn the_tickets_own_word_outweighs_a_history_with_holes() {
-        let old = [decision(1, Some("web"), "granted to paris, term 6, proof new")];
+        let old = [decision(1, Some("web"), granted("paris", 6))];
         let paris = |open| ("paris".to_owned(), 6, open);
-        assert_eq!(shown(&old, ticket(Some("paris"), 6, 1, "held")), [paris(true)]);
-        let moved = shown(&old, ticket(Some("rome"), 9, 4, "held"));
+        assert_eq!(shown(&old, ticket(Some("paris"), 6, 1, TicketState::Held)), [paris(true)]);
+        let moved = shown(&old, ticket(Some("rome"), 9, 4, TicketState::Held));
         assert_eq!(moved, [paris(false), ("rome".to_owned(), 9, true)], "no two at once");
-        assert_eq!(shown(&old, ticket(None, 0, 4, "free")), [paris(false)]);
-        assert_eq!(shown(&old, ticket(None, 0, 4, "unknown")), [paris(true)], "the last word");
-        assert_eq!(shown(&[], ticket(Some("rome"), 9, 4, "held")).len(), 1);
-        assert!(shown(&[], ticket(None, 0, 0, "free")).is_empty());
+        assert_eq!(shown(&old, ticket(None, 0, 4, TicketState::Free)), [paris(false)]);
+        assert_eq!(
+            shown(&old, ticket(None, 0, 4, TicketState::Unknown)),
+            [paris(true)],
+            "the last word"
+        );
+        assert_eq!(shown(&[], ticket(Some("rome"), 9, 4, TicketState::Held)).len(), 1);
+        assert!(shown(&[], ticket(None, 0, 0, TicketState::Free)).is_empty());
     }
 
     #[test]

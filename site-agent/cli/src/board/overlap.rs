@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use tierce_wire::control::StatusView;
+use tierce_wire::control::{ResourceState, StatusView};
 
 use super::limits::MAX_OVERLAPS;
 
@@ -97,7 +97,11 @@ fn runs(status: &StatusView, others: &[StatusView]) -> BTreeMap<String, Seen> {
         found.insert(t.name.clone(), seen);
     }
     for one in all() {
-        for t in one.tickets.iter().filter(|t| t.resources.iter().any(|r| r.state == "running")) {
+        for t in one
+            .tickets
+            .iter()
+            .filter(|t| t.resources.iter().any(|r| r.state == ResourceState::Running))
+        {
             if let Some(seen) = found.get_mut(&t.name) {
                 seen.sites.insert(one.member.clone());
             }
@@ -114,8 +118,8 @@ mod tests {
     use super::*;
 
     fn said(member: &str, holder: &str, term: u64, running: bool) -> StatusView {
-        let state = if running { "running" } else { "stopped" };
-        let resource = ResourceView { state: state.to_owned(), ..ResourceView::default() };
+        let state = if running { ResourceState::Running } else { ResourceState::Stopped };
+        let resource = ResourceView { state, ..ResourceView::default() };
         let ticket = TicketView {
             name: "web".to_owned(),
             site: Some(holder.to_owned()),

@@ -1,6 +1,7 @@
 //! Which tickets are shown, and in which order: the same words on terminal and page.
 
 use std::cmp::Ordering;
+use tierce_wire::control::{Mode, TicketState};
 
 use super::view::TicketRow;
 use crate::table::Paint;
@@ -84,19 +85,19 @@ impl Pick {
 }
 
 fn fits(t: &TicketRow, words: &[String]) -> bool {
-    let mode = t.view.policy.mode.as_deref().unwrap_or_default();
+    let mode = t.view.policy.mode.map_or("", Mode::word);
     let texts = [&t.view.name, t.state(), t.view.site.as_deref().unwrap_or_default(), mode];
     words.iter().all(|word| texts.iter().any(|text| text.to_lowercase().contains(word)))
 }
 
 /// The smaller, the sooner somebody should look at it.
 fn urgency(t: &TicketRow) -> u8 {
-    match (t.is_double(), t.grade, t.view.state.as_str()) {
+    match (t.is_double(), t.grade, t.view.state) {
         (true, ..) => 0,
         (_, Paint::Bad, _) => 1,
         (_, Paint::Warn, _) => 2,
-        (_, _, "handover" | "stopping") => 3,
-        (_, _, "hold") => 4,
+        (_, _, TicketState::Handover | TicketState::Stopping) => 3,
+        (_, _, TicketState::Hold) => 4,
         (_, Paint::Plain, _) => 5,
         (_, Paint::Good, _) => 6,
     }
@@ -110,8 +111,8 @@ mod tests {
 
     fn board() -> Board {
         let mut s = sample::snapshot(5);
-        "blocked".clone_into(&mut s.status.tickets[3].state);
-        "suspect".clone_into(&mut s.status.tickets[4].state);
+        s.status.tickets[3].state = TicketState::Blocked;
+        s.status.tickets[4].state = TicketState::Suspect;
         "2026-01-02T03:59:00Z".clone_into(&mut s.status.tickets[2].since);
         Board::of(s)
     }

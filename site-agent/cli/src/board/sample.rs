@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tierce_wire::control::{
-    AlarmView, DRILLED, DecisionView, MemberView, ResourceView, RouteFinding, RoutePeer, RouteView,
-    StatusView, TicketView,
+    AlarmView, DRILLED, DecisionView, Health, MemberView, ResourceState, ResourceView, Role,
+    RouteFinding, RouteGrade, RoutePeer, RouteView, SiteState, StatusView, TicketState, TicketView,
 };
 
 use super::overlap::Overlap;
@@ -18,14 +18,14 @@ fn s(text: &str) -> String {
     text.to_owned()
 }
 
-fn member(name: &str, role: &str, rtt_ms: f64) -> MemberView {
+fn member(name: &str, role: Role, rtt_ms: f64) -> MemberView {
     MemberView {
         name: s(name),
-        role: s(role),
+        role,
         connected: true,
         rtt_ms: (rtt_ms > 0.0).then_some(rtt_ms),
-        session: (role == "site").then_some(4),
-        declared: (role == "site").then(|| s("normal")),
+        session: (role == Role::Site).then_some(4),
+        declared: (role == Role::Site).then_some(SiteState::Normal),
         promise_left_ms: Some(870),
         ..MemberView::default()
     }
@@ -39,7 +39,7 @@ fn ticket(n: usize) -> TicketView {
     };
     TicketView {
         name,
-        state: s("held"),
+        state: TicketState::Held,
         site: Some(s(site)),
         term: Some(9),
         since: s("2026-01-02T03:40:00Z"),
@@ -53,7 +53,7 @@ fn ticket(n: usize) -> TicketView {
 
 fn decision(index: u64, minute: u32, what: &str) -> DecisionView {
     let at = format!("2026-01-02T03:{minute:02}:00Z");
-    DecisionView { index, at, ticket: Some(s("web")), what: s(what) }
+    DecisionView { index, at, ticket: Some(s("web")), what: s(what), holder: None }
 }
 
 /// Two sites, an arbitrator, and so many tickets, all held.
@@ -66,15 +66,18 @@ pub(crate) fn snapshot(tickets: usize) -> Snapshot {
             metric: up.then_some(100),
             state: s(state),
         };
-        let finding = RouteFinding { grade: s("bad"), text: s("a router filters it") };
+        let finding = RouteFinding { grade: RouteGrade::Bad, text: s("a router filters it") };
         web.routes = vec![RouteView {
             prefix: s("192.0.2.10/32"),
             by: s("BGP, AS 65001"),
             peers: vec![peer("192.0.2.1", true, "told"), peer("192.0.2.2", false, "no session")],
             findings: vec![finding],
         }];
-        web.resources =
-            vec![ResourceView { id: s("flag"), state: s("running"), ..Default::default() }];
+        web.resources = vec![ResourceView {
+            id: s("flag"),
+            state: ResourceState::Running,
+            ..Default::default()
+        }];
         web.attributes = BTreeMap::from([(format!("paris/{DRILLED}"), s("1767240000"))]);
     }
     let decisions = vec![
@@ -84,7 +87,7 @@ pub(crate) fn snapshot(tickets: usize) -> Snapshot {
         decision(6, 10, "granted to paris, term 6, proof new"),
     ];
     let status = StatusView {
-        verdict: s("ok"),
+        verdict: Health::Ok,
         summary: format!("ok: 3 members agree, {0} of {0} tickets are held", tickets.len()),
         next: s("nothing to do"),
         tenant: s("shop"),
@@ -93,9 +96,9 @@ pub(crate) fn snapshot(tickets: usize) -> Snapshot {
         quorate: true,
         worst_takeover_ms: 1_013,
         members: vec![
-            member("paris", "site", 0.0),
-            member("rome", "site", 11.4),
-            member("zurich", "arbitrator", 7.2),
+            member("paris", Role::Site, 0.0),
+            member("rome", Role::Site, 11.4),
+            member("zurich", Role::Arbitrator, 7.2),
         ],
         tickets,
         alarms: vec![AlarmView { at: s("2026-01-02T03:39:00Z"), text: s("a <b>late</b> renewal") }],

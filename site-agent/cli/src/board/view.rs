@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::Serialize;
 use tierce_site::view::MembershipView;
 use tierce_wire::control::{
-    API_VERSION, AlarmView, DRILLED, DecisionView, ErrorView, MemberView, RoutePeer, StatusView,
-    TicketView,
+    API_VERSION, AlarmView, DRILLED, DecisionView, ErrorView, Health, MemberView, Role, RouteGrade,
+    RoutePeer, SiteState, StatusView, TicketView,
 };
 
 use super::lanes::{Bar, bars, stamp_ms};
@@ -47,7 +47,7 @@ pub(crate) struct Board {
     pub(crate) heard_ms: u64,
     /// Why there is nothing newer, if so.
     pub(crate) trouble: Option<ErrorView>,
-    pub(crate) verdict: String,
+    pub(crate) verdict: Health,
     pub(crate) grade: Paint,
     /// Verdict and reason.
     pub(crate) sentence: String,
@@ -77,7 +77,7 @@ pub(crate) struct Board {
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct SiteRow {
     pub(crate) name: String,
-    pub(crate) role: String,
+    pub(crate) role: Role,
     pub(crate) grade: Paint,
     /// In words: how it is.
     pub(crate) state: String,
@@ -127,7 +127,7 @@ impl TicketRow {
 
     /// Its state; an overlap is the state that matters.
     pub(crate) fn state(&self) -> &str {
-        if self.is_double() { "OVERLAP" } else { &self.view.state }
+        if self.is_double() { "OVERLAP" } else { self.view.state.word() }
     }
 
     /// Why it is so. The agent does not know of an overlap.
@@ -160,6 +160,7 @@ impl Board {
     /// Makes it.
     pub(crate) fn of(s: Snapshot) -> Self {
         let status = s.status;
+        let sentence = format!("{}: {}", status.verdict, status.reason());
         let drills = drills(&status.tickets);
         let sites = status.members.iter().map(|m| site(m, &status)).collect();
         let mut bars = bars(&s.decisions, &status.tickets);
@@ -174,7 +175,7 @@ impl Board {
                 let overlaps = overlaps.remove(&view.name).unwrap_or_default();
                 let double = overlaps.iter().any(|o| o.now);
                 TicketRow {
-                    grade: if double { Paint::Bad } else { Paint::of_state(&view.state) },
+                    grade: if double { Paint::Bad } else { Paint::of_state(view.state) },
                     bars: bars.remove(&view.name).unwrap_or_default(),
                     overlaps,
                     view,
@@ -200,8 +201,8 @@ impl Board {
             api_version: API_VERSION,
             heard_ms: s.heard_ms,
             trouble: None,
-            grade: Paint::of_verdict(&status.verdict),
-            sentence: sentence(&status.verdict, &status.summary),
+            grade: Paint::of_verdict(status.verdict),
+            sentence,
             verdict: status.verdict,
             next: status.next,
             tenant: status.tenant,
@@ -237,7 +238,7 @@ impl Board {
             let _ = write!(sentence, ", and so do {more} more");
         }
         self.next = format!("tierce tickets show {name}");
-        (self.verdict, self.grade, self.sentence) = ("critical".to_owned(), Paint::Bad, sentence);
+        (self.verdict, self.grade, self.sentence) = (Health::Critical, Paint::Bad, sentence);
     }
 
     /// The same board after a question that was not answered.
@@ -245,7 +246,7 @@ impl Board {
         let mut board = Self { trouble: Some(trouble), ..self.clone() };
         if board.heard_ms == 0 {
             board.api_version = API_VERSION;
-            "unknown".clone_into(&mut board.verdict);
+            board.verdict = Health::Unknown;
             "unknown: no agent has answered yet".clone_into(&mut board.sentence);
             board.grade = Paint::Bad;
         }
@@ -276,13 +277,8 @@ pub(crate) fn ms_of(t: SystemTime) -> u64 {
     t.duration_since(UNIX_EPOCH).map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// The verdict comes first, once.
-fn sentence(verdict: &str, summary: &str) -> String {
-    if summary.starts_with(verdict) { summary.to_owned() } else { format!("{verdict}: {summary}") }
-}
-
 fn site(m: &MemberView, status: &StatusView) -> SiteRow {
-    let declared = m.declared.as_deref().filter(|state| *state != "normal");
+    let declared = m.declared.filter(|state| *state != SiteState::Normal);
     let (grade, state) = if !m.connected {
         (Paint::Bad, "cannot be reached".to_owned())
     } else if let Some(state) = declared {
@@ -291,7 +287,7 @@ fn site(m: &MemberView, status: &StatusView) -> SiteRow {
         (Paint::Warn, format!("makes no promise: {why}"))
     } else if m.same_config == Some(false) {
         (Paint::Warn, "its file differs in what must be equal".to_owned())
-    } else if m.role == "site" && m.session.is_none() {
+    } else if m.role == Role::Site && m.session.is_none() {
         (Paint::Warn, "has no session, so it holds nothing".to_owned())
     } else if m.name == status.member {
         (Paint::Good, "answers here".to_owned())
@@ -301,7 +297,7 @@ fn site(m: &MemberView, status: &StatusView) -> SiteRow {
     let holds = status.tickets.iter().filter(|t| t.site.as_deref() == Some(&m.name)).count();
     SiteRow {
         name: m.name.clone(),
-        role: m.role.clone(),
+        role: m.role,
         grade,
         state,
         holds,
@@ -333,7 +329,7 @@ fn findings(tickets: &[TicketRow]) -> Vec<AlarmView> {
     let routes = tickets.iter().flat_map(|t| t.view.routes.iter().map(move |r| (&t.view.name, r)));
     let bad = routes.flat_map(|(name, r)| {
         let text = move |text: &str| format!("route {} of {name}: {text}", r.prefix);
-        let bad = r.findings.iter().filter(|f| f.grade == "bad");
+        let bad = r.findings.iter().filter(|f| f.grade == RouteGrade::Bad);
         bad.map(move |f| AlarmView { at: String::new(), text: text(&f.text) })
     });
     bad.collect()
@@ -379,7 +375,7 @@ mod tests {
     #[test]
     fn an_overlap_is_the_first_thing_that_is_said() {
         let board = Board::of(sample::overlapping(3));
-        assert_eq!((board.verdict.as_str(), board.grade), ("critical", Paint::Bad));
+        assert_eq!((board.verdict.word(), board.grade), ("critical", Paint::Bad));
         let sentence = "critical: OVERLAP: web runs at paris and rome at once";
         assert_eq!(
             (board.sentence.as_str(), board.next.as_str()),
@@ -407,9 +403,9 @@ mod tests {
         assert!(board.stale(now + STALE * 2).is_some(), "nobody said anything for long");
         let gone = board.unanswered(trouble.clone());
         assert_eq!(gone.stale(now), Some((now, "no agent".to_owned())));
-        assert_eq!((gone.tickets.len(), gone.verdict.as_str()), (3, "ok"));
+        assert_eq!((gone.tickets.len(), gone.verdict.word()), (3, "ok"));
         let never = Board::default().unanswered(trouble);
-        assert_eq!((never.verdict.as_str(), never.grade), ("unknown", Paint::Bad));
+        assert_eq!((never.verdict.word(), never.grade), ("unknown", Paint::Bad));
     }
 
     #[test]

@@ -191,8 +191,12 @@ fn devices(ctx: &Ctx, socket: &Path) -> Result<Exit, Failure> {
     let mut table = Table::new(&["TRIED", "IS", "FOUND"]);
     for trial in &trials {
         let (word, paint) = if trial.works { ("good", Paint::Good) } else { ("bad", Paint::Bad) };
-        table.row(vec![(&trial.of).into(), Cell::painted(word, paint), (&trial.found).into()]);
-        if let Some(device) = trial.of.strip_prefix("device ").filter(|_| trial.works) {
+        table.row(vec![
+            trial.of.to_string().into(),
+            Cell::painted(word, paint),
+            (&trial.found).into(),
+        ]);
+        if let Some(device) = trial.working_device() {
             crm_resource(socket, device, &["--cleanup"])?;
         }
     }

@@ -17,7 +17,7 @@ use serde::Serialize;
 use tierce_agent::config::{Config, Finding, Level, check, check_keys};
 use tierce_agent::missing_here;
 use tierce_ticket::timing::Profile;
-use tierce_wire::control::{MemberView, StatusView};
+use tierce_wire::control::{Health, MemberView, Role, StatusView};
 
 use crate::Ctx;
 use crate::codes::{self, Exit};
@@ -86,7 +86,7 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
         }
     };
     let arbitrator = match &seen {
-        Ok(seen) => seen.role == "arbitrator",
+        Ok(seen) => seen.role == Role::Arbitrator,
         Err(_) => !path.exists() && Path::new(tierce_arbitrator::PACKAGE_DATA).exists(),
     };
     let name = if arbitrator && args.config.is_none() {
@@ -177,7 +177,7 @@ fn keys(found: &[Finding]) -> Found {
 fn findings(seen: &StatusView) -> Vec<Found> {
     if seen.findings.is_empty() {
         // An arbitrator, or an agent of an earlier release, has a verdict and no findings.
-        let grade = if seen.verdict == "ok" { Grade::Good } else { Grade::Bad };
+        let grade = if seen.verdict == Health::Ok { Grade::Good } else { Grade::Bad };
         return vec![Found { grade, ..Found::weak("status", &seen.summary, &seen.next) }];
     }
     let all = seen.findings.iter();
@@ -211,7 +211,7 @@ fn certificate(seen: &StatusView) -> Found {
 }
 
 fn protection(seen: &StatusView) -> Found {
-    let bare = seen.tickets.iter().find(|t| t.protection.iter().any(|layer| lacks_guard(layer)));
+    let bare = seen.tickets.iter().find(|t| t.lacks_guard());
     match bare {
         Some(ticket) => {
             let found = format!("{}: {}", ticket.name, ticket.protection.join(", "));
@@ -219,12 +219,6 @@ fn protection(seen: &StatusView) -> Found {
         }
         None => Found::good("guard", "somebody ends what runs when the agent does not"),
     }
-}
-
-/// In the words of the agent's status. The last resort "kill" ends processes, and no systemd units,
-/// mounts and addresses.
-fn lacks_guard(layer: &str) -> bool {
-    ["no L2 guard", "NO GUARD", "L2 guard (kill)"].iter().any(|word| layer.starts_with(word))
 }
 
 /// Otherwise it would show at the first start here, which is a takeover.

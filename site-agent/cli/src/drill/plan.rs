@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use tierce_wire::control::{MemberView, StatusView, TicketView};
+use tierce_wire::control::{MemberView, Role, StatusView, Suffrage, TicketView};
+use tierce_wire::control::{Mode, Regrant};
 
 use super::file::Drill;
 use super::preflight::successor;
@@ -78,7 +79,7 @@ fn with_majority(ctx: &Ctx) -> Result<StatusView, Failure> {
 }
 
 fn sites(status: &StatusView) -> Vec<String> {
-    let sites = status.members.iter().filter(|m| m.role == "site");
+    let sites = status.members.iter().filter(|m| m.role == Role::Site);
     sites.map(|m| m.name.clone()).collect()
 }
 
@@ -112,18 +113,18 @@ fn conclude(r: &mut Report, status: &StatusView, lost: &[String]) {
 }
 
 fn is_auto(status: &StatusView, ticket: &str) -> bool {
-    let mode = |t: &&TicketView| t.name == ticket && t.policy.mode.as_deref() == Some("auto");
+    let mode = |t: &&TicketView| t.name == ticket && t.policy.mode == Some(Mode::Auto);
     status.tickets.iter().any(|t| mode(&t))
 }
 
 /// Whether another site would reach a majority of all voters.
 fn majority_without(status: &StatusView, lost: &str) -> Result<(), String> {
     let voters: Vec<&MemberView> =
-        status.members.iter().filter(|m| m.standing == "voter").collect();
+        status.members.iter().filter(|m| m.standing == Suffrage::Voter).collect();
     let others = || voters.iter().filter(|m| m.name != lost && m.connected);
     let reached_by =
         |site: &&MemberView| others().filter(|m| !site.cut_from.contains(&m.name)).count();
-    let left = others().filter(|m| m.role == "site").map(reached_by).max().unwrap_or(0);
+    let left = others().filter(|m| m.role == Role::Site).map(reached_by).max().unwrap_or(0);
     if left > voters.len() / 2 {
         return Ok(());
     }
@@ -131,16 +132,15 @@ fn majority_without(status: &StatusView, lost: &str) -> Result<(), String> {
 }
 
 fn loss(status: &StatusView, t: &TicketView, lost: &str) -> Loss {
-    let policy = |word: &Option<String>| word.clone().unwrap_or_default();
-    let (mode, regrant) = (policy(&t.policy.mode), policy(&t.policy.regrant));
+    let (mode, regrant) = (t.policy.mode.unwrap_or_default(), t.policy.regrant.unwrap_or_default());
     let to = successor(t, &sites(status), Some(lost));
     let person = if let Err(why) = majority_without(status, lost) {
         Some(format!("{why}: what runs stops, and nothing is granted"))
-    } else if regrant != "lapse" && !regrant.is_empty() {
+    } else if regrant != Regrant::Lapse {
         Some(format!("its policy asks for proof `{regrant}` that {lost} is down"))
     } else if t.held_in_place {
         Some("it is held in place".to_owned())
-    } else if mode != "auto" {
+    } else if mode != Mode::Auto {
         Some(format!("its mode is {mode}"))
     } else if to.is_none() {
         let against = t.sites.iter().filter(|(s, _)| *s != lost);
@@ -175,7 +175,7 @@ mod tests {
     fn of(change: impl Fn(&mut StatusView, &mut TicketView)) -> Loss {
         let seen = good().seen.remove(0);
         let (mut status, mut ticket) = (seen.status, seen.ticket);
-        ticket.policy.regrant = Some("lapse".to_owned());
+        ticket.policy.regrant = Some(Regrant::Lapse);
         ticket.starts.insert("rome".to_owned(), StartView { term: 3, took_ms: Some(20) });
         change(&mut status, &mut ticket);
         loss(&status, &ticket, "paris")
@@ -194,8 +194,8 @@ mod tests {
     fn what_keeps_a_ticket_from_going_by_itself_is_said_and_nothing_is_predicted() {
         type Change = fn(&mut StatusView, &mut TicketView);
         let cases: [(&str, Change); 7] = [
-            ("mode is manual", |_, t| t.policy.mode = Some("manual".to_owned())),
-            ("proof `fenced`", |_, t| t.policy.regrant = Some("fenced".to_owned())),
+            ("mode is manual", |_, t| t.policy.mode = Some(Mode::Manual)),
+            ("proof `fenced`", |_, t| t.policy.regrant = Some(Regrant::Fenced)),
             ("held in place", |_, t| t.held_in_place = true),
             ("rome: lag", |_, t| {
                 t.sites.insert("rome".to_owned(), "lag".to_owned());
@@ -214,10 +214,10 @@ mod tests {
     #[test]
     fn the_plan_fails_when_a_ticket_that_should_go_by_itself_would_stay() {
         let seen = good().seen.remove(0);
-        let judged = |mode: &str, unattended: bool| {
+        let judged = |mode: Mode, unattended: bool| {
             let mut status = seen.status.clone();
             let mut ticket = seen.ticket.clone();
-            ticket.policy.mode = Some(mode.to_owned());
+            ticket.policy.mode = Some(mode);
             status.tickets = vec![ticket];
             let mut r = Report::begin(DRILL, "plan", 0);
             let l = loss(&seen.status, &seen.ticket, "paris");
@@ -225,9 +225,9 @@ mod tests {
             conclude(&mut r, &status, &["paris".to_owned()]);
             (r.verdict, r.summary)
         };
-        assert_eq!(judged("auto", true).0, Verdict::Passed);
-        assert_eq!(judged("auto", false).0, Verdict::Failed);
-        let (verdict, summary) = judged("manual", false);
+        assert_eq!(judged(Mode::Auto, true).0, Verdict::Passed);
+        assert_eq!(judged(Mode::Auto, false).0, Verdict::Failed);
+        let (verdict, summary) = judged(Mode::Manual, false);
         assert!(verdict == Verdict::Passed && summary.contains("1 more wait"), "{summary}");
     }
 }

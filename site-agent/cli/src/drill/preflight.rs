@@ -5,7 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
-use tierce_wire::control::{MemberView, PlanView, StatusView, TicketView};
+use tierce_wire::control::SiteState;
+use tierce_wire::control::{
+    MemberView, Participation, PlanView, ResourceState, Role, StatusView, Suffrage, TicketState,
+    TicketView,
+};
 
 use super::limits::CERTIFICATE_DAYS;
 use crate::evidence::phase::known_start;
@@ -60,7 +64,7 @@ impl Scene {
     /// All sites, in one order.
     pub(super) fn sites(&self) -> Vec<String> {
         let members = self.first().status.members.iter();
-        members.filter(|m| m.role == "site").map(|m| m.name.clone()).collect()
+        members.filter(|m| m.role == Role::Site).map(|m| m.name.clone()).collect()
     }
 
     /// Where the ticket could go: the most wanted site that may hold it.
@@ -103,7 +107,7 @@ fn verdict(name: &str, bad: &[String], good: impl Into<String>) -> Check {
 fn quorum(scene: &Scene) -> Check {
     let s = &scene.first().status;
     let leader = s.leader.as_deref().unwrap_or("nobody");
-    let well = s.quorate && s.standing == "taking-part" && scene.linear.is_none();
+    let well = s.quorate && s.standing == Participation::TakingPart && scene.linear.is_none();
     let reason = match &scene.linear {
         Some(why) => why.clone(),
         None if well => format!("a majority answers; {leader} leads"),
@@ -114,7 +118,7 @@ fn quorum(scene: &Scene) -> Check {
 
 fn members(scene: &Scene) -> Check {
     let s = &scene.first().status;
-    let away = |m: &&MemberView| !m.connected || m.standing != "voter";
+    let away = |m: &&MemberView| !m.connected || m.standing != Suffrage::Voter;
     let bad: Vec<String> = s
         .members
         .iter()
@@ -145,7 +149,7 @@ fn promises(scene: &Scene) -> Check {
                 ));
             }
         }
-        if seen.ticket.state == "suspect" {
+        if seen.ticket.state == TicketState::Suspect {
             bad.push(format!("{own} suspects the holder: {}", seen.ticket.because));
         }
     }
@@ -191,10 +195,10 @@ fn certificate(scene: &Scene) -> Check {
 fn held(scene: &Scene) -> Check {
     let t = &scene.first().ticket;
     let site = t.site.as_deref().unwrap_or("nobody");
-    let bad = (t.state != "held").then(|| format!("it is {}: {}", t.state, t.because));
+    let bad = (t.state != TicketState::Held).then(|| format!("it is {}: {}", t.state, t.because));
     let mut bad: Vec<String> = bad.into_iter().collect();
     let own = scene.own(site).map(|s| s.ticket.resources.as_slice()).unwrap_or_default();
-    let ill = own.iter().filter(|r| r.state != "running");
+    let ill = own.iter().filter(|r| r.state != ResourceState::Running);
     bad.extend(ill.map(|r| format!("{} is {} at {site}: {}", r.id, r.state, r.last)));
     let term = t.term.unwrap_or(0);
     verdict("ticket", &bad, format!("{} is held by {site} under term {term}", t.name))
@@ -231,7 +235,7 @@ fn successor_ready(scene: &Scene) -> Check {
     // Both ways: what cannot come back is no drill.
     for site in [Some(to), t.site.as_ref()].into_iter().flatten() {
         let member = scene.first().status.members.iter().find(|m| m.name == *site);
-        if let Some(state) = member.and_then(|m| m.declared.as_deref()).filter(|d| *d != "normal") {
+        if let Some(state) = member.and_then(|m| m.declared).filter(|d| *d != SiteState::Normal) {
             bad.push(format!("{site} is declared {state}"));
         }
         if member.is_some_and(|m| m.session.is_none()) {
@@ -283,16 +287,16 @@ pub(super) mod tests {
 
     use super::*;
 
-    fn member(name: &str, role: &str) -> MemberView {
+    fn member(name: &str, role: Role) -> MemberView {
         MemberView {
             name: name.to_owned(),
-            role: role.to_owned(),
-            standing: "voter".to_owned(),
+            role,
+            standing: Suffrage::Voter,
             connected: true,
-            session: (role == "site").then_some(3),
-            declared: (role == "site").then(|| "normal".to_owned()),
+            session: (role == Role::Site).then_some(3),
+            declared: (role == Role::Site).then_some(SiteState::Normal),
             promise_left_ms: Some(700),
-            same_config: (role == "site").then_some(true),
+            same_config: (role == Role::Site).then_some(true),
             ..MemberView::default()
         }
     }
@@ -301,10 +305,10 @@ pub(super) mod tests {
     pub(in super::super) fn good() -> Scene {
         let status = StatusView {
             member: "paris".to_owned(),
-            standing: "taking-part".to_owned(),
+            standing: Participation::TakingPart,
             quorate: true,
             leader: Some("zurich".to_owned()),
-            members: [("paris", "site"), ("rome", "site"), ("zurich", "arbitrator")]
+            members: [("paris", Role::Site), ("rome", Role::Site), ("zurich", Role::Arbitrator)]
                 .map(|(n, r)| member(n, r))
                 .into(),
             certificate_days: Some(80.0),
@@ -313,10 +317,13 @@ pub(super) mod tests {
         };
         let ticket = TicketView {
             name: "web".to_owned(),
-            state: "held".to_owned(),
+            state: TicketState::Held,
             site: Some("paris".to_owned()),
             term: Some(7),
-            policy: PolicyView { mode: Some("auto".to_owned()), ..PolicyView::default() },
+            policy: PolicyView {
+                mode: Some(tierce_wire::control::Mode::Auto),
+                ..PolicyView::default()
+            },
             sites: ["paris", "rome"].map(|s| (s.to_owned(), String::new())).into(),
             ..TicketView::default()
         };
@@ -354,15 +361,15 @@ pub(super) mod tests {
         type Spoil = fn(&mut Seen);
         let spoils: [(&str, Spoil); 12] = [
             ("quorum", |s| s.status.quorate = false),
-            ("quorum", |s| s.status.standing = "confirming".to_owned()),
+            ("quorum", |s| s.status.standing = Participation::Confirming),
             ("members", |s| s.status.members[2].connected = false),
-            ("members", |s| s.status.members[1].standing = "learner".to_owned()),
+            ("members", |s| s.status.members[1].standing = Suffrage::Learner),
             ("promises", |s| s.status.members[1].promise_left_ms = Some(0)),
             ("promises", |s| s.status.members[2].refused = Some("fenced".to_owned())),
             ("configuration", |s| s.status.members[1].same_config = Some(false)),
             ("clocks", |s| s.status.distrusted = Some("it was paused".to_owned())),
             ("certificates", |s| s.status.certificate_days = Some(2.0)),
-            ("ticket", |s| s.ticket.state = "handover".to_owned()),
+            ("ticket", |s| s.ticket.state = TicketState::Handover),
             ("free to move", |s| s.ticket.held_in_place = true),
             ("successor", |s| {
                 s.ticket.sites.insert("rome".to_owned(), "replication lag".to_owned());
@@ -389,7 +396,7 @@ pub(super) mod tests {
     #[test]
     fn a_way_back_that_is_closed_a_refused_plan_and_a_blind_observer_are_found() {
         let mut scene = good();
-        scene.seen[0].status.members[0].declared = Some("outage".to_owned());
+        scene.seen[0].status.members[0].declared = Some(SiteState::Outage);
         assert_eq!(failing(&scene), ["successor"]);
         let mut scene = good();
         scene.plan.as_mut().unwrap().refused = Some("no".to_owned());
@@ -407,7 +414,7 @@ pub(super) mod tests {
         let mut scene = good();
         let r = ResourceView {
             id: "db".to_owned(),
-            state: "failed".to_owned(),
+            state: ResourceState::Failed,
             ..ResourceView::default()
         };
         scene.seen[0].ticket.resources = vec![r];

@@ -13,6 +13,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tierce_wire::control::TicketState;
 use tierce_wire::control::{Ask, Reply, TicketView};
 use tokio::time::{Instant, sleep};
 
@@ -74,19 +75,21 @@ pub(super) async fn linear(socket: &Path, ticket: &str) -> Result<TicketView, Un
 fn next(t: &TicketView, home: &str, away: &str) -> Next {
     let open = t.sites.get(home).map(String::as_str);
     let at = t.site.as_deref();
-    match (t.state.as_str(), at) {
-        ("held" | "hold", Some(site)) if site == home => Next::Done,
-        ("blocked", Some(site)) if site == home => {
+    match (t.state, at) {
+        (TicketState::Held | TicketState::Hold, Some(site)) if site == home => Next::Done,
+        (TicketState::Blocked, Some(site)) if site == home => {
             Next::Leave(format!("it is at {home}, and {}", t.because))
         }
-        ("handover", Some(site)) if site == home => Next::CallOff,
-        ("handover", Some(site)) => Next::Wait(format!("a handover from {site} is under way")),
-        ("held" | "hold" | "blocked", Some(site)) => match open {
+        (TicketState::Handover, Some(site)) if site == home => Next::CallOff,
+        (TicketState::Handover, Some(site)) => {
+            Next::Wait(format!("a handover from {site} is under way"))
+        }
+        (TicketState::Held | TicketState::Hold | TicketState::Blocked, Some(site)) => match open {
             Some("") => Next::MoveHome,
             Some(why) => Next::Leave(format!("it is at {site}: {home} may not have it: {why}")),
             None => Next::Leave(format!("it is at {site}: what stands against {home} is unknown")),
         },
-        ("free" | "blocked", None) => match open {
+        (TicketState::Free | TicketState::Blocked, None) => match open {
             Some("") => Next::GrantHome,
             _ if t.sites.get(away).is_some_and(String::is_empty) => Next::GrantAway,
             Some(why) => Next::Wait(format!("nobody holds it: {home} may not have it: {why}")),
@@ -183,10 +186,10 @@ impl Rollback<'_> {
 mod tests {
     use super::*;
 
-    fn ticket(state: &str, site: Option<&str>, against_home: &str) -> TicketView {
+    fn ticket(state: TicketState, site: Option<&str>, against_home: &str) -> TicketView {
         let sites = [("paris", against_home), ("rome", "")];
         TicketView {
-            state: state.to_owned(),
+            state,
             site: site.map(str::to_owned),
             sites: sites.map(|(s, w)| (s.to_owned(), w.to_owned())).into(),
             because: "of something".to_owned(),
@@ -197,22 +200,35 @@ mod tests {
     #[test]
     fn each_state_has_its_way_home_and_what_is_not_safe_is_left() {
         let of = |state, site, against| next(&ticket(state, site, against), "paris", "rome");
-        assert_eq!(of("held", Some("paris"), ""), Next::Done);
-        assert_eq!(of("handover", Some("paris"), ""), Next::CallOff);
-        assert_eq!(of("held", Some("rome"), ""), Next::MoveHome);
-        assert_eq!(of("blocked", Some("rome"), ""), Next::MoveHome, "it did not start there");
-        assert_eq!(of("free", None, ""), Next::GrantHome);
-        for (state, site) in [("handover", "rome"), ("suspect", "rome"), ("stopping", "paris")] {
+        assert_eq!(of(TicketState::Held, Some("paris"), ""), Next::Done);
+        assert_eq!(of(TicketState::Handover, Some("paris"), ""), Next::CallOff);
+        assert_eq!(of(TicketState::Held, Some("rome"), ""), Next::MoveHome);
+        assert_eq!(
+            of(TicketState::Blocked, Some("rome"), ""),
+            Next::MoveHome,
+            "it did not start there"
+        );
+        assert_eq!(of(TicketState::Free, None, ""), Next::GrantHome);
+        for (state, site) in [
+            (TicketState::Handover, "rome"),
+            (TicketState::Suspect, "rome"),
+            (TicketState::Stopping, "paris"),
+        ] {
             assert!(matches!(of(state, Some(site), ""), Next::Wait(_)), "{state}");
         }
-        assert!(matches!(of("unknown", None, ""), Next::Wait(_)));
-        assert!(matches!(of("waiting-proof", None, ""), Next::Wait(_)), "no proof is invented");
-        assert_eq!(of("free", None, "it has no session"), Next::GrantAway);
-        let Next::Leave(why) = of("held", Some("rome"), "lag 9 s") else { panic!("forced") };
+        assert!(matches!(of(TicketState::Unknown, None, ""), Next::Wait(_)));
+        assert!(
+            matches!(of(TicketState::WaitingProof, None, ""), Next::Wait(_)),
+            "no proof is invented"
+        );
+        assert_eq!(of(TicketState::Free, None, "it has no session"), Next::GrantAway);
+        let Next::Leave(why) = of(TicketState::Held, Some("rome"), "lag 9 s") else {
+            panic!("forced")
+        };
         assert!(why.contains("lag 9 s"), "{why}");
         let unknown = |state, site| TicketView { sites: [].into(), ..ticket(state, site, "") };
         let of = |state, site| next(&unknown(state, site), "paris", "rome");
-        assert!(matches!(of("held", Some("rome")), Next::Leave(_)));
-        assert!(matches!(of("free", None), Next::Wait(_)));
+        assert!(matches!(of(TicketState::Held, Some("rome")), Next::Leave(_)));
+        assert!(matches!(of(TicketState::Free, None), Next::Wait(_)));
     }
 }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tierce_wire::control::{Ask, Reply, TicketView};
+use tierce_wire::control::{ResourceState, TicketState};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
@@ -89,15 +90,21 @@ impl Plan {
             let holds = holder == Some(site);
             let own_term = if holds { term } else { spell.unwrap_or(0) };
             if !t.resources.is_empty() {
-                let running = |s: &str| s == "running";
-                let any = t.resources.iter().any(|r| running(&r.state));
-                let whole = holds && t.resources.iter().all(|r| running(&r.state));
+                let running = |state| state == ResourceState::Running;
+                let any = t.resources.iter().any(|r| running(r.state));
+                let whole = holds && t.resources.iter().all(|r| running(r.state));
                 if any || holds {
                     return any.then_some(Runs { site, term: own_term, own: true, whole });
                 }
             }
             // Nothing runs under it: to hold it is all that there is.
-            let held = ["held", "hold", "handover", "suspect"].contains(&t.state.as_str());
+            let held = matches!(
+                t.state,
+                TicketState::Held
+                    | TicketState::Hold
+                    | TicketState::Handover
+                    | TicketState::Suspect
+            );
             if holds && held {
                 return Some(Runs { site, term, own: true, whole: true });
             }
@@ -105,7 +112,7 @@ impl Plan {
         let site = holder.filter(|s| !self.members.iter().any(|(_, own)| *own == Some(*s)))?;
         let started = t.starts.get(&self.sites[site]);
         let started = started.is_some_and(|s| s.term == term && s.took_ms.is_some());
-        let held = ["held", "hold"].contains(&t.state.as_str());
+        let held = matches!(t.state, TicketState::Held | TicketState::Hold);
         let believed = member == 0 && held && (started || term == self.first_term);
         believed.then_some(Runs { site, term, own: false, whole: true })
     }
@@ -445,9 +452,9 @@ mod tests {
     }
 
     fn view(state: &str, site: &str, term: u64, resource: Option<&str>) -> TicketView {
-        let r = |s: &str| ResourceView { state: s.to_owned(), ..ResourceView::default() };
+        let r = |s: &str| ResourceView { state: s.parse().unwrap(), ..ResourceView::default() };
         TicketView {
-            state: state.to_owned(),
+            state: state.parse().unwrap(),
             site: Some(site.to_owned()),
             term: Some(term),
             resources: resource.map(r).into_iter().collect(),

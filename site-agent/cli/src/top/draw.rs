@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::time::SystemTime;
+use tierce_wire::control::Role;
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -115,7 +116,7 @@ fn sites(sites: &[SiteRow], width: u16, look: Look) -> Vec<Line<'static>> {
         if let Some(rtt) = s.rtt_ms {
             let _ = write!(facts, " {rtt:.1} ms");
         }
-        if s.role == "site" {
+        if s.role == Role::Site {
             let _ = write!(facts, ", holds {}", s.holds);
         }
         let mark = look.mark(s.grade, &s.name);

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::time::SystemTime;
+use tierce_wire::control::{Mode, ResourceState};
 
 use super::ask::View;
 use super::page::{mark, next, text, time};
@@ -41,7 +42,7 @@ fn about(out: &mut String, board: &Board, t: &TicketRow, now: SystemTime) {
     say("because", text(&t.because()));
     say("next", next(&t.next()));
     say("blip budget", format!("a cut below {} never moves it", ms(v.blip_budget_ms)));
-    say("mode", text(v.policy.mode.as_deref().unwrap_or_default()));
+    say("mode", text(v.policy.mode.map_or("", Mode::word)));
     say("protection", text(&v.protection.join(", ")));
     for (site, why) in &v.sites {
         let word = if why.is_empty() { "nothing stands against a grant" } else { why };
@@ -49,13 +50,13 @@ fn about(out: &mut String, board: &Board, t: &TicketRow, now: SystemTime) {
         say(&format!("at {}", text(site)), mark(grade, word));
     }
     for r in &v.resources {
-        let grade = match r.state.as_str() {
-            "running" => Paint::Good,
-            "failed" | "unknown" => Paint::Bad,
+        let grade = match r.state {
+            ResourceState::Running => Paint::Good,
+            ResourceState::Failed | ResourceState::Unknown => Paint::Bad,
             _ => Paint::Plain,
         };
         let last = if r.last.is_empty() { String::new() } else { format!(": {}", text(&r.last)) };
-        say(&format!("resource {}", text(&r.id)), mark(grade, &r.state) + &last);
+        say(&format!("resource {}", text(&r.id)), mark(grade, r.state.word()) + &last);
     }
     *out += "</dl><ol class=\"log\">";
     let own = board.decisions.iter().filter(|d| d.ticket.as_deref() == Some(v.name.as_str()));

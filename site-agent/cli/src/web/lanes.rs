@@ -3,6 +3,7 @@
 //! it is hatched and named.
 
 use std::fmt::Write as _;
+use tierce_wire::control::TicketState;
 
 use super::page::text;
 use crate::board::{Bar, Board, TicketRow, Window};
@@ -91,7 +92,7 @@ fn lane(out: &mut String, t: &TicketRow, sites: &[&str], window: Window) {
             TRACK - 4
         );
     }
-    let sure = t.view.state != "unknown";
+    let sure = t.view.state != TicketState::Unknown;
     for b in t.bars.iter().filter(|b| window.shows(b.from_ms, b.to_ms)) {
         if let Some(row) = sites.iter().position(|site| *site == b.site) {
             bar(out, b, row, window, sure);

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use std::time::SystemTime;
 
 use tierce_cib::xml::escaped;
+use tierce_wire::control::Role;
 
 use super::ask::{PAGE, View};
 use super::{details, lanes, more};
@@ -142,11 +143,11 @@ fn sites(sites: &[SiteRow]) -> String {
             out,
             "<li class=\"{class}\"><h3>{} <small>{}</small></h3><p>{}</p><p class=\"dim\">",
             text(&s.name),
-            text(&s.role),
+            s.role,
             mark(s.grade, &s.state)
         );
         let mut facts = Vec::new();
-        if s.role == "site" {
+        if s.role == Role::Site {
             facts.push(format!("holds <b>{}</b>", s.holds));
         }
         facts.extend(s.rtt_ms.map(|rtt| format!("round trip <b>{rtt:.1} ms</b>")));
@@ -178,7 +179,7 @@ fn tickets(board: &Board, chosen: &[&TicketRow], view: &View, now: SystemTime) -
     };
     every(&mut out, &all, format!("all {}", board.tickets.len()), view.pick.filter.is_empty());
     for (state, count) in &board.states {
-        let paint = if state == "OVERLAP" { Paint::Bad } else { Paint::of_state(state) };
+        let paint = state.parse().map_or(Paint::Bad, Paint::of_state);
         let word = format!("{} {count}", mark(paint, state));
         every(&mut out, &view.filtered(state), word, view.pick.filter == *state);
     }
@@ -284,7 +285,6 @@ mod tests {
         let ticket = &mut s.status.tickets[0];
         for field in [
             &mut ticket.name,
-            &mut ticket.state,
             &mut ticket.because,
             &mut ticket.next,
             &mut ticket.until,

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 use super::support::{Act, Daemon, say, tierce, tierce_at};
 use tempfile::tempdir;
 use tierce_wire::control::{Ask, ErrorView, MemberView, PlanView, Reply, StatusView, TicketView};
+use tierce_wire::control::{Role, SiteState, TicketState};
 
 fn status(verdict: &str) -> Reply {
     let ticket = TicketView {
         name: "web".to_owned(),
-        state: "held".to_owned(),
+        state: TicketState::Held,
         site: Some("paris".to_owned()),
         term: Some(42),
         since: "2026-01-02T03:04:05Z".to_owned(),
@@ -21,13 +22,13 @@ fn status(verdict: &str) -> Reply {
     };
     let member = MemberView {
         name: "rome\x1b[31m".to_owned(),
-        role: "site".to_owned(),
+        role: Role::Site,
         connected: true,
         ..MemberView::default()
     };
     Reply::Status(Box::new(StatusView {
         api_version: "tierce/v1".to_owned(),
-        verdict: verdict.to_owned(),
+        verdict: verdict.parse().unwrap(),
         summary: format!("{verdict}: zurich cannot be reached"),
         next: "tierce sites list".to_owned(),
         tenant: "shop".to_owned(),
@@ -82,12 +83,8 @@ fn status_check_is_zero_only_when_all_is_well() {
 #[test]
 fn an_arbitrator_has_no_list_of_tickets_and_says_who_has() {
     let dir = tempdir().unwrap();
-    let arbitrator = || {
-        Reply::Status(Box::new(StatusView {
-            role: "arbitrator".to_owned(),
-            ..StatusView::default()
-        }))
-    };
+    let arbitrator =
+        || Reply::Status(Box::new(StatusView { role: Role::Arbitrator, ..StatusView::default() }));
     let d = Daemon::new(dir.path(), vec![vec![say(arbitrator())], vec![say(arbitrator())]]);
     for list in ["tickets", "sites"] {
         let run = tierce_at(&d.socket, &[list, "list"]).failed(64);
@@ -233,7 +230,7 @@ fn what_rests_on_somebodys_word_is_not_done_by_a_script_unless_it_says_yes() {
     tierce_at(&d.socket, &["sites", "declare", "rome", "disaster", "--yes"]).ok();
     // The first request that ever came is the one with --yes.
     let ask = d.asked();
-    assert!(matches!(ask, Ask::DeclareSite { ref state, .. } if state == "disaster"), "{ask:?}");
+    assert!(matches!(ask, Ask::DeclareSite { state: SiteState::Disaster, .. }), "{ask:?}");
 
     let dir = tempdir().unwrap();
     let d = Daemon::new(dir.path(), vec![vec![say(status("ok"))]]);
@@ -247,7 +244,7 @@ fn the_words_for_sites_and_attributes_reach_the_daemon() {
     let dir = tempdir().unwrap();
     let d = Daemon::new(dir.path(), (0..3).map(|_| vec![say(done("done"))]).collect());
     tierce_at(&d.socket, &["sites", "declare", "rome", "clear", "--note", "back"]).ok();
-    let (site, state, note) = ("rome".to_owned(), "normal".to_owned(), "back".to_owned());
+    let (site, state, note) = ("rome".to_owned(), SiteState::Normal, "back".to_owned());
     assert_eq!(d.asked(), Ask::DeclareSite { site, state, note });
     tierce_at(&d.socket, &["attributes", "set", "rome", "rack", "b2"]).ok();
     let (site, name, value) = ("rome".to_owned(), "rack".to_owned(), Some("b2".to_owned()));

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use tempfile::{TempDir, tempdir};
-use tierce_dns::{Authority, Key, Name, Prepared, Settings, SiteName, Term};
+use tierce_dns::{Authority, DnsTerm, Key, Name, Prepared, Settings, SiteName};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
@@ -90,7 +90,7 @@ impl World {
         })
         .unwrap();
         let until = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
-        runtime().block_on(names.write(Term(term), until)).unwrap();
+        runtime().block_on(names.write(DnsTerm(term), until)).unwrap();
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tempfile::{TempDir, tempdir};
 use tierce_bgp::{Asn, Collector, CollectorConfig};
+use tierce_wire::control::RouteGrade;
 use tierce_wire::control::{Reply, RouteFinding, RoutePeer, RouteView, StatusView, TicketView};
 
 use super::support::{Daemon, say, tierce, tierce_at};
@@ -84,7 +85,7 @@ fn status(up: bool) -> Reply {
         metric: up.then_some(4_294_967_286),
         state: if up { "holder" } else { "down: refused" }.to_owned(),
     };
-    let finding = RouteFinding { grade: "weak".to_owned(), text: "it restarts gracefully".into() };
+    let finding = RouteFinding { grade: RouteGrade::Weak, text: "it restarts gracefully".into() };
     let route = RouteView {
         prefix: "192.0.2.10/32".to_owned(),
         by: "BGP, AS65001".to_owned(),

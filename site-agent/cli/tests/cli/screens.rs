@@ -8,7 +8,11 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::tempdir;
-use tierce_wire::control::{DecisionView, MemberView, ResourceView, StatusView, TicketView};
+use tierce_wire::control::Role;
+use tierce_wire::control::{
+    DecisionView, Health, MemberView, ResourceState, ResourceView, StatusView, TicketState,
+    TicketView,
+};
 
 use super::browser::{Browser, speaker};
 use super::support::{tierce, tierce_at};
@@ -182,13 +186,13 @@ fn the_page_is_for_those_who_may_see_it_and_changes_nothing() {
 
 // ----- a thousand tickets --------------------------------------------------------------------
 
-fn member(name: &str, role: &str, rtt_ms: Option<f64>) -> MemberView {
+fn member(name: &str, role: Role, rtt_ms: Option<f64>) -> MemberView {
     MemberView {
         name: name.to_owned(),
-        role: role.to_owned(),
+        role,
         connected: true,
         rtt_ms,
-        session: (role == "site").then_some(4),
+        session: (role == Role::Site).then_some(4),
         ..MemberView::default()
     }
 }
@@ -203,7 +207,7 @@ fn status(tickets: usize) -> StatusView {
         let site = if n.is_multiple_of(3) { "rome" } else { "paris" };
         TicketView {
             name: if n == 0 { "web".to_owned() } else { format!("shop-{n:04}") },
-            state: "held".to_owned(),
+            state: TicketState::Held,
             site: Some(site.to_owned()),
             term: Some(900 + n as u64),
             since: ago(60 + n as u64 * 40),
@@ -215,12 +219,12 @@ fn status(tickets: usize) -> StatusView {
         }
     };
     let members = [
-        ("paris", "site", None),
-        ("rome", "site", Some(11.4)),
-        ("zurich", "arbitrator", Some(7.2)),
+        ("paris", Role::Site, None),
+        ("rome", Role::Site, Some(11.4)),
+        ("zurich", Role::Arbitrator, Some(7.2)),
     ];
     StatusView {
-        verdict: "ok".to_owned(),
+        verdict: Health::Ok,
         summary: format!("ok: 3 members agree, {tickets} of {tickets} tickets are held"),
         next: "nothing to do".to_owned(),
         tenant: "shop".to_owned(),
@@ -238,6 +242,7 @@ fn history(tickets: usize) -> Vec<DecisionView> {
         at,
         ticket: Some(if ticket == 0 { "web".to_owned() } else { format!("shop-{ticket:04}") }),
         what,
+        holder: None, // as an agent of the previous release answers
     };
     (0..tickets.min(900))
         .flat_map(|n| {
@@ -294,10 +299,10 @@ fn a_thousand_tickets_are_painted_at_once_and_an_overlap_cannot_be_overlooked() 
     let evil = "<img src=x onerror=\"document.title='taken'\">";
     {
         let mut word = word.lock().unwrap();
-        let running = ResourceView { state: "running".to_owned(), ..ResourceView::default() };
+        let running = ResourceView { state: ResourceState::Running, ..ResourceView::default() };
         word.0.tickets[0].resources = vec![running];
         word.0.tickets[7].name = evil.to_owned();
-        word.0.tickets[7].state = "blocked".to_owned();
+        word.0.tickets[7].state = TicketState::Blocked;
     }
     browser.until("document.querySelector('h1')?.innerText.includes('OVERLAP: web runs at')");
     browser.until("document.querySelector('.lane .double')?.getBoundingClientRect().width > 0");

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tierce_wire::control::{
-    API_VERSION, Ask, ErrorView, MAX_LINE_BYTES, MemberView, Reply, Request, StatusView,
+    API_VERSION, Ask, ErrorView, MAX_LINE_BYTES, MemberView, Reply, Request, Role, StatusView,
 };
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
@@ -88,7 +88,7 @@ pub fn missing(s: &StatusView) -> String {
         let own = m.name == s.member;
         !m.connected
             || m.refused.is_some()
-            || (m.role == "site" && m.session.is_none())
+            || (m.role == Role::Site && m.session.is_none())
             || (!own && m.promise_left_ms.unwrap_or(0) == 0)
     };
     let names: Vec<&str> = s.members.iter().filter(|m| lacks(m)).map(|m| m.name.as_str()).collect();

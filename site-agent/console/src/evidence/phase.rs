@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_wire::control::PlanView;
+use tierce_wire::control::{PlanView, StepKind};
 
 use super::clock::{At, ms};
 use super::timeline::{Kind, Timeline};
@@ -11,7 +11,7 @@ use super::timeline::{Kind, Timeline};
 /// How long the start at the end of a plan takes, if it is known.
 pub fn known_start(plan: &PlanView) -> Option<Duration> {
     let last = plan.steps.last()?;
-    let known = last.what.starts_with("start") && !last.basis.starts_with("unknown");
+    let known = last.kind() == StepKind::KnownStart;
     known.then(|| Duration::from_millis(last.predicted_ms))
 }
 
@@ -26,7 +26,7 @@ pub fn surest(plans: impl IntoIterator<Item = PlanView>) -> Option<PlanView> {
 /// know.
 pub fn usual_outage(plan: &PlanView, start: Duration) -> Duration {
     let known = known_start(plan);
-    let budgets = plan.steps.iter().filter(|s| s.basis.starts_with("the stop budget"));
+    let budgets = plan.steps.iter().filter(|s| s.kind() == StepKind::BudgetedStop);
     let mut usual = Duration::from_millis(plan.outage_ms);
     for budget in budgets {
         let length = Duration::from_millis(budget.predicted_ms);
@@ -239,24 +239,20 @@ mod tests {
     #[test]
     fn a_budget_is_no_prediction_of_a_stop() {
         let ms = Duration::from_millis;
-        let step = |what: &str, basis: &str, predicted_ms| PlanStep {
-            what: what.to_owned(),
-            basis: basis.to_owned(),
-            predicted_ms,
-            ..PlanStep::default()
-        };
+        let step =
+            |kind, predicted_ms| PlanStep { kind: Some(kind), predicted_ms, ..PlanStep::default() };
         let plan = |stop, start| PlanView {
             outage_ms: 360,
-            steps: vec![
-                step("stop its resources", stop, 350),
-                step("start its resources", start, 10),
-            ],
+            steps: vec![step(stop, 350), step(start, 10)],
             ..PlanView::default()
         };
-        let budget = "the stop budget; no stop was measured here";
-        assert_eq!(usual_outage(&plan("the last stop", "the last start"), ms(30)), ms(360));
-        assert_eq!(usual_outage(&plan(budget, "the last start"), ms(30)), ms(15));
-        assert_eq!(usual_outage(&plan(budget, "unknown"), ms(30)), ms(55));
+        let budget = StepKind::BudgetedStop;
+        assert_eq!(
+            usual_outage(&plan(StepKind::MeasuredStop, StepKind::KnownStart), ms(30)),
+            ms(360)
+        );
+        assert_eq!(usual_outage(&plan(budget, StepKind::KnownStart), ms(30)), ms(15));
+        assert_eq!(usual_outage(&plan(budget, StepKind::UnknownStart), ms(30)), ms(55));
     }
 
     #[test]

@@ -102,7 +102,7 @@ pub enum Input {
         /// Until when.
         lease: Lease,
     },
-    /// The ticket is being taken back: it keeps its present lease whatever is renewed.
+    /// The ticket is being revoked by force: it keeps its present lease whatever is renewed.
     Pin {
         /// Which ticket.
         ticket: Ticket,
@@ -386,7 +386,7 @@ impl Guard {
         } else {
             slot.own = old.extended(lease); // extend-only
             if term > slot.term {
-                slot.follows = true; // a new grant is not the one that was being taken back
+                slot.follows = true; // a new grant is not the one that was being revoked by force
                 slot.since = self.renewals;
             }
         }

@@ -12,7 +12,7 @@ mod disaster;
 use std::time::Duration;
 
 use tierce_ticket::timing::{Profile, Timing};
-use tierce_wire::control::{Ask, Reply, StatusView};
+use tierce_wire::control::{Ask, Reply, StatusView, TicketState};
 use tokio::time::sleep;
 
 use super::client::Shared;
@@ -389,7 +389,7 @@ impl Conductor {
             let held = |s: &StatusView| {
                 s.tickets.first().is_some_and(|t| {
                     let free = t.sites.get(SITES[other(holder)]).is_none_or(String::is_empty);
-                    t.state == "held" && t.site.as_deref() == Some(SITES[holder]) && free
+                    t.state == TicketState::Held && t.site.as_deref() == Some(SITES[holder]) && free
                 })
             };
             all.iter().all(|s| complete(s) && held(s))

@@ -17,7 +17,7 @@ use tierce_rig::lab::{Fault, FaultKind, Kind as Node, Lab, Probe, Reply as Answe
 use tierce_rig::{Mono, Programs, RigError, tidy_on_signals, until};
 use tierce_ticket::timing::Profile;
 use tierce_trace::{Entry, Recording, Value};
-use tierce_wire::control::{Ask, Reply, StatusView};
+use tierce_wire::control::{Ask, Reply, StatusView, TicketState};
 
 use super::failure;
 use super::up::topology;
@@ -151,7 +151,8 @@ impl Drill {
     fn settled(&self) -> Result<[StatusView; 2], Failure> {
         let well = |site: &String| {
             let view = self.agent(site).ok()?.status(false).ok()?;
-            let held = view.tickets.iter().any(|t| t.name == self.ticket && t.state == "held");
+            let held =
+                view.tickets.iter().any(|t| t.name == self.ticket && t.state == TicketState::Held);
             (complete(&view) && held).then_some(view)
         };
         let [a, b] = &self.sites;

@@ -61,7 +61,7 @@ impl Both {
             cib: Document::parse(cib(&node)).unwrap(),
             state: State {
                 node,
-                role: "coordinator".to_owned(),
+                role: crate::view::NodeRole::Coordinator,
                 coordinator: Some(1),
                 quorate: true,
                 ring: None,

@@ -61,7 +61,7 @@ impl Task {
             return self.end_agent("this node's disk does not take the journal");
         }
         let _ = self.membership.redeem().await;
-        match tierce_store::StoreId::random() {
+        match tierce_store::StoreUuid::random() {
             Ok(id) => self.node.step(clock(), Input::Agent(Some(id.0))),
             Err(e) => self.end_agent(&format!("no random number: {e}")),
         }

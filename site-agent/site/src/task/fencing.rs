@@ -211,7 +211,7 @@ impl Task {
     /// A device that works again is probed on the node that has reported it, which ends the report.
     pub(super) fn tried(&mut self, trials: &[Trial]) {
         let mut changes = Vec::new();
-        for rsc in trials.iter().filter(|t| t.works).filter_map(|t| t.of.strip_prefix("device ")) {
+        for rsc in trials.iter().filter_map(Trial::working_device) {
             let fault = format!("{}{rsc}", concerns::DEVICE_FAULT);
             let reports =
                 |node: &&String| concerns::attributes(self.node.cib(), node).contains_key(&*fault);

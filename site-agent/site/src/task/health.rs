@@ -16,7 +16,7 @@ use crate::concerns::{
 };
 use crate::limits::{AGENT_AWAY, LINK_AWAY};
 use crate::links;
-use crate::view::MembershipView;
+use crate::view::{MembershipView, PathCondition};
 
 #[derive(Default)]
 pub(super) struct Health {
@@ -78,8 +78,9 @@ impl Task {
             let view = MembershipView::new(&self.file.node, &self.file.nodes, &status);
             for peer in view.nodes.iter().filter(|peer| peer.absent.is_none()) {
                 let paths = (1..).zip(&peer.paths);
-                for (network, _) in paths.filter(|(_, p)| matches!(&*p.condition, "down" | "deaf"))
-                {
+                for (network, _) in paths.filter(|(_, p)| {
+                    matches!(p.condition, PathCondition::Down | PathCondition::Deaf)
+                }) {
                     let key = (network, peer.name.clone());
                     let since = before.get(&key).copied().unwrap_or(now);
                     self.health.silent.insert(key, since);

@@ -6,6 +6,7 @@ use nix::sys::signal::{Signal, kill};
 use tierce_rig::net::{Namespace, Net};
 use tierce_rig::sites::{Manager, NODES, Plan, Sites, THIRD, machines};
 use tierce_site::links::cut_off;
+use tierce_wire::control::TicketState;
 
 use super::daily::cluster;
 use super::machines::{SOON, may_run};
@@ -104,8 +105,9 @@ fn a_pulled_cable_is_reported_and_the_site_keeps_its_ticket() {
     wait(&sites, "another agent acts", || acting().filter(|n| *n != first));
     rome_says("on ring network 1", &format!("on {}:", Net::address(first)));
     rome_says(&format!("node {} has no agent", Net::address(first)), "ip link");
-    let ticket =
-        wait(&sites, "it is held", || sites.ticket(0, "web").filter(|t| t.state == "held"));
+    let ticket = wait(&sites, "it is held", || {
+        sites.ticket(0, "web").filter(|t| t.state == TicketState::Held)
+    });
     let found = (ticket.term, sites.witness("web").lives().len());
     assert_eq!(found, (Some(term), lives), "{:?}{}", pulled.elapsed(), sites.tails());
 

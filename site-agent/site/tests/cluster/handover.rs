@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use tierce_rig::net::Net;
 use tierce_rig::redis::Redis;
 use tierce_rig::sites::{Manager, NODES, Plan, Sites, THIRD, machines};
+use tierce_wire::control::TicketState;
 
 use super::daily::cluster;
 use super::machines::may_run;
@@ -57,7 +58,7 @@ fn client(end: &Receiver<()>) -> Figures {
 /// Waits until the site is whole and serves, and returns the machine that answers.
 fn settled(sites: &Sites) -> usize {
     wait(sites, "the site is whole and serves", || {
-        sites.ticket(0, "web").filter(|ticket| ticket.state == "held")?;
+        sites.ticket(0, "web").filter(|ticket| ticket.state == TicketState::Held)?;
         machines(0).all(|n| sites.is_whole(n)).then_some(())?;
         Some(sites.net().space(THIRD).with(connect).ok()??.0)
     })

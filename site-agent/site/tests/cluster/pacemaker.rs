@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use tierce_rig::sites::{Manager, NAMES, Sites, machines};
-use tierce_wire::control::{Ask, Reply};
+use tierce_wire::control::{Ask, Reply, TicketState};
 
 use super::machines::may_run;
 use super::sites::{plan, served, wait};
@@ -122,7 +122,7 @@ fn a_service_runs_once_whatever_becomes_of_the_agent_and_whoever_grants_by_hand(
     }
     wait(&sites, "the other site can take over", || {
         let status = sites.acting(1)?.1;
-        status.tickets.iter().any(|t| t.name == "web" && t.state == "held").then_some(())
+        status.tickets.iter().any(|t| t.name == "web" && t.state == TicketState::Held).then_some(())
     });
     sites.node(paris).machine().power_off();
     wait(&sites, "the other site takes over", || at(&sites, 1));
@@ -165,7 +165,7 @@ fn a_lease_ends_in_time_while_pacemaker_is_busy_with_another_service() {
     // The command ends when the service is there, however long Pacemaker takes.
     wait(&sites, "the first site is back", || {
         let status = sites.acting(0)?.1;
-        status.tickets.iter().any(|t| t.name == "web" && t.state == "held").then_some(())
+        status.tickets.iter().any(|t| t.name == "web" && t.state == TicketState::Held).then_some(())
     });
     sites.keep_busy(0, false).unwrap();
     sites.keep_busy(0, true).unwrap();

@@ -298,7 +298,7 @@ fn a_fence_device_that_breaks_later_is_reported_until_it_works_again() {
     comes(&|cib| said(cib).iter().any(|(what, _)| what.contains("power-0 does not work")));
     let trials = try_devices(&socket).unwrap();
     let bad: Vec<_> = trials.iter().filter(|trial| !trial.works).collect();
-    assert!(bad.len() == 2 && bad[0].of == "device power-0", "{trials:#?}");
+    assert!(bad.len() == 2 && bad[0].of.to_string() == "device power-0", "{trials:#?}");
     std::fs::write(&password, tierce_rig::bmc::USER.1).unwrap();
     comes(&|cib| said(cib).is_empty());
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tierce_rig::sites::{Manager, NAMES, NODES, Plan, Sites, machines};
 use tierce_rig::until;
-use tierce_wire::control::{Ask, Reply};
+use tierce_wire::control::{Ask, Reply, TicketState};
 
 use super::machines::{SOON, may_run};
 
@@ -66,7 +66,7 @@ fn a_ticket_outlives_the_nodes_of_its_site_and_leaves_with_the_last_one() {
         let ticket = sites.ticket(0, "web")?;
         let known = (ticket.site.as_deref(), ticket.term);
         assert_eq!(known, (Some(NAMES[0]), term), "{}", sites.tails());
-        (ticket.state == "held").then_some(())
+        (ticket.state == TicketState::Held).then_some(())
     });
     std::thread::sleep(Duration::from_secs(8)); // beyond every lease
     wait(&sites, "the service runs on", || sites.places("web").first().copied());
@@ -100,11 +100,11 @@ fn what_a_site_does_not_run_is_said_and_what_it_cannot_start_moves_and_may_come_
     let ticket = || sites.ticket(0, "web");
     set(&["--meta", "--set-parameter", "target-role", "--parameter-value", "Stopped"]);
     wait(&sites, "status says that nothing runs, and why", || {
-        ticket().filter(|t| t.state == "blocked" && t.because.contains("target-role"))
+        ticket().filter(|t| t.state == TicketState::Blocked && t.because.contains("target-role"))
     });
     set(&["--meta", "--delete-parameter", "target-role"]);
     wait(&sites, "it runs again", || {
-        ticket().filter(|t| t.state == "held" && !sites.places("web").is_empty())
+        ticket().filter(|t| t.state == TicketState::Held && !sites.places("web").is_empty())
     });
 
     // A file that no machine of this site can write: each start fails.
@@ -172,7 +172,8 @@ fn nodes_are_upgraded_one_after_the_other_and_no_ticket_moves() {
             let ticket = sites.ticket(0, "web")?;
             assert_eq!(ticket.term, term, "{}", sites.tails());
             let whole = state["members"].as_array()?.len() == machines(0).len();
-            (whole && ticket.state == "held" && !sites.places("web").is_empty()).then_some(())
+            (whole && ticket.state == TicketState::Held && !sites.places("web").is_empty())
+                .then_some(())
         });
         // It moves once from the machine itself, and no other one's upgrade interrupts it. An
         // earlier release does not promise that.

@@ -12,6 +12,7 @@ use crate::agent::take_up_revocations;
 use crate::control::answer::{self, code, error, inspect};
 use crate::control::wait::Goal;
 use crate::limits::MAX_WAIT;
+use crate::runner::RunPhase;
 
 /// How often a forced revoke looks whether the resources have stopped.
 const LOOK: Duration = Duration::from_millis(100);
@@ -68,14 +69,14 @@ impl Client<'_> {
         self.wait(&name, Goal::Runs { to: self.shared.name.clone(), index }, wait_ms).await
     }
 
-    pub(super) async fn force_revoke(&self, name: TicketName, wait_ms: u64) -> Answer {
+    pub(super) async fn local_revoke(&self, name: TicketName, wait_ms: u64) -> Answer {
         let ticket = name.as_str();
         let (index, _) =
-            self.command(Command::ForceRevoke { name: name.clone() }, Some(ticket)).await?;
+            self.command(Command::LocalRevoke { name: name.clone() }, Some(ticket)).await?;
         loop {
             sleep(LOOK).await;
             let runs = self.shared.runner.view().await.tickets;
-            let Some(run) = runs.get(ticket).filter(|run| run.phase != "stopped") else {
+            let Some(run) = runs.get(ticket).filter(|run| run.phase != RunPhase::Stopped) else {
                 let text = format!("{name} has stopped here; the next majority records the revoke");
                 return Ok(self.done(text, index, None));
             };

@@ -33,6 +33,7 @@ use tierce_ticket::time::HolderTime;
 pub(crate) use part::{Action, Part, PartPlan, PartState, Verdict};
 
 use super::limits::{MIN_STOP, PROBE_FRESH, STOP_RETRY, STOP_RETRY_LATE};
+use crate::runner::RunPhase;
 
 /// What the machine has to know of the ticket's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -233,15 +234,15 @@ impl Machine {
     }
 
     /// A word for status.
-    pub(crate) fn phase(&self) -> &'static str {
+    pub(crate) fn phase(&self) -> RunPhase {
         match (&self.goal, self.told, &self.gave_up) {
-            (Goal::Unknown { .. }, ..) => "looking",
-            (Goal::Up, _, Some(_)) => "failed",
-            (Goal::Up, true, None) => "running",
-            (Goal::Up, false, None) => "starting",
-            (Goal::Down { .. }, true, _) => "stopped",
-            (Goal::Down { .. }, false, _) if self.stop_failures_told > 0 => "stop-failed",
-            (Goal::Down { .. }, false, _) => "stopping",
+            (Goal::Unknown { .. }, ..) => RunPhase::Looking,
+            (Goal::Up, _, Some(_)) => RunPhase::Failed,
+            (Goal::Up, true, None) => RunPhase::Running,
+            (Goal::Up, false, None) => RunPhase::Starting,
+            (Goal::Down { .. }, true, _) => RunPhase::Stopped,
+            (Goal::Down { .. }, false, _) if self.stop_failures_told > 0 => RunPhase::StopFailed,
+            (Goal::Down { .. }, false, _) => RunPhase::Stopping,
         }
     }
 

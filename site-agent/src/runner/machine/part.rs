@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use tierce_ticket::time::HolderTime;
+use tierce_wire::control::ResourceState;
 
 use crate::runner::limits::{FORGIVE_AFTER, STANDBY_PROBE};
 
@@ -177,14 +178,14 @@ impl Part {
     }
 
     /// A word for status.
-    pub(crate) fn word(&self) -> &'static str {
+    pub(crate) fn shown(&self) -> ResourceState {
         match (&self.busy, self.state) {
-            (Some(Busy { action: Action::Start, .. }), _) => "starting",
-            (Some(Busy { action: Action::Stop, .. }), _) => "stopping",
-            (_, PartState::Running) => "running",
-            (_, PartState::Stopped) => "stopped",
-            (_, PartState::Failed) => "failed",
-            (_, PartState::Unknown) => "unknown",
+            (Some(Busy { action: Action::Start, .. }), _) => ResourceState::Starting,
+            (Some(Busy { action: Action::Stop, .. }), _) => ResourceState::Stopping,
+            (_, PartState::Running) => ResourceState::Running,
+            (_, PartState::Stopped) => ResourceState::Stopped,
+            (_, PartState::Failed) => ResourceState::Failed,
+            (_, PartState::Unknown) => ResourceState::Unknown,
         }
     }
 }

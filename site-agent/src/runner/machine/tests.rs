@@ -8,6 +8,7 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::*;
+use crate::runner::RunPhase;
 
 const GRACE: u64 = 1_000;
 
@@ -370,7 +371,7 @@ fn a_failed_monitor_restarts_what_depends_on_it_too() {
     let log = n.log();
     assert!(log.ends_with("stop c, stop b, start b, start c"), "{log}");
     assert!(!log.contains("stop a"), "{log}");
-    assert_eq!(n.m.phase(), "running");
+    assert_eq!(n.m.phase(), RunPhase::Running);
 }
 
 #[test]
@@ -543,7 +544,7 @@ fn a_retry_starts_what_failed_but_nothing_after_a_stop() {
             let mut node = Node::rested(plan(&["a", "b"]));
             node.script.push_back((1, Action::Start, refused()));
             node.run(5);
-            assert_eq!(node.m.phase(), "failed");
+            assert_eq!(node.m.phase(), RunPhase::Failed);
             node.input(input.clone());
             if stopped {
                 node.stop(5);

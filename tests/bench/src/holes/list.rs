@@ -180,7 +180,7 @@ pub(crate) const HOLES: [Hole; 18] = [
         number: 7,
         name: "grant-repeated",
         words: "the holder is cut off, both others were killed and started again; the ticket is granted \
-                there, and again a moment later; at ours also taken back by force",
+                there, and again a moment later; at ours also revoked by force",
         guard: "R9: granted only when its last session has released it or is expired; R2: a voter that \
                 was started again waits for T",
         pace: Pace::Usual,

@@ -73,15 +73,16 @@ pub(crate) fn grant_repeated(o: &mut Ours, holder: usize) -> anyhow::Result<Stri
     std::thread::sleep(SOON);
     let mut second = Asked::new(cluster, to, "second", &grant)?;
     let answers = [second.answer(UP * 2)?, force.answer(UP * 2)?];
-    // What was taken back stays free until somebody grants it, and is refused until it is free.
+    // What was revoked by force stays free until somebody grants it, and is refused until it is
+    // free.
     let granted = until(UP * 2, || {
         let mut again = Asked::new(cluster, to, "again", &grant).ok()?;
         again.answer(UP).ok()?;
         (cluster.holder(to, TICKET) == Some(to)).then_some(())
     });
-    granted.context("what was taken back could not be granted")?;
+    granted.context("what was revoked by force could not be granted")?;
     std::thread::sleep(WATCH);
-    Ok(format!("second grant: {}; taken back: {}", answers[0], answers[1]))
+    Ok(format!("second grant: {}; revoked by force: {}", answers[0], answers[1]))
 }
 
 pub(crate) fn client_leaves(o: &mut Ours, holder: usize) -> anyhow::Result<String> {

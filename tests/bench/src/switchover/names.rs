@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tierce_dns::{FencedUpdate, Name, Nonce, SiteName, Term};
+use tierce_dns::{DnsTerm, FencedUpdate, Name, Nonce, SiteName};
 use tierce_rig::Mono;
 use tierce_rig::lab::{Lab, Topology};
 use tokio::time::Instant;
@@ -47,7 +47,7 @@ fn ours(lab: &Lab, runs: usize) -> anyhow::Result<Vec<f64>> {
             name: Name::from_ascii(NAME)?,
             addrs: vec![address(term).into()],
             ttl: 1,
-            term: Term(term),
+            term: DnsTerm(term),
             site: SiteName::new(site)?,
             nonce: Nonce::random()?,
             tsig: None,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use tierce_bfd::BfdConfig;
-use tierce_bgp::{Asn, IpNet, Speaker, SpeakerConfig, Term};
+use tierce_bgp::{Asn, BgpTerm, IpNet, Speaker, SpeakerConfig};
 use tierce_gate::{Deadline, Gate, Options};
 use tokio::net::UnixDatagram;
 use tokio::time::{MissedTickBehavior, interval};
@@ -126,10 +126,10 @@ impl Announcer {
     fn obey(&self, order: Order, service: Ipv4Addr) -> anyhow::Result<()> {
         let prefix = format!("{service}/32");
         match (self, order) {
-            (Self::Bgp(s), Order::Announce(term)) => s.announce(prefix.parse()?, Term(term))?,
+            (Self::Bgp(s), Order::Announce(term)) => s.announce(prefix.parse()?, BgpTerm(term))?,
             (Self::Bgp(s), Order::Withdraw) => s.withdraw(prefix.parse::<IpNet>()?)?,
             (Self::Ospf(s), Order::Announce(term)) => {
-                s.announce(prefix.parse()?, tierce_ospf::Term(term))?;
+                s.announce(prefix.parse()?, tierce_ospf::OspfTerm(term))?;
             }
             (Self::Ospf(s), Order::Withdraw) => s.withdraw(prefix.parse()?)?,
         }

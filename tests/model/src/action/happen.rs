@@ -43,7 +43,7 @@ pub fn happen(scope: &Scope, before: &World, act: &Act, mutant: Option<Mutant>) 
             w_.net.push(Msg::Pull { seq: pull.seq, sent: node.clock });
         }
         Act::Answer(n) => answer_pull(w_, *n)?,
-        Act::Handover | Act::CancelHandover | Act::TakeBack => {
+        Act::Handover | Act::CancelHandover | Act::ForcedRevoke => {
             operator(scope, w_, act, mutant)?;
         }
         Act::Grant => {
@@ -265,7 +265,7 @@ fn operator(scope: &Scope, w: &mut World, act: &Act, mutant: Option<Mutant>) -> 
             (Fault::Handover, Op::Handover { ticket, term, to: Some(to), note })
         }
         Act::CancelHandover => (Fault::Cancel, Op::CancelHandover { ticket, term, note }),
-        _ => (Fault::TakeBack, Op::TakeBack { ticket, term, note }),
+        _ => (Fault::ForcedRevoke, Op::ForcedRevoke { ticket, term, note }),
     };
     w.budget[fault as usize] -= 1;
     let by = leaders(scope, w).next()?;
@@ -357,7 +357,7 @@ fn strike(scope: &Scope, w: &mut World, act: &Act, mutant: Option<Mutant>) {
             if mutant == Some(Mutant::OldDiskTakesPart) {
                 m.restart(&log, true, Some(Mutant::VotesForgotten));
             } else {
-                // R5: a peer that has seen a newer opening says so, and it takes no part.
+                // R5c: a peer that has seen a newer opening says so, and it takes no part.
                 m.admitted = false;
                 w.sign(Sign::OldDiskRefused);
             }

@@ -35,7 +35,7 @@ pub enum Act {
     Restart(usize, bool),
     Handover,
     CancelHandover,
-    TakeBack,
+    ForcedRevoke,
     /// An operator grants the free ticket to the second site.
     Grant,
     /// T and with it H change.

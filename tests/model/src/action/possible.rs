@@ -68,7 +68,7 @@ fn has_something_to_decide(w: &World, m: &Member, mutant: Option<Mutant>) -> boo
     let voted = |t: FenceTarget| w.votes.iter().filter(|(_, of, _)| *of == t).count() >= need;
     registry.watched().next().is_some()
         || registry.open_sessions().any(|(s, _)| voted(FenceTarget::Session(s)))
-        || w.log.taken_back.iter().any(|t| voted(*t))
+        || w.log.forced_revokes.iter().any(|t| voted(*t))
         || (mutant == Some(Mutant::ForgedVote) && !w.votes.is_empty())
 }
 
@@ -111,7 +111,7 @@ fn votes(w: &World, m: &Member, i: usize, acts: &mut Vec<Act>) {
             ask(target, true);
         }
     }
-    for t in &w.log.taken_back {
+    for t in &w.log.forced_revokes {
         ask(*t, false);
     }
 }
@@ -159,16 +159,16 @@ fn operators(scope: &Scope, w: &World, acts: &mut Vec<Act>) {
     {
         acts.push(Act::Grant);
     }
-    let Holding::Held { handover, taking_back, .. } = &ticket.holding else { return };
+    let Holding::Held { handover, forced_revoke, .. } = &ticket.holding else { return };
     let may = |f: Fault| w.budget[f as usize] > 0;
     if may(Fault::Handover) && handover.is_none() {
         acts.push(Act::Handover);
     }
-    if may(Fault::Cancel) && handover.is_some() && !taking_back {
+    if may(Fault::Cancel) && handover.is_some() && !forced_revoke {
         acts.push(Act::CancelHandover);
     }
-    if may(Fault::TakeBack) && !taking_back {
-        acts.push(Act::TakeBack);
+    if may(Fault::ForcedRevoke) && !forced_revoke {
+        acts.push(Act::ForcedRevoke);
     }
     if may(Fault::Timing) {
         acts.push(Act::SetTiming);

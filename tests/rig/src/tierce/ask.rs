@@ -5,7 +5,9 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tierce_wire::control::{API_VERSION, Ask, Reply, Request, StatusView};
+use tierce_wire::control::{
+    API_VERSION, Ask, Participation, Reply, Request, Role, StatusView, TicketState,
+};
 
 use super::{Cluster, NAMES, THIRD, other};
 use crate::clock::Mono;
@@ -113,10 +115,10 @@ impl Cluster {
     /// sessions open, all tickets of the file there.
     pub fn in_order_at(&self, site: usize) -> bool {
         let Some(s) = self.status(site) else { return false };
-        let sites = s.members.iter().filter(|m| m.role == "site");
+        let sites = s.members.iter().filter(|m| m.role == Role::Site);
         let mut members = s.members.iter().filter(|m| m.name != NAMES[site]);
         s.quorate
-            && s.standing == "taking-part"
+            && s.standing == Participation::TakingPart
             && sites.clone().count() == 2
             && sites.clone().all(|m| m.session.is_some())
             && members.all(|m| m.connected)
@@ -135,7 +137,7 @@ impl Cluster {
     /// The ticket's holder as one site knows it.
     pub fn holder(&self, site: usize, ticket: &str) -> Option<usize> {
         match self.ask(site, &Ask::Ticket { name: ticket.to_owned() }) {
-            Ok(Reply::Ticket(t)) if t.state == "held" => {
+            Ok(Reply::Ticket(t)) if t.state == TicketState::Held => {
                 NAMES[..THIRD].iter().position(|n| Some(*n) == t.site.as_deref())
             }
             _ => None,

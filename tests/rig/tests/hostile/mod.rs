@@ -14,6 +14,7 @@ use tierce_ticket::ids::{LogIndex, MemberId, RequestId, SessionId, Term, TicketI
 use tierce_ticket::message::{Hello, HelloReply, Message};
 use tierce_ticket::signature::Statement;
 use tierce_ticket::timing::{Profile, Timing};
+use tierce_wire::control::Participation;
 use tierce_wire::control::{Ask, StatusView};
 
 use member::Hostile;
@@ -77,7 +78,7 @@ impl Scene {
         let (status, logs) = (self.status(), self.rig.tails());
         assert_eq!(self.rig.lives("web").map(|lives| lives.len()), [1, 0], "{logs}");
         assert_eq!(status.tickets[0].term, Some(self.term.0), "{logs}");
-        assert_eq!(status.standing, "taking-part", "{logs}");
+        assert_eq!(status.standing, Participation::TakingPart, "{logs}");
         until(SOON, || self.rig.witness(PARIS, "web").runs().then_some(())).expect(&logs);
     }
 }

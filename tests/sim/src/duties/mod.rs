@@ -47,13 +47,13 @@ pub const ALL: &[Duty] = &[
         rule: "R3",
         tell: registry_of_vote,
     },
-    Duty { name: "what was taken back is named for good", rule: "R3", tell: taken_unseen },
+    Duty { name: "what was revoked by force is named for good", rule: "R3", tell: revoke_unseen },
     Duty { name: "a session from which much was taken ends", rule: "R3", tell: much_taken },
-    Duty { name: "an older copy of a store stays out", rule: "R5", tell: older_copy },
-    Duty { name: "an older copy of an admitted store stays out", rule: "R5", tell: admitted_copy },
-    Duty { name: "a copy that was found out stays out", rule: "R5", tell: found_out },
-    Duty { name: "words from before a store was lost come late", rule: "R5", tell: late_words },
-    Duty { name: "a peer whose hello was lost is asked for it", rule: "R5", tell: hello_lost },
+    Duty { name: "an older copy of a store stays out", rule: "R5c", tell: older_copy },
+    Duty { name: "an older copy of an admitted store stays out", rule: "R5b", tell: admitted_copy },
+    Duty { name: "a copy that was found out stays out", rule: "R5d", tell: found_out },
+    Duty { name: "words from before a store was lost come late", rule: "R5b", tell: late_words },
+    Duty { name: "a peer whose hello was lost is asked for it", rule: "R5b", tell: hello_lost },
     Duty { name: "a failed write ends the member", rule: "R6", tell: failed_write },
     Duty { name: "a leader that hears nobody steps down", rule: "R7", tell: deaf_leader },
     Duty { name: "one that comes back unseats nobody", rule: "R7", tell: comes_back },
@@ -180,12 +180,13 @@ fn registry_of_vote() {
     assert_ne!(session(&w, 2), Some(old), "the old session is open again\n{}", tail(&w.log));
 }
 
-/// The holder neither hears that its ticket is taken back nor that it is granted to the other site,
-/// and comes back. What it still believes must be contradicted by every voter that knows better.
-fn taken_unseen() {
+/// The holder neither hears that its ticket is revoked by force nor that it is granted to the other
+/// site, and comes back. What it still believes must be contradicted by every voter that knows
+/// better.
+fn revoke_unseen() {
     for seed in 0..20 {
         let mut w = World::with_ticket(seed, 2, 1, Mode::Manual);
-        take_back_unseen(&mut w);
+        forced_revoke_unseen(&mut w);
         w.done(1, Command::Grant { name: ticket("web"), to: name("b") });
         assert!(w.run_until(1_000, |w| w.runs_at(WEB) == Some("b")), "{}", tail(&w.log));
         w.heal();
@@ -194,12 +195,12 @@ fn taken_unseen() {
     }
 }
 
-/// Takes the ticket back from a, which hears nobody and is heard by all: its session stays alive.
-fn take_back_unseen(w: &mut World) {
+/// A forced revoke from a, which hears nobody and is heard by all: its session stays alive.
+fn forced_revoke_unseen(w: &mut World) {
     w.weather.cut.extend([(1, 0), (2, 0)]);
     assert!(w.run_until(5_000, |w| matches!(w.leader(), Some(1 | 2))), "{}", tail(&w.log));
     w.run_for(500);
-    w.done(1, Command::TakeBack { name: ticket("web"), note: "x".to_owned() });
+    w.done(1, Command::ForcedRevoke { name: ticket("web"), note: "x".to_owned() });
     assert!(w.run_until(5_000, |w| w.holder_of(1, WEB).is_none()), "{}", tail(&w.log));
 }
 
@@ -213,7 +214,7 @@ fn much_taken() {
     };
     let first = session(&w).expect("a has a session").0;
     for n in 1..=limits::MAX_TAKEN {
-        take_back_unseen(&mut w);
+        forced_revoke_unseen(&mut w);
         assert_eq!(session(&w), Some((first, n)), "{}", tail(&w.log));
         w.heal();
         w.run_for(1_000);

@@ -13,7 +13,7 @@ mod verdict;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tierce_wire::control::{Ask, Reply, TicketView};
+use tierce_wire::control::{Ask, Reply, TicketState, TicketView};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -54,6 +54,11 @@ impl Why {
     fn new(code: u8, text: impl Into<String>) -> Self {
         Self { text: text.into(), code }
     }
+}
+
+/// The name of the phase in which the ticket moves to `to`.
+fn travel_name(to: &str, home: &str) -> String {
+    if to == home { format!("switch back to {to}") } else { format!("move to {to}") }
 }
 
 /// Signals heard: how many, and which the last.
@@ -157,11 +162,11 @@ impl<'a> Switchover<'a> {
             self.end(Vec::new());
             return self.cleanup().await;
         }
-        self.travel("move", &away).await?;
+        self.travel(&away).await?;
         self.begin(&format!("hold at {away}"), &away, self.still());
         self.guarded(sleep(hold)).await?;
         self.end(Vec::new());
-        self.travel("switch back", &home).await?;
+        self.travel(&home).await?;
         self.cleanup().await
     }
 
@@ -192,7 +197,7 @@ impl<'a> Switchover<'a> {
     }
 
     /// One planned move, with its prediction before and its validation after.
-    async fn travel(&mut self, what: &str, to: &str) -> Result<(), Why> {
+    async fn travel(&mut self, to: &str) -> Result<(), Why> {
         let name = self.drill.ticket().to_owned();
         let from = if to == self.home { self.away.clone() } else { self.home.clone() };
         let before = self.ticket().await?;
@@ -202,7 +207,7 @@ impl<'a> Switchover<'a> {
         let known = known_start(&plan).is_some() || stand_in.is_some();
         self.budget = self.drill.budget(known.then_some(predicted.most));
         let text = predicted.words();
-        self.begin(&format!("{what} to {to}"), to, predicted);
+        self.begin(&travel_name(to, &self.home), to, predicted);
         self.timeline.say(Kind::Drill, text);
         self.timeline.say(Kind::Fault, format!("tierce tickets move {name} --to {to}"));
         self.order(&name, &from, to).await?;
@@ -279,7 +284,7 @@ impl<'a> Switchover<'a> {
         let until = Instant::now() + ASK_LINEAR;
         while !asked.is_finished() && Instant::now() < until {
             match linear(&self.socket, name).await {
-                Ok(t) if t.state == "handover" => {
+                Ok(t) if t.state == TicketState::Handover => {
                     let (name, note) = (name.to_owned(), self.note.clone());
                     let answer =
                         ask(&self.socket, Ask::CancelMove { name, note }, ASK_LINEAR).await;
@@ -368,7 +373,8 @@ impl<'a> Switchover<'a> {
             let text = format!("it ran at two sites for {} ms", ms(overlap));
             return Some(Why::new(codes::ERROR, text));
         }
-        let site = book.newest().filter(|t| t.state == "held").and_then(|t| t.site.as_ref());
+        let site =
+            book.newest().filter(|t| t.state == TicketState::Held).and_then(|t| t.site.as_ref());
         let ours = |s: &String| *s == self.home || (self.drill.level.moves() && *s == self.away);
         if let Some(site) = site.filter(|s| !ours(s)) {
             return Some(Why::new(codes::ERROR, format!("it went to {site} by itself")));

@@ -1,6 +1,7 @@
 //! What is so after a move, what is left at the end, and the verdict on all of it.
 
 use tierce_wire::control::{PolicyView, TicketView};
+use tierce_wire::control::{Proof, TicketState};
 
 use super::super::switch::say;
 use super::{Ended, Switchover, Why};
@@ -21,8 +22,8 @@ impl Switchover<'_> {
         let place = |name: &str| self.sites.iter().position(|s| s == name);
         let runs = book.last().map(|h| h.site) == place(to) && after.site.as_deref() == Some(to);
         let (term, was) = (after.term.unwrap_or(0), before.term.unwrap_or(0));
-        let proof = after.proof.as_deref().unwrap_or("unknown");
-        let released = proof == "released";
+        let proof = after.proof.map_or("unknown", Proof::word);
+        let released = after.proof == Some(Proof::Released);
         let own = place(from).is_some_and(|p| book.is_watched(p));
         let end = book.lanes().into_iter().rev().find(|l| Some(l.site) == place(from));
         let start = book.shown().into_iter().rev().find(|l| Some(l.site) == place(to));
@@ -47,13 +48,13 @@ impl Switchover<'_> {
     /// Nothing is left that was not there before.
     pub(super) async fn cleanup(&mut self) -> Result<(), Why> {
         let after = self.ticket().await?;
-        let state = after.state.as_str();
+        let state = after.state;
         let here = after.site.as_deref() == Some(self.home.as_str());
         let same = |a: &PolicyView, b: &PolicyView| a == b;
         let found = vec![
             Check::new(
                 "at home",
-                here && state == "held",
+                here && state == TicketState::Held,
                 format!("{state} by {}", after.site.as_deref().unwrap_or("nobody")),
             ),
             Check::new("free to move", !after.held_in_place, after.because.clone()),
@@ -87,7 +88,8 @@ impl Switchover<'_> {
             .collect();
         let probed = self.drill.probes.iter().any(|p| p.site.is_none());
         places.push(("the service itself (--probe)".to_owned(), probed));
-        let back = r.phases.iter().find(|p| p.name.starts_with("switch back")).map(|p| p.passed);
+        let back = super::travel_name(&self.home, &self.home);
+        let back = r.phases.iter().find(|p| p.name == back).map(|p| p.passed);
         let twice = !overlap.is_zero() || stale > 0;
         let answers = book.evidence();
         r.score = Some(Score::new(&Grounds {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tierce_console::evidence::ask::{ask, status};
 use tierce_console::evidence::clock::At;
 use tierce_console::evidence::timeline::Kind;
-use tierce_wire::control::Ask;
+use tierce_wire::control::{Ask, Participation};
 use tokio::time::sleep;
 
 use super::{Conductor, Expect, other};
@@ -71,7 +71,9 @@ impl Conductor {
 
     async fn stays_out(&self, site: usize) -> Result<(), Trouble> {
         let socket = self.lab.socket(site);
-        let out = async || status(&socket, false, ASK).await.is_ok_and(|s| s.standing == "out");
+        let out = async || {
+            status(&socket, false, ASK).await.is_ok_and(|s| s.standing == Participation::Out)
+        };
         self.until("the old site out of service", out).await?;
         self.say(Kind::Demo, format!("{} takes no part", NAMES[site]));
         sleep(self.timing().promise).await; // the client would hear a second holder

@@ -1,0 +1,54 @@
+//! Enums whose values people and programs know by one word each.
+
+/// A word that names no value of a [`keywords!`](crate::keywords) enum.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{word:?} is none of {}", allowed.join(", "))]
+pub struct UnknownKeyword {
+    /// The word as given.
+    pub word: String,
+    /// All words of the enum.
+    pub allowed: &'static [&'static str],
+}
+
+/// Defines an enum with one word for each value. JSON, `Display` and `FromStr` all use that word.
+/// Postcard uses the position, so add new values at the end.
+#[macro_export]
+macro_rules! keywords {
+    ($(
+        $(#[$outer:meta])*
+        pub enum $name:ident { $($(#[$inner:meta])* $value:ident = $word:literal,)+ }
+    )+) => {$(
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(serde::Serialize, serde::Deserialize)]
+        $(#[$outer])*
+        pub enum $name { $($(#[$inner])* #[serde(rename = $word)] $value,)+ }
+
+        impl $name {
+            /// The words of all values.
+            pub const WORDS: &[&str] = &[$($word),+];
+            /// All values.
+            pub const ALL: &[Self] = &[$(Self::$value),+];
+
+            /// Its word in JSON, in metrics and on the command line.
+            pub fn word(self) -> &'static str {
+                match self { $(Self::$value => $word,)+ }
+            }
+        }
+
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.pad(self.word())
+            }
+        }
+
+        impl std::str::FromStr for $name {
+            type Err = $crate::keyword::UnknownKeyword;
+            fn from_str(word: &str) -> Result<Self, Self::Err> {
+                match word {
+                    $($word => Ok(Self::$value),)+
+                    _ => Err(Self::Err { word: word.to_owned(), allowed: Self::WORDS }),
+                }
+            }
+        }
+    )+};
+}

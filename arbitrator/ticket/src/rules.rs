@@ -1,0 +1,411 @@
+//! The rules of docs/protocol.md, at each point where the core decides by one.
+//!
+//! A function's name begins with the rule that it keeps. The mutants that break that rule are
+//! switched on here and nowhere else in the core. So a search for `R3` or `r3_` finds the text, the
+//! code and the mutants.
+//!
+//! [`is_active`] is false at compile time in every installed program. To read a rule as it runs
+//! there, leave out the parts with `is_active`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::entry::{Op, Proof, Regrant};
+use crate::holder::Order;
+use crate::ids::{ConfigIndex, LogIndex, MemberId, MemberName, RaftTerm, StoreId, Term, TicketId};
+use crate::mutants::{Bug, is_active};
+use crate::quorum;
+use crate::registry::Forgery;
+use crate::time::{HolderTime, VoterTime};
+use crate::timing::Timing;
+
+// ----- a voter -------------------------------------------------------------------------------
+
+/// A renewal sets the session's timer to T from now. The timer never goes back.
+pub(crate) fn r1_timer(until: VoterTime, now: VoterTime, promise: Duration) -> VoterTime {
+    if is_active(Bug::PromiseNotKept) { until } else { until.max(now + promise) }
+}
+
+/// A voter promises no T that is larger than the one on its disk.
+pub(crate) fn r1_may_promise(promise: Duration, durable: Duration) -> bool {
+    promise <= durable || is_active(Bug::PromisedBeforeDurable)
+}
+
+/// A voter may fence when both its quarantine and its timer have run out.
+pub(crate) fn r2_may_vote_at(quarantine: VoterTime, timer: Option<VoterTime>) -> VoterTime {
+    timer.filter(|_| !is_active(Bug::VotesEarly)).map_or(quarantine, |t| t.max(quarantine))
+}
+
+/// A vote is on disk before it is sent.
+pub(crate) fn r2_vote_waits_for_disk() -> bool {
+    !is_active(Bug::VoteHeardFirst)
+}
+
+/// A voter never promises a session that it has fenced.
+pub(crate) fn r3_refuses_renewal(fenced: bool) -> bool {
+    fenced && !is_active(Bug::PromiseAfterVote)
+}
+
+/// A voter writes its commit index with each vote.
+pub(crate) fn r3_vote_records_commit() -> bool {
+    !is_active(Bug::VoteWithoutRegistry)
+}
+
+/// An open session keeps a list of its tickets that were revoked by force.
+pub(crate) fn r3_remember_revoked(list: &mut BTreeSet<(TicketId, Term)>, grant: (TicketId, Term)) {
+    if !is_active(Bug::RevokeForgotten) {
+        list.insert(grant);
+    }
+}
+
+/// After a start, a voter fences nothing for the largest T that it ever promised.
+pub(crate) fn r4_quarantine(started: VoterTime, max_promise: Duration) -> VoterTime {
+    if is_active(Bug::NoQuarantine) { started } else { started + max_promise }
+}
+
+/// A message tells the age of a store only if the sender still has that store.
+pub(crate) fn r5b_is_current_store(configured: Option<StoreId>, presented: StoreId) -> bool {
+    configured == Some(presented) || is_active(Bug::LateWordsCount)
+}
+
+/// A store is tracked from its first message, also if it was admitted over an open connection.
+pub(crate) fn r5b_tracks_new_store() -> bool {
+    !is_active(Bug::AdmittedUnseen)
+}
+
+/// A message that arrives before the sender's hello is dropped.
+pub(crate) fn r5b_drops_message(before_hello: bool) -> bool {
+    before_hello && !is_active(Bug::HeardWithoutHello)
+}
+
+/// One confirmation of a store is enough if the boot marker agrees, or if T has passed.
+pub(crate) fn r5c_one_confirmation_is_enough(continued: bool, waited: bool) -> bool {
+    continued || waited || is_active(Bug::OlderStoreTakesPart)
+}
+
+/// A voter confirms a peer's store only if the store has not gone back.
+pub(crate) fn r5c_confirms_store(has_grown: bool) -> bool {
+    has_grown || is_active(Bug::OlderStoreTakesPart)
+}
+
+/// A store that turns out to be an older copy writes this down.
+pub(crate) fn r5d_records_rollback() -> bool {
+    !is_active(Bug::FoundOutForgotten)
+}
+
+// ----- the ledger ----------------------------------------------------------------------------
+
+/// A member starts an election only after it has won the PreVote.
+pub(crate) fn r7_may_campaign(won_pre_vote: bool) -> bool {
+    won_pre_vote || is_active(Bug::NoPreVote)
+}
+
+/// A member votes for one candidate in each Raft term.
+pub(crate) fn r7_vote_is_free(
+    voted_for: Option<MemberId>,
+    candidate: MemberId,
+    leader: Option<MemberId>,
+) -> bool {
+    voted_for.is_none_or(|v| v == candidate)
+        || (leader.is_none() && is_active(Bug::TwoVotesInARaftTerm))
+}
+
+/// A candidate's log must be at least as new as the voter's.
+pub(crate) fn r7_log_is_up_to_date(
+    candidate: (RaftTerm, LogIndex),
+    own: (RaftTerm, LogIndex),
+) -> bool {
+    candidate >= own || is_active(Bug::ShortLogElected)
+}
+
+/// The first leader of a cluster needs the votes of all founders.
+pub(crate) fn r7_needs_all_founders(last_index: LogIndex) -> bool {
+    last_index <= LogIndex(1) && !is_active(Bug::FoundedByAMajority)
+}
+
+/// The leader commits what a majority has. Its own log is not enough.
+pub(crate) fn r7_replicated(majority: Option<LogIndex>, own: LogIndex) -> Option<LogIndex> {
+    majority.max(is_active(Bug::LeaderAloneCommits).then_some(own))
+}
+
+/// The leader commits by counting only an entry of its own Raft term.
+pub(crate) fn r7_commits_by_count(entry: Option<RaftTerm>, current: RaftTerm) -> bool {
+    entry == Some(current) || is_active(Bug::OlderRaftTermCounted)
+}
+
+/// A follower refuses entries if the entry before them differs from its own.
+pub(crate) fn r7_logs_differ(own: Option<RaftTerm>, leaders: RaftTerm) -> bool {
+    own.is_some_and(|own| own != leaders) && !is_active(Bug::GapAppended)
+}
+
+/// CheckQuorum: a leader steps down when it has not heard a majority in time.
+pub(crate) fn r7_steps_down(quorum_until: VoterTime, now: VoterTime) -> bool {
+    quorum_until <= now && !is_active(Bug::DeafLeaderStays)
+}
+
+/// ReadIndex: a read waits for a heartbeat round that a majority has answered.
+pub(crate) fn r7_confirmed_round<R: Ord>(majority: Option<R>, own: R) -> Option<R> {
+    majority.max(is_active(Bug::ReadAtOnce).then_some(own))
+}
+
+/// An expiry needs the fence votes of a majority.
+pub(crate) fn r8_enough_votes<'a>(
+    voters: &BTreeSet<MemberId>,
+    voted: impl ExactSizeIterator<Item = &'a MemberId>,
+) -> bool {
+    (is_active(Bug::OneVoteExpires) && voted.len() > 0) || quorum::has_majority(voters, voted)
+}
+
+/// A ticket that has a holder is not granted.
+pub(crate) fn r9_refuses_grant(held: bool) -> bool {
+    held && !is_active(Bug::GrantedWhileHeld)
+}
+
+/// The grants that follow from an expiry go into the same entry.
+pub(crate) fn r10_add_grants(entry: &mut Vec<Op>, grants: impl FnOnce() -> Vec<Op>) {
+    if !is_active(Bug::ExpiryAlone) {
+        entry.extend(grants());
+    }
+}
+
+/// A change of the configuration waits until the last one is committed.
+pub(crate) fn r11_last_change_is_open(last: ConfigIndex, commit: LogIndex) -> bool {
+    last.0 > commit.0 && !is_active(Bug::TwoChangesOpen)
+}
+
+/// A change of voters waits for T after the last one. `wait` is what is left of T.
+pub(crate) fn r11_too_soon(wait: Duration) -> bool {
+    !wait.is_zero() && !is_active(Bug::VotersChangeAtOnce)
+}
+
+// ----- a holder ------------------------------------------------------------------------------
+
+/// A lease counts from when the renewal was sent.
+pub(crate) fn r12_lease_start(sent: HolderTime, answered: HolderTime) -> HolderTime {
+    if is_active(Bug::CountedFromReceipt) { answered } else { sent }
+}
+
+/// The deadline is the latest time that the leases of a majority reach.
+pub(crate) fn r12_deadline(
+    majority: Option<HolderTime>,
+    leases: impl Iterator<Item = HolderTime>,
+) -> Option<HolderTime> {
+    if is_active(Bug::OneAnswerIsEnough) { leases.max() } else { majority }
+}
+
+/// The deadline does not grow while an answer names a configuration that the holder lacks.
+pub(crate) fn r12_awaits_configuration(named: ConfigIndex, own: ConfigIndex) -> bool {
+    named > own && !is_active(Bug::NewerVotersIgnored)
+}
+
+/// Up to its commit index, the holder's own ledger says which configurations exist.
+pub(crate) fn r12_own_ledger_decides(named: ConfigIndex, commit: LogIndex) -> bool {
+    named.0 <= commit.0 && !is_active(Bug::OvertakenAwaited)
+}
+
+/// A ticket is not started during its forced revoke.
+pub(crate) fn r13_refuses_start(revoking: bool) -> bool {
+    revoking && !is_active(Bug::StartedDuringRevoke)
+}
+
+/// The successor in a handover only prepares. It does not have the grant yet.
+pub(crate) fn r13_successor_orders(
+    ticket: TicketId,
+    term: Option<Term>,
+) -> impl Iterator<Item = Order> {
+    let run = term.filter(|_| is_active(Bug::RunsWhenNamed));
+    std::iter::once(Order::Prepare { ticket }).chain(run.map(|term| Order::Run { ticket, term }))
+}
+
+/// The services begin to stop at `stop_at`, which is D − W − B.
+pub(crate) fn r14_must_stop(now: HolderTime, stop_at: HolderTime) -> bool {
+    now >= stop_at && !is_active(Bug::RunsOn)
+}
+
+/// The guard gets the holder's deadline, and no later one.
+pub(crate) fn r14_guard_deadline(deadline: HolderTime, timing: &Timing) -> HolderTime {
+    if is_active(Bug::GuardToldLate) { deadline + timing.renew_every } else { deadline }
+}
+
+/// A site renews only while it can stop its services.
+pub(crate) fn r15_may_renew(can_stop: bool) -> bool {
+    can_stop || is_active(Bug::RenewsUnable)
+}
+
+/// Another node shortens the time left by the error of both clocks.
+pub(crate) fn r16_time_left(left: Duration, timing: &Timing) -> Duration {
+    if is_active(Bug::DelegatedUnscaled) { left } else { timing.shrink(left) }
+}
+
+/// A holder releases a ticket only after its services have stopped.
+pub(crate) fn r17_may_release(stopped: bool) -> bool {
+    stopped || is_active(Bug::ReleasedRunning)
+}
+
+/// Nothing runs under a term again once the holder has asked for its release.
+pub(crate) fn r17_term_is_over(release_asked: bool) -> bool {
+    release_asked && !is_active(Bug::ReleasedRunsAgain)
+}
+
+/// The order to run carries the term of the grant.
+pub(crate) fn r18_run_order(ticket: TicketId, granted: Term) -> Order {
+    Order::Run { ticket, term: Term(granted.0 + u64::from(is_active(Bug::OtherTermTold))) }
+}
+
+/// A node answers for its site only until the time that its ring guarantees.
+pub(crate) fn r19_may_answer(now: HolderTime, until: Option<HolderTime>) -> bool {
+    until.is_none_or(|until| now < until) || is_active(Bug::AnswersTwice)
+}
+
+// ----- who may say what ----------------------------------------------------------------------
+
+/// A site speaks only for its own sessions.
+pub(crate) fn r20_speaks_for(sender: &MemberName, owner: &MemberName) -> bool {
+    sender == owner || is_active(Bug::SpeaksForOthers)
+}
+
+/// A member reports only the age of its own store.
+pub(crate) fn r20_reports_store_of(sender: &MemberName, owner: &MemberName) -> bool {
+    sender == owner || is_active(Bug::SightedForOthers)
+}
+
+/// The messages of a removed member are dropped.
+pub(crate) fn r20_hears_removed_member() -> bool {
+    is_active(Bug::RemovedIsHeard)
+}
+
+/// Only a member may say that another member's store or membership has ended.
+pub(crate) fn r20_may_judge(is_member: bool) -> bool {
+    is_member || is_active(Bug::RemovedJudges)
+}
+
+/// An unknown sender may be a new member if a peer reports a newer configuration. It may also be
+/// one while no known member leads, unless its name was removed.
+pub(crate) fn r20_may_be_new(newer_reported: bool, led: bool, removed: bool) -> bool {
+    newer_reported || (!led && !removed) || is_active(Bug::UnknownIsHeard)
+}
+
+/// An operation counts only with the signature that it needs.
+pub(crate) fn r21_require(signed: bool, otherwise: Forgery) -> Result<(), Forgery> {
+    let mutant = match otherwise {
+        Forgery::Opening => Bug::UnsignedOpening,
+        Forgery::Closing => Bug::UnsignedClosing,
+        Forgery::Release => Bug::UnsignedRelease,
+        Forgery::Vote => Bug::UnsignedVote,
+        Forgery::PowerOff => Bug::UnsignedDown,
+        Forgery::SecondKeySet | Forgery::SecondKey => Bug::KeyReplaced,
+        Forgery::NewKey => Bug::UnvouchedKey,
+    };
+    if signed || is_active(mutant) { Ok(()) } else { Err(otherwise) }
+}
+
+/// A signature counts only if it verifies.
+pub(crate) fn r21_signature_counts(valid: bool) -> bool {
+    valid || is_active(Bug::AnySignatureCounts)
+}
+
+/// A signed opening counts once, because it names the signer's previous session.
+pub(crate) fn r21_opening_is_fresh(names_last_session: bool) -> bool {
+    names_last_session || is_active(Bug::OpeningReplayed)
+}
+
+/// Only the member that opened a session may supersede it. The same name is not enough.
+pub(crate) fn r21_may_supersede(owner: Option<MemberId>, signer: MemberId) -> bool {
+    owner == Some(signer) || is_active(Bug::NamesakeInherits)
+}
+
+/// Only the vote of a site proves a power-off.
+pub(crate) fn r21_vote_proves_power_off(by_site: bool) -> bool {
+    by_site || is_active(Bug::AnyBasisCounts)
+}
+
+/// Once signatures are enforced, a fence request cannot claim a power-off without one.
+pub(crate) fn r21_hears_fence_request(claims_power_off: bool, enforced: bool) -> bool {
+    !claims_power_off || !enforced || is_active(Bug::UnsignedRequest)
+}
+
+/// A member takes part only if the ledger has its own key under its number.
+pub(crate) fn r21_may_take_part(key_is_own: bool) -> bool {
+    key_is_own || is_active(Bug::WrongKeyIgnored)
+}
+
+/// A member accepts a snapshot only if it has all keys that the member knows.
+pub(crate) fn r21_accepts_snapshot(keeps_keys: bool) -> bool {
+    keeps_keys || is_active(Bug::SnapshotDropsKeys)
+}
+
+// ----- special cases -------------------------------------------------------------------------
+
+/// Each answer names the tickets that it does not extend.
+pub(crate) fn forced_revoke_named(revoking: BTreeSet<(TicketId, Term)>) -> Vec<(TicketId, Term)> {
+    if is_active(Bug::ForcedRevokeNotNamed) { Vec::new() } else { revoking.into_iter().collect() }
+}
+
+/// The timer of a single ticket runs for T after the voter first named it.
+pub(crate) fn forced_revoke_timer(named: VoterTime, max_promise: Duration) -> Option<VoterTime> {
+    (!is_active(Bug::ForcedRevokeAtOnce)).then(|| named + max_promise)
+}
+
+/// A new session counts as promised for T from its opening.
+pub(crate) fn supersession_timer(opened: VoterTime, promise: Duration) -> Option<VoterTime> {
+    (!is_active(Bug::OpeningNotPromised)).then(|| opened + promise)
+}
+
+/// Whether a proof that the old holder is down satisfies the ticket's policy.
+pub(crate) fn fence_proof_suffices(required: Regrant, proof: Proof) -> bool {
+    let suffices = match required {
+        Regrant::Lapse => true,
+        Regrant::Fenced => matches!(proof, Proof::Fenced | Proof::Operator),
+        Regrant::Operator => proof == Proof::Operator,
+    };
+    suffices || is_active(Bug::LapseIsProof)
+}
+
+/// A node distrusts its own clock when the clocks of a majority have gone ahead of it.
+pub(crate) fn clock_audit_distrusts<'a>(
+    voters: &BTreeSet<MemberId>,
+    ahead: impl Iterator<Item = &'a MemberId>,
+) -> bool {
+    quorum::has_majority(voters, ahead) && !is_active(Bug::AuditBlind)
+}
+
+// ----- inequalities --------------------------------------------------------------------------
+
+/// H = T (1−ρ)/(1+ρ) − g.
+pub(crate) fn i1_holder_time(promise: Duration, timing: &Timing) -> Duration {
+    let scaled = if is_active(Bug::HolderTimeUnscaled) { promise } else { timing.shrink(promise) };
+    scaled.saturating_sub(timing.slack)
+}
+
+/// The time to stop the services or reset the machine fits into H.
+pub(crate) fn i2_stop_fits(stop: Duration, holder_time: Duration) -> bool {
+    stop <= holder_time || is_active(Bug::StopDoesNotFit)
+}
+
+/// The time of k lost renewals fits into H − W − B.
+pub(crate) fn i3_losses_fit(losses: Duration, budget: Duration) -> bool {
+    losses <= budget || is_active(Bug::LossesDoNotFit)
+}
+
+/// An election and two round trips take less than T.
+pub(crate) fn i5_election_fits(timing: &Timing) -> bool {
+    timing.election + 2 * timing.rtt_max < timing.promise || is_active(Bug::ElectionDoesNotFit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_mutant_sits_in_a_function_that_is_named_after_its_rule() {
+        let (code, _) = include_str!("rules.rs").split_once("#[cfg(test)]").unwrap();
+        // The simulator's disk breaks R6, because a core does no I/O.
+        for bug in Bug::ALL.iter().filter(|bug| **bug != Bug::WriteErrorIgnored) {
+            let prefix = bug.rule().to_lowercase().replace(' ', "_") + "_";
+            let hook = format!("Bug::{bug:?}");
+            let found: Vec<&str> = code.split(" fn ").filter(|f| f.contains(&hook)).collect();
+            assert!(!found.is_empty(), "no rule switches {bug:?} on");
+            assert!(found.iter().all(|f| f.starts_with(&prefix)), "{bug:?} is not in {prefix}*");
+        }
+    }
+}

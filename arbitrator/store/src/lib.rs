@@ -26,7 +26,7 @@
 //! - **never-cut-acknowledged**: recovery truncates only what a power cut can leave of the *one*
 //!   batch in flight: sectors that are either complete or still zero. Anything else is damage: a
 //!   bad sector, a gap, a later batch, or an end before a known acknowledgement. A damaged store is
-//!   refused, and its voter loses its vote (R5).
+//!   refused, and its voter loses its vote (R5a).
 //! - **no-second-try**: after a failed write or sync, the kernel may have dropped the data and
 //!   forgotten the error. So the store is poisoned, and the process has to stop (R6).
 //! - **no-shared-block**: each batch starts in a new block. The block of an acknowledged batch is
@@ -63,7 +63,7 @@ mod writer;
 
 pub use disk::check_room;
 pub use error::{IndexError, StoreError};
-pub use ids::{Generation, Owner, Seq, StoreId};
+pub use ids::{Owner, SegmentGeneration, Seq, StoreUuid};
 pub use index::{AppliedMark, HistoryKey, Index, IndexBatch, OpenedIndex, Row, Table};
 pub use record::{OwnedRecord, RecordRef};
 pub use replay::{Replay, Retained};

@@ -1,8 +1,8 @@
-//! What an agent says about itself, and the checks that follow from it.
+//! An agent's meta-data, and the checks that follow from it.
 //!
-//! One table per agent is the truth for three things: the meta-data that managers and people read,
-//! the defaults, and what `validate-all` refuses. A parameter that is not in the table is refused
-//! by name: a typing error that is silently ignored would be found at the first failover.
+//! Each agent has one table of parameters. The meta-data, the defaults and the checks of
+//! `validate-all` all come from it. An unknown parameter is refused, and the error names it.
+//! Otherwise a typing error would go unnoticed until the first failover.
 
 use std::fmt::Write as _;
 
@@ -25,7 +25,7 @@ pub(crate) struct Parameter {
     pub(crate) name: &'static str,
     pub(crate) kind: &'static str,
     pub(crate) required: bool,
-    /// A change is taken over by `reload-agent`, without a restart.
+    /// `reload-agent` applies a change without a restart.
     pub(crate) reloadable: bool,
     pub(crate) default: Option<&'static str>,
     pub(crate) short: &'static str,
@@ -113,10 +113,10 @@ impl About {
         ))
     }
 
-    /// The meta-data, valid by the schema of OCF 1.1.
+    /// The meta-data, valid under the schema of OCF 1.1.
     ///
-    /// Testers still check it against the DTD of 1.0, which knows neither `reloadable` nor
-    /// `reload-agent`: the document brings their declarations along, and is valid by both.
+    /// Test tools still check it against the DTD of 1.0, which lacks `reloadable` and
+    /// `reload-agent`. So the document declares these itself, and is valid under both.
     pub(crate) fn xml(&self) -> String {
         let mut out = format!(
             "<?xml version=\"1.0\"?>\n<!DOCTYPE resource-agent SYSTEM \"ra-api-1.dtd\" [\n\

@@ -1,9 +1,9 @@
-//! An endpoint that closes by itself: who extends it, and when nobody does.
+//! Leases, which make an endpoint close by itself unless somebody extends them.
 //!
-//! Under a plain cluster manager nobody renews what the kernel keeps for a time. So the recurring
-//! monitor does: it comes only while the manager lives, runs and wants the resource. It is the one
-//! write that a monitor makes (docs/decisions/0010-a-monitor-may-extend-a-lease.md). A probe never
-//! extends, and nothing that has closed is opened by a monitor.
+//! Under a plain cluster manager, no daemon renews the kernel's timeouts. So the recurring monitor
+//! does it: it runs only while the manager is alive and wants the resource. This is the only change
+//! that a monitor makes (docs/decisions/0010-a-monitor-may-extend-a-lease.md). A probe never
+//! extends a lease, and a monitor never reopens a closed endpoint.
 
 use std::time::Duration;
 
@@ -22,10 +22,10 @@ pub(crate) fn read(call: &Call) -> Result<Option<Duration>> {
     Ok(lease)
 }
 
-/// Whether this monitor is to extend what it finds open.
+/// Whether this monitor should extend an open lease.
 pub(crate) async fn extends(call: &Call, lease: Duration) -> Result<bool> {
     let Some(interval) = call.interval else { return Ok(false) };
-    // Deeper monitors come seldom beside the usual one, which is what the lease must fit.
+    // The lease must fit the ordinary monitor. Deeper monitors run less often.
     if call.level == 0 && lease < interval * 2 {
         return Err(Failure::config(format!(
             "a lease of {lease:?} does not outlast a late monitor, which comes each {interval:?}; it \
@@ -33,7 +33,7 @@ pub(crate) async fn extends(call: &Call, lease: Duration) -> Result<bool> {
         )));
     }
     match call.text("ticket") {
-        // The ticket may have gone while something else still hangs in its stop.
+        // The ticket may be gone while another resource still hangs in its stop.
         Some(ticket) => cluster::granted(call, ticket).await,
         None => Ok(true),
     }

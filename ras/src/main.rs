@@ -1,18 +1,18 @@
-//! Resource agents of Tierce: `ocf:tierce:gate`, `vip`, `bgp`, `ospf`, `dns` and `drain`.
+//! Tierce's resource agents: `ocf:tierce:gate`, `vip`, `bgp`, `ospf`, `dns` and `drain`.
 //!
-//! One program, installed as `/usr/lib/ocf/resource.d/tierce/NAME` by links; the name of the link,
-//! or the first word, says which agent it is. They need no daemon of Tierce: any manager of OCF
-//! resources can use them, and a ticket's constraint is what decides where they run.
+//! They are one program, linked as `/usr/lib/ocf/resource.d/tierce/NAME`. The name of the link, or
+//! the first argument, selects the agent. They need no Tierce daemon. Any OCF cluster manager can
+//! use them, and a ticket constraint decides where they run.
 //!
-//! What they have in common: a service that has moved must not answer at its former site, whatever
-//! stale routes and caches say. So endpoints close by themselves (`lease.rs`), every word to the
-//! outside carries the term of the grant (`cluster.rs`) so that a newer one overrules it, and
-//! nothing is ever withdrawn for safety's sake, because who is cut off cannot withdraw.
+//! They share one goal: after a service has moved, it must not answer at its old site, whatever
+//! stale routes and caches say. So endpoints close by themselves (`lease.rs`). Every route and name
+//! carries the term of the grant (`cluster.rs`), and a newer term overrules it. Safety never
+//! depends on a withdrawal, because a site that is cut off cannot withdraw anything.
 //!
-//! Reading order: `call` (question and answer) → `about` (description and checks) → `agents`.
+//! Reading order: `call` (request and reply) → `about` (meta-data and checks) → `agents`.
 //!
-//! Invariants: a stop that says *done* has proved it; no action waits past its timeout; a probe
-//! writes nothing.
+//! Invariants: a stop reports success only after it has verified the stop; no action outlasts its
+//! timeout; a probe changes nothing.
 
 #![forbid(unsafe_code)]
 
@@ -51,7 +51,7 @@ const AGENTS: [&About; 6] = [
 const PLACE: &str = "/usr/lib/ocf/resource.d/tierce";
 
 fn main() -> ExitCode {
-    // As `tierce_trace::abort_on_panic`: a keeper with half of its tasks would be a confused one.
+    // Like `tierce_trace::abort_on_panic`: a keeper must not go on with half of its tasks.
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         usual(info);
@@ -99,8 +99,8 @@ async fn run(call: &Call, action: Action) -> Result<Health> {
     if matches!(action, Action::Keep | Action::Announce) {
         return work.await;
     }
-    // Steps know their deadline; this is for one that has missed it, and still before the manager
-    // kills us without a word.
+    // Each step keeps its own deadline. This catches one that does not, before the manager kills us
+    // without a reason.
     let late = call.deadline + (call.deadline - Instant::now()).min(Duration::from_secs(10)) / 20;
     timeout_at(late, work).await.unwrap_or_else(|_| {
         Err(Failure::error(
@@ -109,8 +109,8 @@ async fn run(call: &Call, action: Action) -> Result<Health> {
     })
 }
 
-/// The exit code, and the reason where a manager looks for it. Pacemaker shows the first 128
-/// characters, and the rest in its log.
+/// Returns the exit code, and prints the reason where a manager expects it. Pacemaker shows the
+/// first 128 characters, and logs the rest.
 fn answer(action: Action, result: Result<Health>) -> ExitCode {
     let (code, why) = match result {
         Ok(Health::Promoted) => (Code::Promoted, None),
@@ -135,7 +135,7 @@ fn install(folder: &str) -> ExitCode {
         let program = std::env::current_exe()?;
         std::fs::create_dir_all(folder)?;
         AGENTS.iter().try_for_each(|about| {
-            // Put in the place of an older one in one step: a manager may be calling it.
+            // Replace an older link atomically, because a manager may be calling it.
             let (new, link) =
                 (format!("{folder}/.{}", about.name), format!("{folder}/{}", about.name));
             std::os::unix::fs::symlink(&program, &new)?;

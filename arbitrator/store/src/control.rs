@@ -1,13 +1,13 @@
-//! Control files: whose store this is, where recovery begins, how often it was opened.
+//! The control files: who owns the store, where recovery begins, and how often it was opened.
 //!
-//! Two files of one sector each are written in place, one after the other, each with its own
-//! sync, and which one comes first alternates. So at rest both say the same, and at every moment
-//! at least one of them is whole and says either the last acknowledged state or the next. The
-//! newest whole one wins; if neither is whole the store is damaged. Because both are written,
-//! losing one to a bad sector later costs nothing: the other is not older.
+//! There are two files of one sector each. They are written in place, one after the other, each
+//! with its own sync. Which one goes first alternates. So at rest both are equal. At any moment at
+//! least one is intact, and has either the last acknowledged state or the next. The newest intact
+//! file wins. If neither is intact, the store is damaged. A bad sector in one file later on does no
+//! harm, because the other is just as new.
 //!
-//! The seal, the magic and the version keep their place in every format to come, so that another
-//! version is recognised as such and not as damage.
+//! The checksum, the magic number and the version keep their positions in all future formats. So
+//! another version is recognized as such, and not mistaken for damage.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{Packer, Unpacker, damaged, failed, read_up_to, settle, write_zeros};
 use crate::error::StoreError;
-use crate::ids::{Generation, Owner, SegmentNo, Seq, StoreId};
+use crate::ids::{Owner, SegmentGeneration, SegmentNo, Seq, StoreUuid};
 use crate::limits::{BLOCK_BYTES, FORMAT_VERSION, NAME_MAX_BYTES, SECTOR_BYTES};
 use crate::sector::{Seal, Sector};
 
@@ -29,11 +29,11 @@ const DOMAIN: [u8; 8] = *b"control\0";
 pub(crate) struct Control {
     /// Grows with every change; the file with the larger one is newer.
     pub(crate) turn: u64,
-    pub(crate) store: StoreId,
+    pub(crate) store: StoreUuid,
     pub(crate) owner: Owner,
     /// Openings so far.
     pub(crate) incarnation: u64,
-    pub(crate) generation: Generation,
+    pub(crate) generation: SegmentGeneration,
     /// The live segment: it begins with the checkpoint from which recovery begins.
     pub(crate) live: SegmentNo,
     /// The oldest segment that must be there.
@@ -100,10 +100,10 @@ fn decode(sector: &[u8; SECTOR_BYTES]) -> Finding {
 }
 
 fn decode_fields(tag: u64, fields: &mut Unpacker<'_>) -> Option<Control> {
-    let store = StoreId(fields.array()?);
+    let store = StoreUuid(fields.array()?);
     let turn = fields.u64()?;
     let incarnation = fields.u64()?;
-    let generation = Generation(fields.u32()?);
+    let generation = SegmentGeneration(fields.u32()?);
     let live = SegmentNo(fields.u64()?);
     let oldest = SegmentNo(fields.u64()?);
     let floor = Seq(fields.u64()?);
@@ -115,7 +115,7 @@ fn decode_fields(tag: u64, fields: &mut Unpacker<'_>) -> Option<Control> {
 
 fn read_one(dir: &Path, name: &str) -> Result<Finding, StoreError> {
     let path = dir.join(name);
-    // A pipe in its place would keep us waiting for ever.
+    // If somebody has put a pipe here, opening it must not block.
     let mut options = OpenOptions::new();
     let file = match options.read(true).custom_flags(libc::O_NONBLOCK).open(&path) {
         Ok(file) => file,
@@ -132,7 +132,7 @@ fn read_one(dir: &Path, name: &str) -> Result<Finding, StoreError> {
     match read_up_to(&file, &mut sector, 0) {
         Ok(SECTOR_BYTES) => Ok(decode(&sector)),
         Ok(_) => Ok(Finding::NotWhole("it is cut off")),
-        // A sector that the disk cannot read is a lost copy, and there are two.
+        // An unreadable sector loses only one of the two copies.
         Err(e) if e.raw_os_error() == Some(libc::EIO) => Ok(Finding::NotWhole("it is unreadable")),
         Err(e) => Err(failed("reading", &path, e)),
     }
@@ -193,7 +193,7 @@ pub(crate) fn write_both(dir: &Path, control: &mut Control) -> Result<(), StoreE
 }
 
 fn write_in_place(path: &PathBuf, sector: &[u8; SECTOR_BYTES]) -> Result<(), StoreError> {
-    // `create`: a lost copy is made again, and the one beside it is whole meanwhile.
+    // `create`: a lost copy is recreated, while the other one stays intact.
     let file = OpenOptions::new()
         .write(true)
         .create(true)
@@ -213,10 +213,10 @@ mod tests {
     fn sample(turn: u64) -> Control {
         Control {
             turn,
-            store: StoreId([3; 16]),
+            store: StoreUuid([3; 16]),
             owner: Owner { tenant: "t".repeat(NAME_MAX_BYTES), member: "m".repeat(NAME_MAX_BYTES) },
             incarnation: 4,
-            generation: Generation(2),
+            generation: SegmentGeneration(2),
             live: SegmentNo(9),
             oldest: SegmentNo(2),
             floor: Seq(77),

@@ -1,14 +1,14 @@
-//! All retained records, oldest first: to rebuild the index and for audit.
+//! Reads all retained records, oldest first, to rebuild the index or for an audit.
 //!
-//! Older segments are not read when a store is opened (recovery begins at the checkpoint), so this
-//! is where damage in them is found. It is reported as damage and the replay ends.
+//! Opening a store does not read older segments, because recovery begins at the checkpoint. So
+//! damage in them is found only here. The replay reports it and ends.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
 use crate::disk::damaged;
 use crate::error::StoreError;
-use crate::ids::{SegmentNo, Seq, StoreId};
+use crate::ids::{SegmentNo, Seq, StoreUuid};
 use crate::record::{OwnedRecord, Stored};
 use crate::segment::{Reader, Step, path_of};
 
@@ -33,7 +33,7 @@ impl From<Stored> for Retained {
 /// Iterator over the retained records; ends at the first error.
 pub struct Replay {
     pub(crate) dir: PathBuf,
-    pub(crate) store: StoreId,
+    pub(crate) store: StoreUuid,
     /// Segments still to be read, ascending; the last one is live.
     pub(crate) segments: VecDeque<SegmentNo>,
     /// The first record that is not there yet.

@@ -1,19 +1,22 @@
-//! Sectors: the unit in which a disk tears.
+//! Sectors: the unit in which a write can be torn.
 //!
-//! A power cut in the middle of a write leaves each sector either as it was or as it should be,
-//! in any mixture. To tell that from damage, each sector that we write carries its own checksum
-//! and the number of the batch that it belongs to. Space is zeroed before it is used. So there are
-//! exactly three findings: zero (never written), sealed (written whole), bad (no crash of a sound
-//! disk does this). Without the seal a flipped bit in the last acknowledged batch would look like
-//! the torn end of an unacknowledged one, and recovery would cut it away.
+//! After a power cut during a write, each sector has either its old or its new content, in any
+//! combination. Recovery must tell that from damage. So each sector has its own checksum (the
+//! *seal*) and the number of its batch, and space is zeroed before use. A sector is then in one of
+//! three states:
 //!
-//! The checksum also covers store, segment and position, so that a sector that strayed from
-//! another store, segment or place is bad here.
+//! - zero: it was never written.
+//! - sealed: it was written completely.
+//! - bad: no crash of a healthy disk causes this.
 //!
-//! Layout: 500 bytes data, 8 bytes tag, 4 bytes CRC32C, little-endian. The tag is never 0, hence a
+//! Without the seal, a flipped bit in the last acknowledged batch would look like the torn end of
+//! an unacknowledged one, and recovery would truncate it. The checksum also covers the store, the
+//! segment and the position, so a misplaced sector counts as bad.
+//!
+//! Layout: 500 bytes data, 8 bytes tag, 4 bytes CRC32C, little-endian. The tag is never 0, so a
 //! sealed sector is never all zero.
 
-use crate::ids::StoreId;
+use crate::ids::StoreUuid;
 use crate::limits::{BLOCK_BYTES, SECTOR_BYTES, SECTOR_DATA_BYTES};
 
 const TAG_AT: usize = SECTOR_DATA_BYTES;
@@ -35,13 +38,13 @@ pub(crate) enum Sector<'a> {
     Bad,
 }
 
-/// The seal of one kind of sector in one place: a checksum that has already seen where it is.
+/// The seal for one kind of sector in one place: a checksum that is seeded with that place.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seal(u32);
 
 impl Seal {
     /// `domain` keeps kinds of files apart, `store` stores, `part` segments.
-    pub(crate) fn new(domain: [u8; 8], store: Option<&StoreId>, part: u64) -> Seal {
+    pub(crate) fn new(domain: [u8; 8], store: Option<&StoreUuid>, part: u64) -> Seal {
         let crc = crc32c::crc32c(&domain);
         let crc = crc32c::crc32c_append(crc, store.map_or(&[0; 16], |id| &id.0));
         Seal(crc32c::crc32c_append(crc, &part.to_le_bytes()))
@@ -102,7 +105,7 @@ mod tests {
     use super::*;
 
     fn seal() -> Seal {
-        Seal::new(*b"unittest", Some(&StoreId([7; 16])), 3)
+        Seal::new(*b"unittest", Some(&StoreUuid([7; 16])), 3)
     }
 
     #[test]
@@ -128,9 +131,9 @@ mod tests {
         let sector = seal().single(9, 42, b"hello");
         assert_eq!(seal().read(10, &sector), Sector::Bad);
         for other in [
-            Seal::new(*b"unittest", Some(&StoreId([7; 16])), 4),
-            Seal::new(*b"unittest", Some(&StoreId([8; 16])), 3),
-            Seal::new(*b"unittesT", Some(&StoreId([7; 16])), 3),
+            Seal::new(*b"unittest", Some(&StoreUuid([7; 16])), 4),
+            Seal::new(*b"unittest", Some(&StoreUuid([8; 16])), 3),
+            Seal::new(*b"unittesT", Some(&StoreUuid([7; 16])), 3),
         ] {
             assert_eq!(other.read(9, &sector), Sector::Bad);
         }

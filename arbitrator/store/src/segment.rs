@@ -1,12 +1,13 @@
 //! Segments: a header block, then batches, then zeros.
 //!
-//! Reading one is where damage and a torn end are told apart. Batches follow each other block by
-//! block, tagged with the number of their first record. After the last whole batch there may be:
-//! - only zeros: a clean end;
-//! - zeros and whole sectors with the tag of the *next* batch: what a power cut leaves of the one
-//!   batch in flight. It was never acknowledged and is cut, but only in the live segment;
-//! - anything else: a bad sector, another tag (a later batch, so this one was acknowledged), an
-//!   impossible file size. That is damage and the whole store is refused.
+//! The reader distinguishes damage from a torn end. Batches follow each other on block boundaries,
+//! and each is tagged with the number of its first record. After the last complete batch, there is
+//! one of these:
+//! - Only zeros. This is a clean end.
+//! - Zeros and intact sectors with the tag of the *next* batch. A power cut has interrupted that
+//!   batch. It was never acknowledged, so it is truncated, but only in the live segment.
+//! - Anything else: a bad sector, an impossible file size, or the tag of a later batch, which means
+//!   that this one was acknowledged. That is damage, and the whole store is refused.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{BufReader, Read};
@@ -15,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{Packer, Unpacker, damaged, failed, read_up_to, settle, sync_dir, write_zeros};
 use crate::error::StoreError;
-use crate::ids::{Generation, SegmentNo, Seq, StoreId};
+use crate::ids::{SegmentGeneration, SegmentNo, Seq, StoreUuid};
 use crate::limits::{BLOCK_BYTES, FORMAT_VERSION, SECTOR_BYTES, SEGMENT_ALIGN_BYTES};
 use crate::record::{BatchDecoder, Stored};
 use crate::sector::{SECTORS_PER_BLOCK, Seal, Sector};
@@ -28,10 +29,10 @@ const PREFIX: &str = "segment-";
 /// Where a segment belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    pub(crate) store: StoreId,
+    pub(crate) store: StoreUuid,
     pub(crate) number: SegmentNo,
     pub(crate) first: Seq,
-    pub(crate) generation: Generation,
+    pub(crate) generation: SegmentGeneration,
 }
 
 pub(crate) fn path_of(dir: &Path, number: SegmentNo) -> PathBuf {
@@ -53,7 +54,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<SegmentNo>, StoreError> {
 }
 
 /// The seal of the batches of one segment.
-pub(crate) fn batch_seal(store: &StoreId, number: SegmentNo) -> Seal {
+pub(crate) fn batch_seal(store: &StoreUuid, number: SegmentNo) -> Seal {
     Seal::new(BATCH_DOMAIN, Some(store), number.0)
 }
 
@@ -99,8 +100,8 @@ pub(crate) fn create(dir: &Path, header: &Header, checkpoint: &[u8]) -> Result<F
     Ok(Fresh { file, path, end, size })
 }
 
-/// Lengthens a segment with zeros. The length is set first, in one step: whatever happens in
-/// between, the size stays a multiple of the alignment, and any other size is a truncation.
+/// Extends a segment with zeros. The length is set first, in one step. So even after a crash the
+/// size is a multiple of the alignment, and any other size means truncation.
 pub(crate) fn grow(file: &File, path: &Path, from: u64, to: u64) -> Result<(), StoreError> {
     assert!(to.is_multiple_of(SEGMENT_ALIGN_BYTES) && to >= from);
     file.set_len(to).map_err(|e| failed("growing", path, e))?;
@@ -111,7 +112,7 @@ pub(crate) fn grow(file: &File, path: &Path, from: u64, to: u64) -> Result<(), S
 pub(crate) fn open(
     dir: &Path,
     number: SegmentNo,
-    store: &StoreId,
+    store: &StoreUuid,
 ) -> Result<(Header, File, u64), StoreError> {
     let path = path_of(dir, number);
     let mut options = OpenOptions::new();
@@ -160,10 +161,10 @@ fn decode_header(data: &[u8]) -> Option<(u32, Header)> {
         return None;
     }
     let version = fields.u32()?;
-    let store = StoreId(fields.array()?);
+    let store = StoreUuid(fields.array()?);
     let number = SegmentNo(fields.u64()?);
     let first = Seq(fields.u64()?);
-    let generation = Generation(fields.u32()?);
+    let generation = SegmentGeneration(fields.u32()?);
     Some((version, Header { store, number, first, generation }))
 }
 
@@ -207,7 +208,7 @@ impl Reader {
     pub(crate) fn open(
         dir: &Path,
         number: SegmentNo,
-        store: &StoreId,
+        store: &StoreUuid,
     ) -> Result<(Header, Reader), StoreError> {
         let (header, file, size) = open(dir, number, store)?;
         let path = path_of(dir, number);
@@ -277,7 +278,8 @@ impl Reader {
             }
         }
         let torn = (written * SECTOR_BYTES as u64).saturating_sub(self.end);
-        // Space is there before a batch is written into it, so a batch never runs out of the file.
+        // Space is allocated before a batch is written, so a batch never runs past the end of the
+        // file.
         if torn > 0 && !holes {
             return Err(damaged(&self.path, self.end, "a batch is cut off by the end of the file"));
         }

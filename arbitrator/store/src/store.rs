@@ -1,14 +1,14 @@
-//! The store: one directory, one voter, one truth.
+//! The store: one directory with the durable state of one voter.
 //!
-//! Order of everything that changes the disk, and why a crash at any step is safe:
-//! - *create*: `creating`, pulse, segment 1, control files, then `creating` is removed. While it is
-//!   there the store does not exist and may be begun again.
-//! - *append*: space first (durable zeros), then the batch, then `fdatasync`, then the answer.
-//! - *checkpoint*: the new segment completely, then the control files name it (this is the step
-//!   that counts), then older segments are deleted, oldest first. A segment beyond the named one
-//!   was never acknowledged and is removed at the next opening.
-//! - *open*: what is dirty is synced and read back from the disk, a torn end is zeroed, and only
-//!   then the incarnation is counted, in the control files and in the pulse.
+//! Each operation changes the disk in an order that makes a crash safe at any step:
+//! - *create*: write `creating`, the pulse, segment 1 and the control files, then remove
+//!   `creating`. While that file exists, the store does not, and may be created again.
+//! - *append*: reserve space (durable zeros), write the batch, `fdatasync`, then answer.
+//! - *checkpoint*: write the whole new segment. Name it in the control files, which commits it.
+//!   Then delete older segments, oldest first. A segment after the named one was never
+//!   acknowledged, and the next opening removes it.
+//! - *open*: sync dirty data and read it back from the disk, and zero a torn end. Only then count
+//!   the incarnation, in the control files and in the pulse.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use crate::control::{self, Control};
 use crate::disk::{damaged, failed, sync_dir, write_zeros};
 use crate::error::StoreError;
-use crate::ids::{Generation, Owner, SegmentNo, Seq, StoreId};
+use crate::ids::{Owner, SegmentGeneration, SegmentNo, Seq, StoreUuid};
 use crate::limits;
 use crate::pulse::{Floor, Pulse};
 use crate::record::{OwnedRecord, RecordRef, encode_batch};
@@ -49,12 +49,12 @@ impl Default for Retention {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// Identity of the store.
-    pub store_id: StoreId,
-    /// How often it was opened, this time included; durable. Peers are told, because an older copy
-    /// of a directory cannot be seen from inside: a number that repeats or goes back is one.
+    pub store_id: StoreUuid,
+    /// How often it was opened, including this time. It is durable. Peers are told, because only
+    /// they can recognize an older copy: its number repeats or goes back.
     pub incarnation: u64,
     /// Cluster generation under which the live segment was begun.
-    pub generation: Generation,
+    pub generation: SegmentGeneration,
     /// Records of the last checkpoint, then all that followed.
     pub records: Vec<OwnedRecord>,
     /// How many of `records` are the checkpoint.
@@ -75,7 +75,7 @@ pub struct Store {
     /// Segments with their sizes, oldest first; the last one is live.
     segments: VecDeque<(SegmentNo, u64)>,
     next: Seq,
-    generation: Generation,
+    generation: SegmentGeneration,
     retention: Retention,
     poison: Option<Arc<str>>,
 }
@@ -123,13 +123,13 @@ impl Store {
             return Err(StoreError::NotEmpty { dir: dir.to_path_buf() });
         }
 
-        // The lock comes before anything of an earlier, unfinished attempt is removed.
+        // Take the lock before removing anything that an unfinished attempt has left.
         let mut pulse = Pulse::create(dir)?;
         for number in segment::list(dir)? {
             remove(&segment::path_of(dir, number))?;
         }
-        let store = StoreId::random().map_err(|e| failed("drawing an identity for", dir, e))?;
-        let (number, generation) = (SegmentNo(1), Generation::default());
+        let store = StoreUuid::random().map_err(|e| failed("drawing an identity for", dir, e))?;
+        let (number, generation) = (SegmentNo(1), SegmentGeneration::default());
         let header = Header { store, number, first: Seq(1), generation };
         let fresh = segment::create(dir, &header, &[])?;
         let mut control = Control {
@@ -277,7 +277,7 @@ fn take_stock(dir: &Path, control: &Control) -> Result<VecDeque<(SegmentNo, u64)
 
 struct Recovery {
     live: Live,
-    generation: Generation,
+    generation: SegmentGeneration,
     next: Seq,
     records: Vec<OwnedRecord>,
     checkpoint_records: usize,
@@ -327,7 +327,7 @@ fn recover_live(dir: &Path, control: &Control, acknowledged: Seq) -> Result<Reco
 
 impl Store {
     /// Identity of the store.
-    pub fn store_id(&self) -> StoreId {
+    pub fn store_id(&self) -> StoreUuid {
         self.control.store
     }
 
@@ -358,7 +358,7 @@ impl Store {
     }
 
     /// The cluster generation that the next checkpoint writes into its segment header.
-    pub fn set_generation(&mut self, generation: Generation) {
+    pub fn set_generation(&mut self, generation: SegmentGeneration) {
         self.generation = generation;
     }
 
@@ -373,9 +373,9 @@ impl Store {
         self.guarded(|store| store.append_batch(records))
     }
 
-    /// Begins a new segment with a set of records that says everything that recovery needs; they
-    /// are on the disk when it returns. Earlier segments become audit and are deleted beyond the
-    /// retention. Returns the number of the last record.
+    /// Starts a new segment with records that contain everything that recovery needs. They are on
+    /// disk when it returns. Earlier segments are kept for audits, within the retention limit.
+    /// Returns the number of the last record.
     pub fn checkpoint(&mut self, records: &[RecordRef<'_>]) -> Result<Seq, StoreError> {
         self.guarded(|store| store.begin_segment(records))
     }
@@ -406,7 +406,7 @@ impl Store {
         }
     }
 
-    /// Runs one change; a failure that may have lost something poisons the store for good.
+    /// Runs one change. A failure that may have lost data poisons the store for good.
     fn guarded<T>(
         &mut self,
         change: impl FnOnce(&mut Store) -> Result<T, StoreError>,

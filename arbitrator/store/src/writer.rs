@@ -1,14 +1,15 @@
 //! One thread that owns many stores and commits in groups.
 //!
-//! A sync costs a fraction of a millisecond and an arbitrator has a thousand tenants, so whoever
-//! waits for one must not hold up the others' protocol, and batches that arrive during a sync share
-//! the next one. The protocol side submits without blocking; what became of it comes back through
-//! a callback on this thread.
+//! A sync takes a fraction of a millisecond, and an arbitrator can have a thousand tenants. So a
+//! tenant that waits for a sync must not block the others. Callers submit batches without blocking,
+//! and get the result through a callback on this thread. Batches that arrive during a sync share
+//! the next one.
 //!
-//! Rules: batches of one store complete in the order of submission. Batches that were submitted in
-//! a row to one store are one write and one sync; since none of them is acknowledged before, they
-//! may succeed or fail together. A full queue is an error that the caller sees, with its records.
-//! A failed store fails all its batches from then on (R6) and leaves the others alone.
+//! - The batches of one store complete in the order of submission.
+//! - Consecutive batches for one store share one write and one sync. None of them is acknowledged
+//!   earlier, so they may succeed or fail together.
+//! - If the queue is full, the caller gets an error with its records.
+//! - Once a store has failed, all its batches fail (R6). Other stores are not affected.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -56,7 +57,7 @@ pub struct Completion {
 /// Why a submission was not taken; the records come back.
 #[derive(Debug, thiserror::Error)]
 pub enum SubmitError {
-    /// The queue has reached its bound: the disk is slower than what is asked of it.
+    /// The queue is full, because the disk cannot keep up.
     #[error("the journal's queue is full; nothing was taken, so wait for completions")]
     QueueFull(Vec<OwnedRecord>),
     /// The thread has ended.
@@ -169,7 +170,7 @@ impl Drop for Writer {
 }
 
 fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic elsewhere cannot leave the map half changed: insert and remove are its only uses.
+    // A panic elsewhere cannot leave the map half changed, because we only insert and remove.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -211,7 +212,7 @@ impl Worker {
             (Some(store), What::Pulse) => store.pulse().map(|()| store.last_seq()),
         };
 
-        // Of the records after this one in the write, each took one number.
+        // Each later record in this write took one sequence number.
         let mut behind = records.len() as u64;
         drop(records);
         for command in commands {
@@ -236,8 +237,8 @@ impl Worker {
     }
 }
 
-/// How many commands from the front can share one write: appends up to a bound, or pulses. A
-/// batch that is itself over a bound stays alone, so that its error is not its neighbours'.
+/// How many commands at the front can share one write: appends up to a limit, or pulses. An
+/// oversized batch is written alone, so that its error does not affect others.
 fn run_length(group: &VecDeque<Command>) -> usize {
     let Some(first) = group.front() else { return 0 };
     match first.what {

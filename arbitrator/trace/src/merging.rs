@@ -1,14 +1,17 @@
 //! Merges the recordings of many processes into one causal order.
 //!
-//! Within a run the sequence number is the order. Between runs every record that followed a
-//! received message names sender and stamp of it, and may not come before what that sender had
-//! recorded up to the stamp. What no message orders is ordered by hybrid logical time, which is
-//! also what orders messages of unnamed senders as long as the clocks agree within a minute.
-//! Without the notes, a member whose clock is an hour slow would seem to act an hour before it was
-//! told to.
+//! Within a run, the sequence number gives the order. Between runs, messages do. A record that
+//! follows a received message names the sender and the message's stamp. It must come after
+//! everything that the sender had recorded up to that stamp. Without these notes, a member whose
+//! clock is an hour slow would seem to act an hour before it was told to.
 //!
-//! Invariants: the result holds every entry once; a run's entries keep their order; what followed
-//! a message's receipt follows all that its sender recorded before sending.
+//! All other records are ordered by hybrid logical time. That also orders messages from unnamed
+//! senders, as long as the clocks agree within a minute.
+//!
+//! Invariants:
+//! - The result has every entry once.
+//! - The entries of a run keep their order.
+//! - Whatever follows the receipt of a message comes after all that its sender recorded before it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,8 +62,8 @@ fn streams(recordings: &[Recording]) -> Vec<Stream<'_>> {
         .collect()
 }
 
-/// The stream whose head comes next: the earliest of those that wait for nothing. Should all
-/// wait for each other (a damaged or forged recording), the earliest of all.
+/// Chooses the stream whose head comes next: the earliest that waits for no other. If all wait for
+/// each other, as in a damaged or forged recording, it chooses the earliest of all.
 fn choose(streams: &[Stream<'_>]) -> Option<usize> {
     let heads = || streams.iter().enumerate().filter_map(|(i, s)| Some((i, s.head()?)));
     let earliest = |free_only: bool| {
@@ -72,10 +75,10 @@ fn choose(streams: &[Stream<'_>]) -> Option<usize> {
     earliest(true).or_else(|| earliest(false))
 }
 
-/// Whether the sender of the message heard before still has entries from before the sending.
+/// Whether the sender of the last received message still has entries from before it sent that.
 fn waits(streams: &[Stream<'_>], own: usize, entry: &Entry) -> bool {
     let Some(heard) = entry.heard else { return false };
-    // An unnamed sender is known where only one other can be meant.
+    // With only two streams, an unnamed sender must be the other one.
     let only_one = streams.len() == 2;
     let meant = |s: &Stream<'_>| match heard.sender {
         Sender::UNKNOWN => only_one,

@@ -1,10 +1,12 @@
-//! The ring itself: a mapped file and the place of the next record.
+//! The ring buffer: a mapped file, and the position of the next record.
 //!
-//! The file is allocated in full before it is mapped: a full tmpfs is then an error at start, not
-//! a SIGBUS in the middle of a failover. All pages are touched at start for the same reason.
+//! The whole file is allocated before it is mapped, and all its pages are touched. So a full tmpfs
+//! causes an error at the start, and not a SIGBUS in the middle of a failover.
 //!
-//! Invariants: the next record's place is a slot's start; a record lies whole between it and the
-//! ring's end; slots left over at the end hold no record that a reader could take for a recent one.
+//! Invariants:
+//! - The next record begins at the start of a slot.
+//! - A record never wraps around the end of the ring.
+//! - Unused slots at the end hold no record that a reader could mistake for a recent one.
 
 use std::ffi::c_void;
 use std::fs::File;
@@ -157,8 +159,8 @@ pub(crate) struct Times {
     pub(crate) hlc: u64,
 }
 
-/// The last reading of the wall clock. Within a burst of records it is carried on by the time
-/// since boot, which saves a quarter of a record's cost; a step of the wall clock shows after at
+/// The last reading of the wall clock. Within a burst of records, it is extrapolated from the time
+/// since boot, which saves a quarter of a record's cost. A jump of the wall clock shows after at
 /// most `WALL_REUSE`.
 #[derive(Default)]
 struct WallReading {

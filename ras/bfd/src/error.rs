@@ -1,4 +1,4 @@
-//! What callers can be refused, and what an operator should know about the other side.
+//! Errors, and findings about the peer that an operator should see.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -64,7 +64,7 @@ pub enum Finding {
         /// Hops that must be left.
         least: u8,
     },
-    /// The peer goes on speaking to another session than ours.
+    /// The peer keeps addressing a session that is not ours.
     Foreign,
     /// The peer's host says that nobody listens there.
     NotListening,

@@ -1,6 +1,6 @@
-//! What an operator should know about a peer or a request: what is, its effect, the next step.
+//! Findings about a peer or a request. Each says what is wrong, its effect, and the next step.
 //!
-//! Running speakers collect findings in their status; [`crate::preflight()`] gives them for a
+//! A running speaker lists its findings in its status. [`crate::preflight()`] collects them for a
 //! prefix before a ticket depends on it.
 
 use std::fmt;
@@ -14,7 +14,7 @@ use netgauze_iana::address_family::AddressType;
 use tierce_bfd::BfdError;
 
 use crate::error::BgpError;
-use crate::med::{Asn, Term};
+use crate::med::{Asn, BgpTerm};
 use crate::session::{Down, PeerOpen};
 use crate::wire::Notification;
 
@@ -43,12 +43,12 @@ pub enum Finding {
         /// What it is.
         found: Asn,
     },
-    /// An announcement with an older term than before was asked for and not sent.
+    /// An announcement had an older term than an earlier one, so it was not sent.
     StaleTerm {
         /// The term asked for.
-        asked: Term,
+        asked: BgpTerm,
         /// The newest term known.
-        known: Term,
+        known: BgpTerm,
     },
     /// More prefixes than [`crate::limits::MAX_PREFIXES`]; the last was not announced.
     TooManyPrefixes,
@@ -90,7 +90,7 @@ pub enum Finding {
 }
 
 impl Finding {
-    /// False for what is as it should be, or harmless.
+    /// False if the finding is normal or harmless.
     pub fn is_trouble(&self) -> bool {
         !matches!(
             self,

@@ -1,17 +1,17 @@
-//! The announce-only speaker: what to announce, kept apart from whether a session is up.
+//! The announce-only speaker. It remembers what to announce, whether or not a session is up.
 //!
-//! The owner says what is to be announced and with which term; the speaker brings the peer to
-//! that state and keeps it there across lost connections. It takes no routes, so a router gone
-//! mad cannot reach the host through it.
+//! The owner says what to announce, and with which term. The speaker brings the peer to that state,
+//! and restores it after a lost connection. It accepts no routes, so a faulty router cannot harm
+//! the host through it.
 //!
 //! ```text
 //! Idle ─ start or pause over ─► Connect ─ TCP up ─► OpenSent ─► OpenConfirm ─► Established
 //!   ▲                              │ failed             │            │             │
 //!   └── pause, doubled up to 5 s ──┴────────────────────┴────────────┴─────────────┘
 //! ```
-//! Vocabulary: [`Speaker::step`], [`Speaker::poll_effect`], [`Speaker::poll_deadline`]. A prefix
-//! keeps its newest term even after it was withdrawn, so that a late command of an older grant
-//! can never announce it again.
+//! Drive it with [`Speaker::step`], [`Speaker::poll_effect`] and [`Speaker::poll_deadline`]. A
+//! prefix keeps its newest term even after it is withdrawn. So a late command from an older grant
+//! cannot announce it again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -25,7 +25,7 @@ use crate::config::SpeakerConfig;
 use crate::error::BgpError;
 use crate::finding::Finding;
 use crate::limits::{MAX_PREFIXES, REFRESH_GAP, RETRY_MAX, RETRY_MIN};
-use crate::med::{Med, Term};
+use crate::med::{BgpTerm, Med};
 use crate::offer::{Offer, Role};
 use crate::session::{Down, Event, PeerOpen, Session};
 use crate::wire::{self, Notification, PathTemplate};
@@ -78,7 +78,7 @@ pub enum Input<'a> {
         /// The prefix.
         prefix: IpNet,
         /// The term of the grant.
-        term: Term,
+        term: BgpTerm,
         /// Its metric.
         med: Med,
     },
@@ -99,7 +99,7 @@ pub enum Input<'a> {
     },
     /// BFD has lost the peer.
     PathLost,
-    /// Take all routes away at once: the site has lost what it served.
+    /// Remove all routes at once, because the site has lost its ticket.
     PathDown,
     /// End for good, with a text for the router's operator (RFC 9003).
     Shutdown {
@@ -130,8 +130,8 @@ pub enum Effect {
 /// A prefix under our hand.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    /// The newest term seen, kept after withdrawal; none for what only ever stood by.
-    term: Option<Term>,
+    /// The newest term seen. It is kept after a withdrawal. `None` if the prefix only stood by.
+    term: Option<BgpTerm>,
     /// How the prefix is to be announced, if at all.
     offer: Option<Offer>,
 }
@@ -255,7 +255,7 @@ impl Speaker {
 
     // ---- Commands --------------------------------------------------------------------------
 
-    fn announce(&mut self, prefix: IpNet, term: Term, med: Med) {
+    fn announce(&mut self, prefix: IpNet, term: BgpTerm, med: Med) {
         let known = self.routes.get(&prefix).and_then(|entry| entry.term);
         if let Some(known) = known.filter(|known| *known > term) {
             self.find(Finding::StaleTerm { asked: term, known });
@@ -264,8 +264,8 @@ impl Speaker {
         }
     }
 
-    /// Makes an offer and keeps it up; without a term the newest one known stays.
-    fn offer(&mut self, prefix: IpNet, term: Option<Term>, offer: Offer) {
+    /// Announces an offer and maintains it. Without a term, it keeps the newest known one.
+    fn offer(&mut self, prefix: IpNet, term: Option<BgpTerm>, offer: Offer) {
         if !self.routes.contains_key(&prefix) && self.routes.len() >= MAX_PREFIXES {
             return self.find(Finding::TooManyPrefixes);
         }
@@ -461,7 +461,7 @@ mod tests {
     }
 
     fn announce(term: u64) -> Input<'static> {
-        let term = Term(term);
+        let term = BgpTerm(term);
         let med = config().metric(prefix(), term).unwrap();
         Input::Announce { prefix: prefix(), term, med }
     }
@@ -493,7 +493,7 @@ mod tests {
         speaker.step(now, Input::Withdraw { prefix: prefix() });
         effects(&mut speaker);
         speaker.step(now, announce(4));
-        let stale = Finding::StaleTerm { asked: Term(4), known: Term(5) };
+        let stale = Finding::StaleTerm { asked: BgpTerm(4), known: BgpTerm(5) };
         assert_eq!(effects(&mut speaker), [Effect::Finding(stale)]);
         assert!(speaker.advertised().is_empty());
     }

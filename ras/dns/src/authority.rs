@@ -1,11 +1,11 @@
-//! The embedded authority: UDP and TCP on one port around [`Server`].
+//! The embedded name server: a [`Server`] behind UDP and TCP on one port.
 //!
-//! For the demo and for tests, where a real primary would be one more thing to install. It keeps
-//! its zone in memory, forgets it at the end and is no replacement for BIND or Knot. What it does
-//! share with them is the property that the fence rests on: prerequisites and change are one step.
+//! The demo and the tests use it, so that they need no real primary. It keeps its zone in memory
+//! only, and is no replacement for BIND or Knot. Like them, it checks the prerequisites and applies
+//! the change in one atomic step. The fence record relies on that.
 //!
-//! Unsigned updates are accepted from the same host only: without a key, [`Authority::bind`]
-//! refuses any address that is not loopback.
+//! It accepts unsigned updates only from the same host: without a key, [`Authority::bind`] refuses
+//! any address but loopback.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -68,8 +68,8 @@ struct Shared {
 }
 
 impl Authority {
-    /// Binds UDP and TCP on a loopback address; port 0 takes any that is free for both.
-    /// SOA and NS of the zone are made up unless `records` brings them.
+    /// Binds UDP and TCP on a loopback address. Port 0 picks a port that is free for both. The zone
+    /// gets a generated SOA and NS record unless `records` has them.
     pub async fn bind(addr: SocketAddr, zone: &Name, records: &[Record]) -> Result<Self, DnsError> {
         if !addr.ip().is_loopback() {
             return Err(DnsError::NotLoopback { addr: addr.ip() });
@@ -200,7 +200,7 @@ async fn serve_tcp(listener: &TcpListener, shared: &Arc<Shared>) {
                 });
             }
             Err(error) => {
-                // Out of descriptors, most likely: a short wait lets connections end.
+                // We are probably out of descriptors. A short wait lets connections end.
                 tracing::warn!(%error, "dns accept failed");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }

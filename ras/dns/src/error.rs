@@ -1,10 +1,10 @@
-//! What can go wrong with a fenced update, told apart by what the caller has to do next.
+//! The errors of a fenced update, grouped by what the caller has to do next.
 
 use std::net::{IpAddr, SocketAddr};
 
 use hickory_proto::op::ResponseCode;
 
-use crate::fence::{SiteName, Term};
+use crate::fence::{DnsTerm, SiteName};
 
 /// Errors of this crate. Each says what happened, its effect, and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,8 +15,8 @@ pub enum DnsError {
          stop serving and ask the ledger who holds the ticket"
     )]
     Superseded {
-        /// Term found in the fence.
-        term: Term,
+        /// DnsTerm found in the fence.
+        term: DnsTerm,
         /// Site that wrote it.
         site: SiteName,
     },
@@ -27,7 +27,7 @@ pub enum DnsError {
     )]
     TermTaken {
         /// The contested term.
-        term: Term,
+        term: DnsTerm,
         /// Site that wrote it first.
         site: SiteName,
     },
@@ -103,7 +103,7 @@ pub enum DnsError {
         /// Its response code.
         code: ResponseCode,
     },
-    /// The name server serves the zone, and updates go elsewhere.
+    /// The name server serves the zone, but is not its primary.
     #[error(
         "{server} takes no updates for {zone}: the zone names {primary} as its primary; nothing \
          was written; use that server, or, where {server} is the primary and hidden, allow this \

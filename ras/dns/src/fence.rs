@@ -1,14 +1,16 @@
-//! The fence record: who wrote the name last, and with which term.
+//! The fence record: which site wrote the name last, and with which term.
 //!
-//! It lives as one TXT record at `_ticket.<name>` and reads
-//! `v=1 term=42 site=berlin nonce=0123456789abcdef0123456789abcdef`. The term orders writers, the
-//! nonce tells one attempt from another, so that a writer whose answer was lost can see whether
-//! its own message arrived. Without the nonce, a reader could not tell its own success from that
-//! of a twin with the same term and site.
+//! It is one TXT record at `_ticket.<name>`, such as
+//! `v=1 term=42 site=berlin nonce=0123456789abcdef0123456789abcdef`. The term orders the writers.
+//! The nonce identifies one write, so a writer whose answer was lost can check whether its update
+//! arrived. Without the nonce, it could not tell its own update from another one with the same term
+//! and site.
 //!
-//! Invariants: parsing is total and accepts exactly what printing produces (one text per record,
-//! so a comparison of bytes is a comparison of values); [`decide`] never lets an older term
-//! replace a newer one, nor one site replace another within a term.
+//! Invariants:
+//! - The parser never panics, and accepts exactly what the printer produces. Each record has one
+//!   spelling, so comparing bytes compares values.
+//! - [`decide`] never lets an older term replace a newer one, or one site replace another within
+//!   the same term.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -21,15 +23,15 @@ use crate::limits::{MAX_FENCE_TEXT, MAX_SITE_NAME};
 
 /// A ticket's fencing token: strictly growing, one holder each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Term(pub u64);
+pub struct DnsTerm(pub u64);
 
-impl fmt::Display for Term {
+impl fmt::Display for DnsTerm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl From<u64> for Term {
+impl From<u64> for DnsTerm {
     fn from(value: u64) -> Self {
         Self(value)
     }
@@ -84,7 +86,7 @@ impl fmt::Display for Nonce {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceRecord {
     /// The writer's term.
-    pub term: Term,
+    pub term: DnsTerm,
     /// The writer's site.
     pub site: SiteName,
     /// The writer's mark.
@@ -103,7 +105,7 @@ pub enum FenceError {
     /// Another version of the text; a newer program wrote it.
     #[error("of another version than 1")]
     OtherVersion,
-    /// Term is not a decimal number without sign and leading zeros.
+    /// DnsTerm is not a decimal number without sign and leading zeros.
     #[error("term is not a plain number")]
     BadTerm,
     /// Site is not 1 to 63 of the allowed characters.
@@ -145,12 +147,12 @@ impl FromStr for FenceRecord {
     }
 }
 
-fn parse_term(text: &str) -> Result<Term, FenceError> {
+fn parse_term(text: &str) -> Result<DnsTerm, FenceError> {
     let canonical = text == "0" || !text.starts_with('0');
     if !canonical || !text.bytes().all(|b| b.is_ascii_digit()) {
         return Err(FenceError::BadTerm);
     }
-    text.parse().map(Term).map_err(|_| FenceError::BadTerm)
+    text.parse().map(DnsTerm).map_err(|_| FenceError::BadTerm)
 }
 
 fn parse_nonce(text: &str) -> Result<Nonce, FenceError> {
@@ -177,7 +179,7 @@ pub fn fence_name(name: &Name) -> Result<Name, DnsError> {
     })
 }
 
-/// What the fence found at the authority means for a writer.
+/// What a writer should do, given the fence record that it found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// Write, provided that the fence is still what was read (or still absent).
@@ -190,8 +192,8 @@ pub enum Decision {
     TermTaken,
 }
 
-/// The one rule: a newer term wins; within a term the first site wins; the holder itself may
-/// write again (an agent that was restarted does not know its old nonce).
+/// A newer term wins. Within a term, the first site wins. That site may write again, because an
+/// agent that has restarted does not know its old nonce.
 pub fn decide(found: Option<&FenceRecord>, mine: &FenceRecord) -> Decision {
     let Some(found) = found else { return Decision::Write };
     match found.term.cmp(&mine.term) {
@@ -208,7 +210,7 @@ mod tests {
 
     fn fence(term: u64, site: &str, mark: u8) -> FenceRecord {
         FenceRecord {
-            term: Term(term),
+            term: DnsTerm(term),
             site: SiteName::new(site).unwrap(),
             nonce: Nonce([mark; 16]),
         }

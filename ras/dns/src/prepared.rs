@@ -1,4 +1,4 @@
-//! The fenced write: read the fence, decide, compare-and-set, read back when in doubt.
+//! The fenced update: read the fence record, decide, compare-and-set, and read back if in doubt.
 //!
 //! ```text
 //! read fence ──► newer term?  ──► Superseded / TermTaken
@@ -9,16 +9,17 @@
 //!      ├── race lost (NXRRSET, YXRRSET)       NOERROR ──► Applied
 //!      └── answer lost
 //! ```
-//! Connecting, reading and putting the message together need no term, so they are done before the
-//! grant ([`Prepared::connect`]). On the grant the term is filled in, the message is signed, and
-//! one round trip is left. If the fence has changed in between, the prerequisite does not hold, and
-//! the write goes on with what is there now: being prepared makes it faster, never less safe.
+//! Connecting, reading and building the message need no term, so they happen before the grant
+//! ([`Prepared::connect`]). After the grant, the term is filled in, the message is signed, and one
+//! round trip remains. If the fence record has changed in between, the prerequisite fails and the
+//! update continues with the current record. So preparing makes it faster and no less safe.
 //!
-//! All attempts of one write carry one nonce, so a message that was delayed on the way and lands
-//! late is our own success and nothing else. A message delayed for longer than that finds another
-//! fence and is refused by the server: exact fence values never come back. (The first creation is
-//! guarded by "does not exist", which would come back if somebody deleted the fence by hand.
-//! Nothing in this crate deletes one.)
+//! All attempts of one update carry the same nonce. So if a delayed attempt arrives late, it simply
+//! counts as our success. If it arrives after a later update, the server refuses it, because the
+//! value of a fence record never repeats.
+//!
+//! There is one exception. The first update has the prerequisite "does not exist", which would hold
+//! again if somebody deleted the fence record by hand. This crate never deletes one.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use hickory_proto::op::{Message, ResponseCode};
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::DnsError;
-use crate::fence::{Decision, FenceRecord, Nonce, Term, decide};
+use crate::fence::{Decision, DnsTerm, FenceRecord, Nonce, decide};
 use crate::limits::{READ_BACK_PAUSE, READ_BACK_PAUSE_MAX, UPDATE_ATTEMPTS};
 use crate::message::{FoundFence, fence_set, read_fence, without_fence};
 use crate::refusal;
@@ -36,8 +37,8 @@ use crate::transport::{Failed, Stream};
 /// The update is in place at the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The fence that was replaced; none at the first creation, or when the answer was lost and
-    /// the record was found in place.
+    /// The fence record that was replaced. `None` for the first update, or if the answer was lost
+    /// and we found our record by reading back.
     pub prior: Option<FenceRecord>,
     /// Attempts needed.
     pub attempts: u8,
@@ -52,8 +53,8 @@ pub struct Applied {
 pub struct Prepared {
     settings: Settings,
     names: Names,
-    /// Taken out for every exchange and put back after its answer: a call that is dropped in the
-    /// middle leaves no connection behind with half an answer in it.
+    /// Taken out for each exchange, and put back after the answer. So a cancelled call leaves no
+    /// connection with half an answer in it.
     stream: Option<Stream>,
     ready: Option<Ready>,
 }
@@ -86,11 +87,11 @@ impl Prepared {
         &self.settings
     }
 
-    /// Opens the connection, unless one is open, and reads the fence. Name servers close idle
-    /// connections after 5 s or more; that is noticed by the write and costs it a round trip.
+    /// Opens the connection if necessary, and reads the fence record. Name servers close idle
+    /// connections after 5 s or more. The update notices that, and then needs another round trip.
     pub async fn connect(&mut self, until: Instant) -> Result<Option<FenceRecord>, DnsError> {
         self.ready = None;
-        // A connection that was kept may be dead without a sign; a fresh one is not.
+        // An idle connection may have died silently. If so, retry with a fresh one.
         for _ in 0..2 {
             let mut stream = self.take_stream(until).await?;
             match read_fence(&mut stream, &self.names, until).await {
@@ -108,16 +109,16 @@ impl Prepared {
         Err(DnsError::NoAnswer { server: self.settings.server })
     }
 
-    /// Brings the name in place with this term before `until`, or says why not.
+    /// Writes the name with this term before `until`, or returns the reason why it could not.
     ///
-    /// Repeating a call after [`DnsError::Ambiguous`] is safe.
-    pub async fn write(&mut self, term: Term, until: Instant) -> Result<Applied, DnsError> {
+    /// After [`DnsError::Ambiguous`], it is safe to repeat the call.
+    pub async fn write(&mut self, term: DnsTerm, until: Instant) -> Result<Applied, DnsError> {
         self.write_marked(term, Nonce::random()?, until).await
     }
 
     pub(crate) async fn write_marked(
         &mut self,
-        term: Term,
+        term: DnsTerm,
         nonce: Nonce,
         until: Instant,
     ) -> Result<Applied, DnsError> {
@@ -137,11 +138,10 @@ impl Prepared {
                 Ok(Step::FoundInPlace) => return applied(None, true),
                 Ok(Step::RaceLost) => {}
                 Ok(Step::AnswerLost) => in_doubt = true,
-                // Another writer's fence is an answer, whatever became of our message.
+                // Another writer's fence record settles it, whatever happened to our message.
                 Err(error) if !in_doubt || is_verdict(&error) => return Err(error),
-                // A server that vanished with our message in hand has not answered it: only its
-                // zone can say what became of it, so its return is waited for. While it starts it
-                // may refuse everything.
+                // The server vanished before it answered our message. Only its zone can show what
+                // happened, so we wait for it to return. While it starts, it may refuse everything.
                 Ok(Step::ReadLost) | Err(_) if in_doubt => {
                     sleep_until(until.min(Instant::now() + pause)).await;
                     pause = (pause * 2).min(READ_BACK_PAUSE_MAX);
@@ -168,7 +168,7 @@ impl Prepared {
         };
         let ready = match self.ready.take().filter(writable) {
             Some(ready) => ready,
-            // A refusal rests on a fence that was read just now, never on an older reading.
+            // Refuse only on the basis of a fence record that we have just read.
             None => match read_fence(&mut stream, &self.names, until).await {
                 Ok(found) => {
                     if let Some(FoundFence { record, .. }) = &found {
@@ -225,7 +225,7 @@ impl Prepared {
     }
 }
 
-/// Whether the error tells what is in the fence now.
+/// Whether the error shows the current content of the fence record.
 fn is_verdict(error: &DnsError) -> bool {
     matches!(
         error,

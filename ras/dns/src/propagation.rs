@@ -1,9 +1,9 @@
-//! How far a write has come: what each authority serves, and how late clients may follow.
+//! How far an update has spread: what each name server serves, and how late clients may follow.
 //!
-//! The primary's answer says that a name is written there. Clients ask other authorities too, which
-//! learn it by NOTIFY and transfer (milliseconds to seconds, by the servers' settings), and they
-//! ask through caches, which keep the old address for its TTL or for a floor of their own. The
-//! operator is told the bound that is real, not the TTL alone.
+//! The primary's answer only says that the primary has the name. Clients also ask secondaries,
+//! which learn it by NOTIFY and a zone transfer. That takes milliseconds to seconds, depending on
+//! their settings. Clients also go through caches, which keep the old address for its TTL or for
+//! their own minimum. So the operator is shown the real bound, not just the TTL.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -14,13 +14,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::DnsError;
-use crate::fence::{FenceRecord, Term};
+use crate::fence::{DnsTerm, FenceRecord};
 use crate::limits::{ASK_TIMEOUT, VERIFY_PAUSE, VERIFY_PAUSE_MAX};
 use crate::message::fence_in;
 use crate::probe::{Answer, query};
 use crate::settings::{Names, Settings};
 
-/// Somebody between the authorities and a client who keeps an address longer than its TTL says.
+/// A cache between the name servers and a client that keeps an address longer than its TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Floor {
     /// Who.
@@ -89,9 +89,9 @@ async fn look_for(server: SocketAddr, names: &Names, until: Instant) -> Result<S
     })
 }
 
-/// Asks each further authority of the settings until it serves what was written with this term.
-/// All are asked at once; the answers are in the order of the settings.
-pub async fn verify(settings: &Settings, term: Term, until: Instant) -> Vec<Sight> {
+/// Polls each further name server in the settings until it serves the update with this term. They
+/// are polled in parallel. The results are in the order of the settings.
+pub async fn verify(settings: &Settings, term: DnsTerm, until: Instant) -> Vec<Sight> {
     let names = match settings.names() {
         Ok(names) => names,
         Err(error) => {
@@ -125,11 +125,11 @@ pub async fn verify(settings: &Settings, term: Term, until: Instant) -> Vec<Sigh
     sights.into_iter().map(|(_, sight)| sight).collect()
 }
 
-/// Asks one authority again and again; the last thing that stood against it is the error.
+/// Polls one name server. The error is the last reason why it did not match.
 async fn follow(
     server: SocketAddr,
     names: &Names,
-    term: Term,
+    term: DnsTerm,
     wanted: impl Fn(&Served) -> bool,
     until: Instant,
 ) -> Result<(), DnsError> {

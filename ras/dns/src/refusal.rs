@@ -1,9 +1,9 @@
-//! Why a name server refused an update: no such zone, not the primary, or no permission.
+//! Finds out why a name server refused an update: no such zone, not the primary, or no permission.
 //!
-//! The codes alone do not say it. For "this key may not write this name" BIND and PowerDNS answer
-//! REFUSED and Knot NOTAUTH with BADKEY; a BIND secondary says REFUSED as well, and for an unknown
-//! zone all of them say NOTAUTH. So the server is asked a little more over the same connection: the
-//! zone's SOA tells whether it is there, and whom it names as the primary.
+//! The response code alone does not tell. If the key may not write the name, BIND and PowerDNS
+//! answer REFUSED, and Knot answers NOTAUTH with BADKEY. A BIND secondary also answers REFUSED. For
+//! an unknown zone, all of them answer NOTAUTH. So we query the zone's SOA over the same
+//! connection. It shows whether the zone exists, and which server is its primary.
 
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::SOA;
@@ -29,11 +29,11 @@ pub(crate) enum After {
 /// Sorts the failure of an exchange that carried an update.
 pub(crate) fn after_update(failed: Failed) -> After {
     match failed {
-        // An answer that makes no sense says as little about the update as none.
+        // An invalid answer says as little about the update as a lost one.
         Failed::Lost | Failed::Answer(DnsError::BadAnswer { .. } | DnsError::Truncated { .. }) => {
             After::Doubt
         }
-        // The key was good for the question before, so this is about permission.
+        // The key worked for the previous query, so this is about permission.
         Failed::Answer(DnsError::Signature {
             fault: TsigFault::UnknownKey | TsigFault::Unsaid,
             ..
@@ -43,7 +43,7 @@ pub(crate) fn after_update(failed: Failed) -> After {
     }
 }
 
-/// The reason behind a refusal, in the words of an error.
+/// Finds the reason for a refusal, and returns it as an error.
 pub(crate) async fn explain(
     stream: &mut Stream,
     names: &Names,

@@ -1,11 +1,11 @@
-//! The service address on an interface, and telling the neighbours that it moved.
+//! Puts the service address on an interface, and tells the neighbours that it has moved.
 //!
-//! The address gets a lifetime in the kernel, so it goes away by itself when the agent does. That
-//! lifetime counts in whole seconds and ends late (IPv4 by up to a third of a second), so it is
-//! rounded up and the gate leads: the address may linger, its traffic does not pass.
+//! The address has a lifetime in the kernel, so it disappears if the agent dies. That lifetime
+//! counts in whole seconds and ends late, for IPv4 by up to a third of a second. So it is rounded
+//! up, and safety relies on the gate: the address may linger, but its traffic does not pass.
 //!
-//! Announcements are sent by the caller at [`ANNOUNCE_AT`] after opening; nothing here waits. They
-//! go through a packet socket, past the gate: announce only while the gate is open.
+//! The caller sends the announcements at [`ANNOUNCE_AT`] after opening; nothing here waits. They go
+//! through a packet socket and bypass the gate, so send them only while the gate is open.
 
 use crate::nl::{ACK, CREATE, Family, REPLACE, REQUEST, Socket, attr};
 use nix::errno::Errno;
@@ -15,7 +15,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 use thiserror::Error;
 
-/// When to announce, counted from the opening: the first may be lost, and switches may be slow.
+/// When to announce, counted from the opening. The first may be lost, and switches may be slow.
 pub const ANNOUNCE_AT: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_millis(100),
@@ -90,7 +90,7 @@ pub struct Vip {
 }
 
 impl Vip {
-    /// Opens the sockets, so that nothing has to be opened when it matters.
+    /// Opens the sockets in advance, so that a failover does not have to.
     pub fn open() -> Result<Self, VipError> {
         let route = Socket::open(Family::Route).map_err(at("netlink socket"))?;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
@@ -184,12 +184,13 @@ impl Vip {
             out.attr(6, &times); // IFA_CACHEINFO
             out.attr(8, &(IFA_F_NODAD | IFA_F_NOPREFIXROUTE).to_ne_bytes()); // IFA_FLAGS
         }
-        // No envelope: the number before ours names nothing that is under way.
+        // There is no envelope. The number before ours belongs to no pending request.
         self.route.transact(seq.wrapping_sub(1), seq, seq)
     }
 
-    /// Tells all neighbours on the link where the address is now: gratuitous ARP as request and as
-    /// reply (some listen to one only), or an unsolicited neighbour advertisement.
+    /// Tells all neighbours on the link where the address is now. For IPv4 it sends a gratuitous
+    /// ARP request and reply, because some hosts accept only one of them. For IPv6 it sends an
+    /// unsolicited neighbour advertisement.
     pub fn announce(&self, link: Link, address: IpAddr) -> Result<(), VipError> {
         let Some(mac) = link.mac else { return Ok(()) }; // nobody to tell
         let Some(fd) = &self.packet else { return Err(VipError::NotPermitted) };

@@ -1,4 +1,4 @@
-//! A speaker's settings, and what can be refused before a router refuses it.
+//! A speaker's settings, and the checks that find a mistake before a router does.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use ipnet::Ipv4Net;
 
 use crate::error::OspfError;
 use crate::limits::{ARRIVAL_GAP, CHANGE_INTERVAL, DEAD, HELLO};
-use crate::metric::{Metric, Scale, Term};
+use crate::metric::{Metric, OspfTerm, Scale};
 use crate::wire::auth::Key;
 use crate::wire::{OPTION_E, OPTION_N};
 
@@ -35,17 +35,17 @@ pub enum AreaKind {
 /// to any external route, whatever the metrics say.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
-    /// As external routes with a metric of type 2. The metric outweighs every way inside of OSPF,
+    /// As external routes with a metric of type 2. That metric outweighs any path cost within OSPF,
     /// so the newer term wins wherever its site is.
     External {
         /// Route tag, for the routers' filters.
         tag: u32,
     },
-    /// As stub links of this host, for areas without external routes. Here the way to the site is
+    /// As stub links of this host, for areas without external routes. The path cost to the site is
     /// added to the metric.
     StubLink {
-        /// What one term is worth: more than the longest way between two sites costs, or a newer
-        /// term will not always win. There are 65,535 / `step` terms above the base.
+        /// The metric step of one term. It must exceed the highest path cost between two sites, or
+        /// a newer term will not always win. There are 65,535 / `step` terms above the base.
         step: u16,
     },
 }
@@ -65,20 +65,20 @@ pub struct OspfConfig {
     pub area_kind: AreaKind,
     /// The link's kind.
     pub network: NetworkKind,
-    /// Between two hellos; the same on the whole link. Below one second, routers must have
-    /// it so too (FRR: `dead-interval minimal hello-multiplier`).
+    /// The time between two hellos, which must be the same on the whole link. For less than a
+    /// second, the routers need a special setting (FRR: `dead-interval minimal hello-multiplier`).
     pub hello_interval: Duration,
-    /// A neighbour that is silent for so long is gone: the router-side dead man. The same on the
-    /// whole link, in whole seconds.
+    /// A neighbour that is silent for this long counts as dead, and so does this host at the
+    /// routers. It must be the same on the whole link, in whole seconds.
     pub dead_interval: Duration,
     /// How prefixes are announced.
     pub method: Method,
     /// The term with the worst metric; the same at all sites.
-    pub base: Term,
-    /// Keys of the link; the first seals, all are accepted; none means no authentication.
+    pub base: OspfTerm,
+    /// The link's keys. The first signs, and all are accepted. Empty means no authentication.
     pub keys: Vec<Key>,
-    /// Least time between two contents of one LSA. RFC 2328 wants 5 s; a first change is never held
-    /// up. Less is safe for a link whose routers have `MinLSArrival` at 1 s or below.
+    /// The minimum time between two changes of one LSA. The first change is never delayed. RFC 2328
+    /// wants 5 s. Less is safe if the link's routers have `MinLSArrival` at 1 s or below.
     pub change_interval: Duration,
 }
 
@@ -95,7 +95,7 @@ impl OspfConfig {
             hello_interval: HELLO,
             dead_interval: DEAD,
             method: Method::External { tag: 0 },
-            base: Term(0),
+            base: OspfTerm(0),
             keys: Vec::new(),
             change_interval: CHANGE_INTERVAL,
         }
@@ -145,7 +145,7 @@ impl OspfConfig {
     }
 
     /// The metric for a term on a prefix, or why the prefix cannot be announced with it.
-    pub fn metric(&self, prefix: Ipv4Net, term: Term) -> Result<Metric, OspfError> {
+    pub fn metric(&self, prefix: Ipv4Net, term: OspfTerm) -> Result<Metric, OspfError> {
         let bad = |why| Err(OspfError::BadPrefix { prefix, why });
         if prefix != prefix.trunc() {
             return bad("host bits are set");
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn prefixes_that_cannot_be_routed_are_refused() {
-        let refused = |text: &str| config().metric(text.parse().unwrap(), Term(1)).is_err();
+        let refused = |text: &str| config().metric(text.parse().unwrap(), OspfTerm(1)).is_err();
         assert!(!refused("192.0.2.10/32"));
         assert!(!refused("0.0.0.0/0"));
         assert!(refused("192.0.2.1/24"));

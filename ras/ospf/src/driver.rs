@@ -1,8 +1,7 @@
-//! A speaker's task: one raw socket, one clock, no policy.
+//! A speaker's task. It has the raw socket and the clock, and decides nothing.
 //!
-//! The hellos belong to the process. When it dies, however it dies, the routers drop its routes
-//! after the dead interval; nothing here tries to outlive it.
-//! A newer term elsewhere does not wait for that.
+//! This process sends the hellos. If it dies for any reason, the routers drop its routes after the
+//! dead interval. A newer term at another site does not have to wait for that.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -19,7 +18,7 @@ use crate::error::OspfError;
 use crate::finding::Finding;
 use crate::limits::{MAX_COMMANDS, REOPEN};
 use crate::link::{self, Link};
-use crate::metric::{Metric, Term};
+use crate::metric::{Metric, OspfTerm};
 use crate::speaker::{Announced, Effect, Input, InterfaceState, Lost, NeighbourStatus, Speaker};
 
 /// What a speaker is doing, for status and probes.
@@ -29,7 +28,7 @@ pub struct SpeakerStatus {
     pub interface: InterfaceState,
     /// When it became that.
     pub since: Instant,
-    /// Why the link is down, while it is; it is opened again by itself.
+    /// Why the link is down, if it is. It is reopened automatically.
     pub trouble: Option<OspfError>,
     /// The neighbours by router id.
     pub neighbours: BTreeMap<Ipv4Addr, NeighbourStatus>,
@@ -41,7 +40,7 @@ pub struct SpeakerStatus {
     pub findings: Vec<Finding>,
 }
 
-/// A running speaker. Dropping the handle ends it in an orderly way.
+/// A running speaker. Dropping the handle shuts it down cleanly.
 #[derive(Debug)]
 pub struct SpeakerHandle {
     config: OspfConfig,
@@ -52,15 +51,15 @@ pub struct SpeakerHandle {
 
 #[derive(Debug)]
 enum Command {
-    Announce { prefix: Ipv4Net, term: Term, metric: Metric },
+    Announce { prefix: Ipv4Net, term: OspfTerm, metric: Metric },
     Withdraw { prefix: Ipv4Net },
     Shutdown,
 }
 
 impl Speaker {
-    /// Starts a speaker on the current runtime, in the network namespace of the calling thread; the
-    /// runtime's threads have to be in the same one. Needs `CAP_NET_RAW`. An interface that is down
-    /// is waited for, one that does not exist is an error.
+    /// Starts a speaker on the current runtime, in the network namespace of the calling thread. The
+    /// runtime's threads must be in the same namespace. It needs `CAP_NET_RAW`. It waits for an
+    /// interface that is down, and fails if the interface does not exist.
     pub fn spawn(config: OspfConfig) -> Result<SpeakerHandle, OspfError> {
         let now = Instant::now();
         let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -98,7 +97,7 @@ impl Speaker {
 impl SpeakerHandle {
     /// Announces a prefix with a term, now or as soon as there is a neighbour. Refuses terms
     /// outside the metric's range; an older term than before is not sent and becomes a finding.
-    pub fn announce(&self, prefix: Ipv4Net, term: Term) -> Result<(), OspfError> {
+    pub fn announce(&self, prefix: Ipv4Net, term: OspfTerm) -> Result<(), OspfError> {
         let metric = self.config.metric(prefix, term)?;
         self.command(Command::Announce { prefix, term, metric })
     }
@@ -113,14 +112,14 @@ impl SpeakerHandle {
         self.status.clone()
     }
 
-    /// Takes everything back, tells the neighbours, and ends the task. Takes 3.5 s at most.
+    /// Withdraws everything, tells the neighbours, and ends the task. Takes at most 3.5 s.
     pub async fn shutdown(mut self) {
         if self.command(Command::Shutdown).is_ok() {
             let _ = (&mut self.task).await;
         }
     }
 
-    /// Ends the task at once, as the death of the process would: nothing is taken back.
+    /// Ends the task at once, as if the process had died. Nothing is withdrawn.
     pub fn kill(&self) {
         self.task.abort();
     }

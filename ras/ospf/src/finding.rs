@@ -1,8 +1,8 @@
-//! What keeps a neighbour from becoming one, and other things that an operator should know.
+//! Why a router does not become a neighbour, and other findings for an operator.
 //!
-//! OSPF routers that disagree about a setting ignore each other in silence. So every reason to drop
-//! a packet has a name here, with both sides' values. A finding goes away when the same sender
-//! passes the check, or the same prefix is announced.
+//! OSPF routers silently ignore each other if they disagree about a setting. So every reason to
+//! drop a packet has a finding here, with the values of both sides. A finding is cleared when the
+//! same sender passes the check, or when the same prefix is announced.
 
 use std::fmt;
 use std::mem::discriminant;
@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use crate::metric::Term;
+use crate::metric::OspfTerm;
 use crate::wire::Refused;
 
 /// Something that an operator should know.
@@ -25,7 +25,7 @@ pub enum Finding {
         /// Its area.
         theirs: Ipv4Addr,
     },
-    /// It takes the area for another kind: normal, stub or NSSA.
+    /// It has configured another kind of area: normal, stub or NSSA.
     AreaKind {
         /// Who.
         from: Ipv4Addr,
@@ -55,8 +55,8 @@ pub enum Finding {
         /// Our address and mask.
         ours: Ipv4Net,
     },
-    /// It has another MTU. With the higher one on its side no databases are compared here, with the
-    /// higher one on ours none there, unless it is told to ignore that.
+    /// It has another MTU. The side with the smaller MTU refuses the database exchange, unless it
+    /// is a router that is configured to ignore the MTU.
     Mtu {
         /// Who.
         from: Ipv4Addr,
@@ -86,22 +86,22 @@ pub enum Finding {
     },
     /// More neighbours than [`crate::limits::MAX_NEIGHBOURS`]; others are ignored.
     TooManyNeighbours,
-    /// An announcement with an older term than before was asked for and not sent.
+    /// An announcement had an older term than an earlier one, so it was not sent.
     StaleTerm {
         /// The prefix.
         prefix: Ipv4Net,
         /// The term asked for.
-        asked: Term,
+        asked: OspfTerm,
         /// The newer term known.
-        known: Term,
+        known: OspfTerm,
     },
     /// More prefixes than [`crate::limits::MAX_PREFIXES`]; this one was not announced.
     TooManyPrefixes {
         /// The prefix.
         prefix: Ipv4Net,
     },
-    /// Two prefixes share their first address, which is what external LSAs are called by; this one
-    /// was not announced.
+    /// Two prefixes have the same first address, which is the id of an external LSA. This one was
+    /// not announced.
     SameAddress {
         /// The prefix.
         prefix: Ipv4Net,

@@ -1,5 +1,4 @@
-//! Which daemon runs at a site, and how to reach it: settings, and the lines its own
-//! configuration needs.
+//! Which daemon runs at a site and how to reach it, and the lines that its configuration needs.
 
 use std::path::PathBuf;
 
@@ -32,19 +31,21 @@ pub enum Speaks {
 }
 
 impl Speaks {
-    /// A term as the protocol's metric: the newer, the better. `base`: the term with the worst one.
-    /// What does not fit is an error and never a wrapped number.
+    /// Converts a term to the protocol's metric: the newer, the better. `base` is the term with the
+    /// worst metric. A term that does not fit is an error, and never wraps around.
     pub fn metric(self, base: u64, term: u64) -> Result<u32, RouterError> {
         let unfit = |what: String| RouterError::Invalid { what };
         match self {
             Self::Bgp => {
-                let med = tierce_bgp::MedBase(tierce_bgp::Term(base)).med(tierce_bgp::Term(term));
+                let med =
+                    tierce_bgp::MedBase(tierce_bgp::BgpTerm(base)).med(tierce_bgp::BgpTerm(term));
                 med.map(|med| med.0).map_err(|e| unfit(e.to_string()))
             }
             Self::Ospf => {
-                let (base, worst) = (tierce_ospf::Term(base), tierce_ospf::Metric::WORST_EXTERNAL);
+                let (base, worst) =
+                    (tierce_ospf::OspfTerm(base), tierce_ospf::Metric::WORST_EXTERNAL);
                 let scale = tierce_ospf::metric::Scale { base, worst, step: 1 };
-                let metric = scale.metric(tierce_ospf::Term(term));
+                let metric = scale.metric(tierce_ospf::OspfTerm(term));
                 metric.map(|metric| metric.0).map_err(|e| unfit(e.to_string()))
             }
         }
@@ -135,8 +136,9 @@ impl Daemon {
         }
     }
 
-    /// Takes out of the kernel what the daemon would announce again when it starts, for those who
-    /// withdraw a route while it is down. Only BIRD learns from there; others forget by themselves.
+    /// Removes from the kernel what the daemon would announce again at its next start. Use it to
+    /// withdraw a route while the daemon is down. It matters only for BIRD; the others forget their
+    /// routes anyway.
     pub fn forget(&self, prefix: IpNet) -> Result<(), RouterError> {
         match self {
             Self::Bird(settings) => bird::forget(settings, prefix),
@@ -144,7 +146,7 @@ impl Daemon {
         }
     }
 
-    /// Names become words of commands, so they must be words.
+    /// Names are inserted into commands, so each must be a single word.
     pub(crate) fn check(&self) -> Result<(), RouterError> {
         if let Self::Bird(Bird { kernel_table: table @ (0 | 253..=255), .. }) = self {
             let what = format!("kernel table {table} is the system's own");

@@ -1,10 +1,10 @@
-//! What can go wrong between us and a routing daemon, told apart by what the caller has to do next.
+//! Errors in talking to a routing daemon, grouped by what the caller has to do next.
 
 use ipnet::IpNet;
 
 /// Errors of this crate. Each says what happened, its effect, and the next step.
 ///
-/// All requests may be repeated: each says how things shall be, not what to change.
+/// All requests are idempotent, so they may be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouterError {
     /// Nobody listens at the socket or pipe.

@@ -1,12 +1,12 @@
-//! `ocf:tierce:bgp`: routers know the way to the service's site, and prefer the newest grant.
+//! `ocf:tierce:bgp`: announces the service's route by BGP. Routers prefer the newest grant.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::str::FromStr;
 
 use tierce_bgp::{
-    Asn, BfdConfig, BgpError, GracefulRestartPolicy, IpNet, Key, MedBase, Offer, Signature,
-    SpeakerConfig, SpeakerStatus, Speakers, State, Term,
+    Asn, BfdConfig, BgpError, BgpTerm, GracefulRestartPolicy, IpNet, Key, MedBase, Offer,
+    Signature, SpeakerConfig, SpeakerStatus, Speakers, State,
 };
 use tierce_routers::Speaks;
 
@@ -81,7 +81,7 @@ have graceful restart in force for the prefix, and one that offers it gets no se
         .default("9s"),
         Parameter::new(
             "base_term",
-            "Term with the worst metric",
+            "BgpTerm with the worst metric",
             "The same at all sites, and not above the ticket's present term. Room for four billion \
              grants begins there.",
         )
@@ -212,8 +212,8 @@ impl Agent for BgpAgent {
         Ok(Health::Running)
     }
 
-    /// When this succeeds, no route of ours is left: the sessions ended with the process, and
-    /// routers that would have kept the route over that (graceful restart) never got a session.
+    /// After a successful stop, none of our routes is left. The sessions have ended with the
+    /// process, and we never open one to a router that would keep the route (graceful restart).
     async fn stop(&self, call: &Call) -> Result<()> {
         self.way.stop(call).await?;
         if call.promotable {
@@ -261,7 +261,7 @@ impl Agent for BgpAgent {
                 "the speaker does not run; no route is left",
             ));
         }
-        // Routers that cannot be told now do not have the old route either.
+        // A router that cannot be reached now has lost the old route anyway.
         keeper.ask(Ask::StandBy).await.map(drop)
     }
 
@@ -278,7 +278,7 @@ impl Agent for BgpAgent {
     }
 }
 
-/// The settings with the key that lies on this node, if one is set.
+/// The settings, with the key from this node's key file if one is configured.
 fn signed(configs: &[SpeakerConfig], call: &Call) -> Result<Vec<SpeakerConfig>> {
     let Some(file) = call.text("md5_keyfile") else { return Ok(configs.to_vec()) };
     let text = files::secret(Path::new(file))?;
@@ -333,7 +333,7 @@ fn common(call: &Call, peer: SocketAddr) -> Result<SpeakerConfig> {
     (config.next_hop_v4, config.next_hop_v6) = (v4, v6);
     config.local_addr = call.one("source", ADDRESS)?;
     config.hold_time = call.time("hold_time")?.unwrap_or(config.hold_time);
-    config.med_base = MedBase(Term(call.need("base_term", NUMBER)?));
+    config.med_base = MedBase(BgpTerm(call.need("base_term", NUMBER)?));
     config.communities = communities(call)?;
     config.prepend = call.need("prepend", "a small number")?;
     config.bfd = call.flag("bfd")?.then(|| BfdConfig::new(peer.ip()));
@@ -349,13 +349,13 @@ struct Routers {
 }
 
 impl Routers {
-    /// What every router has been told when all is well.
+    /// What every router should have been sent.
     fn wanted(&self, present: Present) -> Option<Offer> {
         match present.role {
             Role::Idle => None,
             Role::Standby => Some(Offer::standby()),
             Role::Serving | Role::Promoted => {
-                let offer = Offer::holder(self.base.med(Term(present.term)).ok()?);
+                let offer = Offer::holder(self.base.med(BgpTerm(present.term)).ok()?);
                 Some(if present.draining { offer.draining() } else { offer })
             }
         }
@@ -367,7 +367,7 @@ impl Sessions for Routers {
         let tell = |prefix: &IpNet| match present.role {
             Role::Standby | Role::Idle => self.speakers.standby(*prefix),
             _ if present.draining => self.speakers.drain(*prefix),
-            _ => self.speakers.announce(*prefix, Term(present.term)),
+            _ => self.speakers.announce(*prefix, BgpTerm(present.term)),
         };
         self.prefixes.iter().try_for_each(tell).map_err(|error| error.to_string())
     }

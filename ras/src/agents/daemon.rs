@@ -1,11 +1,12 @@
-//! Routes through the routing daemon that a node runs already: what `bgp` and `ospf` have in common
-//! there.
+//! What `bgp` and `ospf` share when they announce through a routing daemon on the node.
 //!
-//! A daemon goes on announcing when whoever told it to is dead. So more is looked at than with
-//! sessions of our own: a keeper that is gone is a failure and not a clean end, and a stop takes
-//! the route back by itself and has it proved. Where the daemon is gone too, the route is gone with
-//! it only if its neighbours keep nothing for a graceful restart; that was looked at when it
-//! started, and if it was not so, the stop fails and the node has to be fenced.
+//! A daemon keeps announcing a route after its client has died. So these agents check more than
+//! they do with their own sessions. A missing keeper counts as a failure, not as a clean stop. A
+//! stop withdraws the route itself and verifies that it is gone.
+//!
+//! If the daemon is gone too, its neighbours drop the route only if they do not keep it for a
+//! graceful restart. The start checks that. If they would keep it, the stop fails and the node has
+//! to be fenced.
 
 use std::net::IpAddr;
 
@@ -129,7 +130,7 @@ impl Routes {
         Ok(Driven { routes: self.clone(), router })
     }
 
-    /// Looks whether the daemon can do it; says what its configuration lacks.
+    /// Checks that the daemon can announce the route, and says what its configuration lacks.
     pub(crate) async fn ready(&self, call: &Call) -> Result<()> {
         let mut router = self.open(call.deadline).await?;
         for prefix in &self.prefixes {
@@ -155,7 +156,8 @@ impl Routes {
     async fn withdraw(&self, call: &Call) -> Result<()> {
         let note = call.file("route");
         let taken_back = async {
-            // What the daemon would learn again when it starts, whether it runs or not.
+            // Remove what the daemon would learn again at its next start, even if it is not
+            // running.
             self.prefixes.iter().try_for_each(|prefix| self.daemon.forget(*prefix))?;
             let mut router = self.open(call.deadline).await?;
             for prefix in &self.prefixes {
@@ -197,8 +199,8 @@ impl Routes {
 }
 
 impl<T> Way<T> {
-    /// Brings a role about from nothing, and notes for the stop whether a daemon's neighbours may
-    /// keep the route when it ends.
+    /// Starts in the given role. Records for the stop whether the daemon's neighbours may keep the
+    /// route after the daemon ends.
     pub(crate) async fn begin(&self, call: &Call, ask: Ask, demand: Demand) -> Result<()> {
         let keeper = Keeper::own(call);
         let Self::Daemon(routes) = self else { return keeper.begin(ask, demand).await };
@@ -215,7 +217,7 @@ impl<T> Way<T> {
         }
     }
 
-    /// Ends the keeper, and what it may have left in a daemon.
+    /// Ends the keeper, and withdraws any route that it has left in a daemon.
     pub(crate) async fn stop(&self, call: &Call) -> Result<()> {
         Keeper::own(call).end().await?;
         match self {
@@ -276,7 +278,7 @@ impl Sessions for Driven {
     async fn end(mut self, _: &str) {
         let until = Instant::now() + DAEMON_ANSWER;
         for prefix in self.routes.prefixes {
-            // A stop looks again; after a lease the next monitor does.
+            // A stop checks this again. After a lease has ended, the next monitor does.
             let _ = self.router.withdraw(prefix, until).await;
         }
     }

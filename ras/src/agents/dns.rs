@@ -1,11 +1,11 @@
-//! `ocf:tierce:dns`: the service's name points to this site, and only the newest grant can say so.
+//! `ocf:tierce:dns`: points the service's name to this site. Only the newest grant can change it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::str::FromStr;
 
 use tierce_dns::{
-    DnsError, FenceRecord, FencedUpdate, Key, Name, Nonce, Settings, Severity, Term, look,
+    DnsError, DnsTerm, FenceRecord, FencedUpdate, Key, Name, Nonce, Settings, Severity, look,
     preflight, verify,
 };
 
@@ -137,13 +137,13 @@ impl Agent for DnsAgent {
 
     async fn start(&self, call: &Call) -> Result<Health> {
         let term = match cluster::term(call).await? {
-            Some(term) => Term(term),
+            Some(term) => DnsTerm(term),
             None => {
                 self.after(look(self.0.server, &self.0, call.deadline).await?.fence.as_ref())?
             }
         };
         self.write(call, term).await?;
-        // Other nodes of this site see the same record: what was started here is known here.
+        // All nodes of this site see the same record, so note locally that it was started here.
         files::write(&call.file("term"), &term.to_string())?;
         Ok(Health::Running)
     }
@@ -158,7 +158,7 @@ impl Agent for DnsAgent {
         let mut doubts = Vec::new();
         match look(self.0.server, &self.0, until).await {
             Ok(served) => self.held(served.fence.as_ref(), &served.addresses, term)?,
-            // The name is served by others as well, and nothing says that it changed.
+            // Other servers serve the name too, and there is no sign that it has changed.
             Err(error) => doubts.push(error.to_string()),
         }
         if call.level >= 10 {
@@ -188,18 +188,18 @@ impl Agent for DnsAgent {
 }
 
 /// The term with which it was started here, if it was.
-fn started(call: &Call) -> Option<Term> {
-    std::fs::read_to_string(call.file("term")).ok()?.trim().parse().ok().map(Term)
+fn started(call: &Call) -> Option<DnsTerm> {
+    std::fs::read_to_string(call.file("term")).ok()?.trim().parse().ok().map(DnsTerm)
 }
 
 impl DnsAgent {
-    /// The settings with the key that lies on this node, if one is set.
+    /// The settings, with the key from this node's key file if one is configured.
     fn signed(&self, call: &Call) -> Result<Settings> {
         let key = call.text("keyfile").map(|file| Key::from_file(Path::new(file))).transpose()?;
         Ok(Settings { tsig: key, ..self.0.clone() })
     }
 
-    async fn write(&self, call: &Call, term: Term) -> Result<()> {
+    async fn write(&self, call: &Call, term: DnsTerm) -> Result<()> {
         let Settings { server, zone, name, addrs, ttl, site, tsig, .. } = self.signed(call)?;
         let nonce = Nonce::random()?;
         let update = FencedUpdate { server, zone, name, addrs, ttl, term, site, nonce, tsig };
@@ -207,19 +207,21 @@ impl DnsAgent {
         Ok(())
     }
 
-    /// Without a ticket's term the last start wins: one more than what stands there, unless that
-    /// is this site's own. Two that start at once get the same, and the name server takes one.
-    fn after(&self, fence: Option<&FenceRecord>) -> Result<Term> {
+    /// Without a ticket's term, the last start wins. Its term is one more than the record's, unless
+    /// this site wrote the record. Two simultaneous starts get the same term, and the name server
+    /// accepts one.
+    fn after(&self, fence: Option<&FenceRecord>) -> Result<DnsTerm> {
         let next = match fence {
             None => Some(1),
             Some(fence) if fence.site == self.0.site => Some(fence.term.0),
             Some(fence) => fence.term.0.checked_add(1),
         };
-        next.map(Term).ok_or_else(|| Failure::error("the fence holds the last term there can be"))
+        next.map(DnsTerm)
+            .ok_or_else(|| Failure::error("the fence holds the last term there can be"))
     }
 
     /// Whether the primary still says what was written.
-    fn held(&self, fence: Option<&FenceRecord>, served: &[IpAddr], term: Term) -> Result<()> {
+    fn held(&self, fence: Option<&FenceRecord>, served: &[IpAddr], term: DnsTerm) -> Result<()> {
         let mut wanted = self.0.addrs.clone();
         wanted.sort_unstable();
         wanted.dedup();
@@ -240,10 +242,10 @@ impl DnsAgent {
 impl From<DnsError> for Failure {
     fn from(error: DnsError) -> Self {
         let code = match error {
-            // The whole site is overruled, so trying again is useless until there is another grant.
-            // The code for bad parameters would forbid the resource on every node until somebody
-            // cleans up, also after that grant; this one costs each node one attempt that changes
-            // nothing (docs/decisions/0010-a-monitor-may-extend-a-lease.md).
+            // The whole site is overruled, so retries are useless until the next grant. The code
+            // for bad parameters would ban the resource from every node until somebody cleans up,
+            // even after that grant. This code costs each node one attempt that changes nothing
+            // (docs/decisions/0010-a-monitor-may-extend-a-lease.md).
             DnsError::Superseded { .. } | DnsError::TermTaken { .. } => Code::NotAllowed,
             DnsError::Invalid { .. } => Code::NotConfigured,
             DnsError::KeyFile { .. } => Code::NotInstalled,

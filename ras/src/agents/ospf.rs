@@ -1,11 +1,11 @@
-//! `ocf:tierce:ospf`: this node's OSPF area knows the way to the service, by the newest grant.
+//! `ocf:tierce:ospf`: announces the service's route by OSPF. Routers prefer the newest grant.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
 
 use tierce_ospf::{
     Algorithm, AreaKind, Ipv4Net, Key, Method, NeighbourState, NetworkKind, OspfConfig, OspfError,
-    Speaker, SpeakerHandle, Spread, Term,
+    OspfTerm, Speaker, SpeakerHandle, Spread,
 };
 use tierce_routers::{IpNet, Speaks};
 
@@ -79,7 +79,7 @@ frozen or dead, the parameter lease takes the route back so long after the last 
             .default("0"),
         Parameter::new(
             "base_term",
-            "Term with the worst metric",
+            "OspfTerm with the worst metric",
             "The same at all sites, and not above the ticket's present term.",
         )
         .integer()
@@ -109,7 +109,7 @@ frozen or dead, the parameter lease takes the route back so long after the last 
 
 const NUMBER: &str = "a whole number";
 
-/// What one term is worth as a stub link: more than the way between two sites costs.
+/// The metric step of one term on a stub link. It must exceed the path cost between two sites.
 const STUB_STEP: u16 = 1_000;
 
 /// Settings of one resource.
@@ -147,8 +147,8 @@ impl Agent for OspfAgent {
         Ok(Health::Running)
     }
 
-    /// When this succeeds, nobody announces here any more. Nothing keeps the route over that: only
-    /// who asks for a graceful restart gets one (RFC 3623), and this speaker never does.
+    /// After a successful stop, this node announces nothing. No router keeps the route, because
+    /// this speaker never asks for a graceful restart (RFC 3623).
     async fn stop(&self, call: &Call) -> Result<()> {
         self.way.stop(call).await
     }
@@ -208,13 +208,13 @@ fn link(call: &Call, prefixes: &[Ipv4Net]) -> Result<OspfConfig> {
     };
     config.hello_interval = call.time("hello_interval")?.unwrap_or(config.hello_interval);
     config.dead_interval = call.time("dead_interval")?.unwrap_or(config.dead_interval);
-    config.base = Term(call.need("base_term", NUMBER)?);
+    config.base = OspfTerm(call.need("base_term", NUMBER)?);
     config.check()?;
     prefixes.iter().try_for_each(|p| config.metric(*p, config.base).map(drop))?;
     Ok(config)
 }
 
-/// The settings with the key that lies on this node, if one is set.
+/// The settings, with the key from this node's key file if one is configured.
 fn signed(config: &OspfConfig, call: &Call) -> Result<OspfConfig> {
     let Some(file) = call.text("keyfile") else { return Ok(config.clone()) };
     let text = files::secret(Path::new(file))?;
@@ -248,7 +248,7 @@ impl Sessions for Area {
         if present.role == Role::Standby || present.draining {
             return Err("OSPF has no word for a standby or a route that is about to go".to_owned());
         }
-        let announce = |prefix: &Ipv4Net| self.speaker.announce(*prefix, Term(present.term));
+        let announce = |prefix: &Ipv4Net| self.speaker.announce(*prefix, OspfTerm(present.term));
         self.prefixes.iter().try_for_each(announce).map_err(|error| error.to_string())
     }
 
@@ -256,11 +256,11 @@ impl Sessions for Area {
         let status = self.speaker.status().borrow().clone();
         let told = |prefix: &Ipv4Net| {
             status.announced.get(prefix).is_some_and(|announced| {
-                announced.term == Term(present.term) && announced.spread == Spread::Acknowledged
+                announced.term == OspfTerm(present.term) && announced.spread == Spread::Acknowledged
             })
         };
         let told = present.role != Role::Idle && self.prefixes.iter().all(told);
-        // Two hosts on one link tell each other nothing: they hear it from the designated router.
+        // Two hosts on one link exchange nothing directly. They learn from the designated router.
         let partners = status.neighbours.iter().filter(|(_, n)| n.state != NeighbourState::TwoWay);
         let mut all: Vec<Neighbour> = partners
             .map(|(id, neighbour)| {

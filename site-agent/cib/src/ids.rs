@@ -1,7 +1,7 @@
-//! Elements of a configuration by their id, and what an `id-ref` stands for.
+//! Finds the elements of a configuration by id, and resolves `id-ref`.
 //!
-//! A set, a rule or a pair may be given by reference to another one of the same kind anywhere in
-//! the configuration. The status is left out: it is large, and nothing refers into it.
+//! A set, a rule or a pair can refer to another one of the same kind, anywhere in the
+//! configuration. The status is not indexed, because it is large and nothing refers into it.
 
 use crate::xml::{Document, Element};
 use std::cell::OnceCell;
@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 /// Elements by their id.
 type Table<'a> = BTreeMap<&'a str, Vec<Element<'a>>>;
 
-/// The elements of one document's configuration by id. The table is made when it is first asked:
-/// many documents refer to nothing.
+/// The elements of a document's configuration, by id. The table is built on first use, because many
+/// documents have no references.
 #[derive(Clone, Debug)]
 pub struct Ids<'a> {
     doc: &'a Document,

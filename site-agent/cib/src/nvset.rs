@@ -1,11 +1,15 @@
-//! Attribute sets: which value of a name counts.
+//! Finds the value of a name in attribute sets.
 //!
 //! An element may have several sets of one kind (`instance_attributes`, `meta_attributes`,
-//! `utilization`, `cluster_property_set`). A set counts if it has no rule or one of its rules
-//! holds. Of those that count, the one with the highest `score` has the first word on a name; of
-//! sets with the same score the *last* in the document; within one set the first pair. The set
-//! `cib-bootstrap-options` comes before all others, whatever its score. A pair without a value, and
-//! one with the value `#default`, is as if it was not there.
+//! `utilization`, `cluster_property_set`). A set applies if it has no rule, or if one of its rules
+//! holds. Among those, precedence is as follows:
+//!
+//! - The set `cib-bootstrap-options` comes first, whatever its score.
+//! - Otherwise the set with the highest `score` wins.
+//! - Among sets with the same score, the *last* in the document wins.
+//! - Within a set, the first pair wins.
+//!
+//! A pair without a value, or with the value `#default`, is ignored.
 
 use crate::ids::Ids;
 use crate::rules::Situation;
@@ -22,14 +26,14 @@ pub struct Pairs<'a> {
 }
 
 impl<'a> Pairs<'a> {
-    /// The pairs of an element's child sets of one kind that count in a situation.
+    /// The pairs that apply in a situation, from an element's sets of one kind.
     pub fn of(parent: Element<'a>, kind: &'a str, ids: &Ids<'a>, at: &Situation<'_>) -> Pairs<'a> {
         let mut pairs = Pairs::default();
         pairs.add(parent.children_named(kind), ids, at);
         pairs
     }
 
-    /// Adds what sets say of names that have no value yet.
+    /// Adds the values of these sets, for names that have no value yet.
     pub fn add(
         &mut self,
         sets: impl Iterator<Item = Element<'a>>,
@@ -58,7 +62,7 @@ impl<'a> Pairs<'a> {
         self.pairs.iter().find(|pair| pair.0 == name).map(|pair| pair.1)
     }
 
-    /// All pairs, those of the sets with the first word first.
+    /// All pairs, in the order of precedence of their sets.
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, &'a str)> + '_ {
         self.pairs.iter().copied()
     }
@@ -74,7 +78,7 @@ impl<'a> Pairs<'a> {
     }
 }
 
-/// Sets with their references resolved, the one with the first word first.
+/// The sets in the order of precedence, with their references resolved.
 pub fn in_order<'a>(sets: impl Iterator<Item = Element<'a>>, ids: &Ids<'a>) -> Vec<Element<'a>> {
     let mut ordered: Vec<(bool, i32, Element<'a>)> = sets
         .filter_map(|set| ids.resolve(set))

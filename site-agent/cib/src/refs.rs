@@ -1,9 +1,9 @@
-//! Whether what a configuration refers to is there, and is what may stand there.
+//! Checks that each reference in a configuration leads to an element of the right kind.
 //!
-//! Pacemaker is silent about much of this: a constraint on a resource that does not exist is left
-//! out, and a location on a misspelt node waits for a node that never comes. Here each is told with
-//! its line and the nearest name. What may well be meant, because nodes come and go (a location
-//! that names a node which is not listed), is a warning; the rest are errors.
+//! Pacemaker reports few of these mistakes. It ignores a constraint on a missing resource, and a
+//! location with a misspelt node waits for a node that never comes. Here each is reported with its
+//! line and the most similar name. A location that names an unlisted node is only a warning,
+//! because nodes come and go. The rest are errors.
 
 use crate::format;
 use crate::ids::Ids;
@@ -100,7 +100,7 @@ fn node_names(configuration: Element<'_>) -> Vec<String> {
     listed.chain(remote_names(configuration)).collect()
 }
 
-/// The names of nodes that are no members: resources bring them, as connections or in containers.
+/// The names of remote and guest nodes, which resources create.
 pub fn remote_names(configuration: Element<'_>) -> Vec<String> {
     let mut names = Vec::new();
     for element in configuration.descendants() {
@@ -113,7 +113,8 @@ pub fn remote_names(configuration: Element<'_>) -> Vec<String> {
             }
             "docker" | "podman" | "rkt" => {
                 let bundle = element.parent().and_then(Element::id).unwrap_or("");
-                // As many as a bundle can have is not known here; more than these is no name.
+                // The real limit of a bundle is not known here. Higher numbers do not count as
+                // names.
                 let most = replicas(element);
                 names.extend((0..most).map(|number| format!("{bundle}-{number}")));
             }

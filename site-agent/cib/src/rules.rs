@@ -1,14 +1,16 @@
-//! Whether a `rule` holds: at a moment, on a node, for a resource, for an operation.
+//! Evaluates a `rule` for a moment, a node, a resource and an operation.
 //!
-//! Everything that a rule may ask about is in a [`Situation`]; what is not in it can not hold: a
-//! condition on node attributes is false where no node is meant (cluster options), even "ne". The
-//! same goes for conditions that are malformed, because a rule must not come into effect by
-//! mistake; the checks name them ([`crate::lint`]).
+//! A [`Situation`] has everything that a rule can test. A condition on anything else is false. For
+//! example, cluster options have no node, so a condition on node attributes is false there, even
+//! with "ne". A malformed condition is false too, because a rule must not take effect by mistake.
+//! [`crate::lint`] reports those.
 //!
-//! Comparison: without a `type`, eq and ne compare strings, the others integers, or numbers if
-//! one of the values has a decimal point. Strings are compared without regard to case. If a value
-//! is no integer, number or version, both are compared as strings. If one side is missing, only
-//! "ne" holds; if both are, "eq" does.
+//! Comparisons work like this:
+//! - Without a `type`, eq and ne compare strings. The other operations compare integers, or numbers
+//!   if one of the values has a decimal point.
+//! - Strings are compared without regard to case.
+//! - If a value is not a valid integer, number or version, both are compared as strings.
+//! - If one side is missing, only "ne" holds. If both are missing, "eq" holds.
 
 use crate::ids::Ids;
 use crate::time::{Fields, Moment, Span};
@@ -40,7 +42,7 @@ pub struct Operation<'s> {
     pub interval_ms: u64,
 }
 
-/// What a rule is evaluated for. What is absent can not be asked about.
+/// What a rule is evaluated for. A condition on something that is absent is false.
 #[derive(Clone, Default)]
 pub struct Situation<'s> {
     /// The moment, with the offset of the cluster's local time.
@@ -57,9 +59,8 @@ pub struct Situation<'s> {
     pub agent: Option<Agent<'s>>,
     /// The operation.
     pub operation: Option<Operation<'s>>,
-    /// Where it is noted when the answer of a date that was asked may change next: seconds since
-    /// 1970, the earliest of all. Dates given as a `date_spec` are not foreseen; the cluster's
-    /// recheck interval is for them.
+    /// Receives the earliest time at which a date condition may change its result, in seconds
+    /// since 1970. A `date_spec` does not set it. The cluster's recheck interval covers those.
     pub next_change: Option<&'s Cell<Option<i64>>>,
 }
 
@@ -265,7 +266,7 @@ fn compare(left: &str, right: &str, kind: Kind) -> Ordering {
     })
 }
 
-/// Versions are numbers between points; what is missing or no number counts as zero.
+/// Versions are numbers separated by dots. A missing or invalid number counts as zero.
 fn compare_versions(left: &str, right: &str) -> Ordering {
     let parts = |text: &str| -> Vec<i64> {
         text.split('.').map(|part| part.trim().parse().unwrap_or(0)).collect()

@@ -1,7 +1,7 @@
-//! Which program an action is, and in which environment it runs.
+//! The program and the environment of an action.
 //!
-//! The environment is made from nothing: an agent behaves the same whether our process was
-//! started by an init system, a shell or a test. Names are those of the OCF resource agent API.
+//! The environment is built from scratch. So an agent behaves the same whether an init system, a
+//! shell or a test started our process. The names are those of the OCF resource agent API.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -50,8 +50,8 @@ fn ocf(
     (command, Status::from_ocf)
 }
 
-/// On Debian the script itself may hand over to systemd, which is right: what it starts then lives
-/// in a unit of its own.
+/// On Debian, the script may hand over to systemd. That is fine: the service then runs in its own
+/// unit.
 fn init_script(
     settings: &Settings,
     spec: &ResourceSpec,
@@ -71,7 +71,7 @@ fn init_script(
     Ok((command, read))
 }
 
-/// Some agents run parts of themselves with it, and need more of it than `sh` has everywhere.
+/// Some agents run parts of themselves with this shell, and need more than POSIX `sh` offers.
 fn shell() -> &'static str {
     if Path::new("/bin/bash").exists() { "/bin/bash" } else { "/bin/sh" }
 }

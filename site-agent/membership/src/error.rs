@@ -1,4 +1,4 @@
-//! Why a node's membership does not begin, or ends. Each says what, its effect, and the next step.
+//! Why a node's membership fails to start, or ends. Each error gives its effect and the next step.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -79,7 +79,7 @@ pub enum MembershipError {
         /// The system's words.
         why: std::io::Error,
     },
-    /// Something of the system that has no name of its own here.
+    /// Any other system error.
     #[error("{what} ({why}); the node does not join")]
     System {
         /// What failed.

@@ -1,8 +1,8 @@
 //! One UDP socket for each of this node's networks.
 //!
-//! quinn-udp hands many datagrams over in one system call, both ways, and forbids IP to cut them. A
-//! network whose address is not there yet (an interface that comes up late) is tried again; the
-//! others work meanwhile.
+//! quinn-udp sends and receives many datagrams in one system call, and forbids IP fragmentation. If
+//! a network's address does not exist yet, because its interface comes up late, we retry it later.
+//! The other networks work in the meantime.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSliceMut};
@@ -42,7 +42,7 @@ struct Socket {
 /// What became of datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sent {
-    /// They are on their way, or lost: the ring makes that good.
+    /// They were sent or lost. The ring retransmits lost ones.
     Gone,
     /// Our interface does not take them.
     TooLarge,
@@ -160,7 +160,7 @@ impl Sockets {
                 Err(why) if why.raw_os_error() == Some(nix::libc::EMSGSIZE) => {
                     return Sent::TooLarge;
                 }
-                // An interface that cannot cut them: from now on they are handed over one by one.
+                // The interface cannot segment batches, so send datagrams one by one from now on.
                 Err(_) if several && socket.state.max_gso_segments() < most => {}
                 _ => rest = later,
             }
@@ -177,7 +177,7 @@ impl Socket {
             socket.set_only_v6(true)?;
         }
         socket.bind(&address.into())?;
-        // Above the system's bound only with privileges; without them what it gives has to do.
+        // Exceeding the system's limit needs privileges. Without them, we take what we can get.
         if setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER).is_err() {
             let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
         }

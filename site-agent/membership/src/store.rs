@@ -1,12 +1,12 @@
-//! The ring's number on disk.
+//! The ring number on disk.
 //!
-//! A ring is known by a number that only grows, also when all nodes have restarted; else messages
-//! of two rings could be taken for one's. The ring reserves many at once, so a write is rare, and
-//! it is done by a thread of its own: corosync once stood still for seconds because it wrote eight
-//! octets in its main loop.
+//! Each ring has a number that only grows, even when all nodes restart. Otherwise the messages of
+//! two rings could be confused. The ring reserves many numbers at once, so writes are rare. A
+//! separate thread does them: corosync once stalled for seconds because it wrote eight octets in
+//! its main loop.
 //!
-//! A write is a new file, made durable, that takes the old one's name. One line of text,
-//! with a sum.
+//! A write creates a new file, syncs it, and renames it over the old one. The file has one line of
+//! text with a checksum.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -37,7 +37,7 @@ pub(crate) struct Store {
 pub(crate) type Kept = Result<u64, io::Error>;
 
 impl Store {
-    /// Opens the folder, which is made if it is not there; and the number in it, 0 at first.
+    /// Opens the folder, and creates it if necessary. Also returns its number, which starts at 0.
     pub(crate) fn open(folder: &Path) -> Result<(Self, u64), MembershipError> {
         let refused = |what| {
             let path = folder.to_owned();
@@ -62,7 +62,7 @@ impl Store {
         Ok((Self { folder: folder.to_owned(), lock }, number))
     }
 
-    /// Makes a number durable, however long that takes, and tells of it.
+    /// Makes a number durable, however long that takes, and then reports it.
     pub(crate) fn keep(self: &Arc<Self>, number: u64, told: mpsc::Sender<Kept>) -> io::Result<()> {
         let store = Arc::clone(self);
         let thread = std::thread::Builder::new().name("ring-number".to_owned());

@@ -1,7 +1,7 @@
-//! Which processes are in which group, the same at every member of a ring.
+//! Process groups. Every member of a ring has the same view of them.
 //!
-//! Joining and leaving are messages in the order of the ring. At a change of the ring every member
-//! tells its own processes anew, so nobody that is gone can stay behind in a group.
+//! Joining and leaving are messages in the ring's order. When the ring changes, every member
+//! announces its own processes again. So a process that is gone cannot stay in a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    /// A process of this node asks; false when there are too many.
+    /// Records a request of a local process. Returns false if there are too many.
     pub(crate) fn ask(&mut self, group: &GroupName, process: u32, joins: bool) -> bool {
         if joins {
             let seats: usize = self.local.values().map(BTreeSet::len).sum();

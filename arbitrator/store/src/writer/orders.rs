@@ -1,7 +1,7 @@
-//! The writer and its callers, in many orders of their meeting, on stores that are real files.
+//! Tests the writer and its callers in many thread interleavings, on stores in real files.
 //!
-//! What completes is compared with what a reader of the directory finds at that moment. That the
-//! disk itself has it by then is the business of `tests/power_cut.rs`.
+//! Each completed batch is compared with what a reader of the directory finds at that moment.
+//! `tests/power_cut.rs` checks that the data is also on the disk by then.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex as Plain;
@@ -108,7 +108,7 @@ fn submit(writer: &Writer, key: StoreKey, id: u64) {
 }
 
 /// The records that somebody finds who reads the directory now.
-fn on_disk(dir: &Path, store: &crate::ids::StoreId) -> Vec<OwnedRecord> {
+fn on_disk(dir: &Path, store: &crate::ids::StoreUuid) -> Vec<OwnedRecord> {
     let live = *segment::list(dir).unwrap().last().unwrap();
     let (_, mut reader) = Reader::open(dir, live, store).unwrap();
     let mut records = Vec::new();

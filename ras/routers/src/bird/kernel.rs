@@ -1,8 +1,8 @@
 //! The route in the kernel table from which BIRD learns.
 //!
-//! The metric travels as the route's *window*, an attribute that the kernel keeps and never uses on
-//! a route without packets. The route's own metric would not do: it is part of the route's key, so
-//! that a new term would be a second route beside the old one.
+//! The metric is stored as the route's *window*. The kernel keeps that attribute, and never uses it
+//! on a route without traffic. The route's own metric would not work: it is part of the route's
+//! key, so a new term would add a second route beside the old one.
 
 use std::net::IpAddr;
 
@@ -24,12 +24,12 @@ const METRICS: u16 = 8;
 const TABLE: u16 = 15;
 const WINDOW: u16 = 3;
 
-/// Puts the route in, or gives it another metric in one step.
+/// Adds the route, or changes its metric atomically.
 pub(super) fn put(table: u32, prefix: IpNet, metric: u32) -> Result<(), Errno> {
     change(NEW_ROUTE, CREATE | REPLACE, table, prefix, Some(metric))
 }
 
-/// Takes the route out. One that is not there is a success.
+/// Removes the route. It is no error if the route does not exist.
 pub(super) fn take(table: u32, prefix: IpNet) -> Result<(), Errno> {
     match change(DELETE_ROUTE, 0, table, prefix, None) {
         // Nor is there a table before its first route.

@@ -1,7 +1,7 @@
-//! BIRD's answers (core): lines with a four-digit code, the last one known by the space behind it.
+//! BIRD's replies (core): lines with a four-digit code. In the last line, a space follows the code.
 //!
-//! `1007-text` begins a line of that kind, a line that begins with a space goes on with the kind
-//! before it, `0000 ` ends an answer. From 8000 on an answer is a refusal.
+//! `1007-text` starts a line with that code. A line that starts with a space continues the previous
+//! code. `0000 ` ends a reply. Codes from 8000 up are errors.
 
 /// A whole answer, by lines.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -40,7 +40,7 @@ fn code(line: &[u8]) -> Option<u16> {
 }
 
 impl Reply {
-    /// Reads a whole answer. Total: what has no code belongs to the line before.
+    /// Parses a whole reply. It never fails: a line without a code continues the previous one.
     pub fn read(answer: &[u8]) -> Self {
         let text = String::from_utf8_lossy(answer);
         let mut reply = Self::default();
@@ -149,8 +149,8 @@ impl Protocol {
         self.up && self.detail("BGP state") == Some("Established")
     }
 
-    /// BGP: families for which our OPEN asked the neighbour to keep routes after our death. BIRD
-    /// offers the capability without families by default, which asks for nothing.
+    /// BGP: the families for which our OPEN asked the neighbour to keep our routes if we die. By
+    /// default, BIRD offers the capability without families, which asks for nothing.
     pub fn restartable(&self) -> Option<&str> {
         let ours = self.details.iter().skip_while(|line| *line != "Local capabilities");
         let ours = ours.take_while(|line| *line != "Neighbor capabilities");

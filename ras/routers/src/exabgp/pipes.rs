@@ -1,9 +1,9 @@
-//! ExaBGP's two named pipes: commands go into one, answers come out of the other.
+//! ExaBGP's two named pipes: commands go into one, and answers come out of the other.
 //!
-//! Pipes have no connections. Answers that an earlier client did not fetch come out first, and two
-//! clients would take each other's. So a conversation holds a lock on the pipe (which
-//! keeps Tierce's own processes apart; `exabgpcli` does not know it), and after anything odd the
-//! next one begins with *marks*: a random row of commands, whose answers are known when they come.
+//! Pipes have no connections. Answers that an earlier client did not read come out first, and two
+//! clients would read each other's answers. So a client holds a lock on the pipe. That keeps
+//! Tierce's own processes apart, but `exabgpcli` ignores it. After anything unexpected, the next
+//! conversation starts with *marks*: a random sequence of commands whose answers we can recognize.
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -43,8 +43,8 @@ impl Pipes {
         // Fails when nobody reads: ExaBGP is not there.
         let commands =
             OpenOptions::new().open_sender(&input).map_err(|why| not_open(NAME, &input, &why))?;
-        // ExaBGP opens this one anew for each line. Our own hand on the writing end keeps the pipe
-        // from seeming at its end in between.
+        // ExaBGP reopens this pipe for each line. We also open it for writing, so that we do not
+        // see end-of-file in between.
         let answers = OpenOptions::new()
             .read_write(true)
             .open_receiver(&output)
@@ -67,7 +67,7 @@ impl Pipes {
             sleep(LOOK).await;
         }
         let result = self.locked(command, until).await;
-        // Also let go when the file is closed, so an error here changes nothing.
+        // Closing the file also releases the lock, so an error here does not matter.
         let _ = self.lock.unlock();
         result
     }
@@ -114,7 +114,7 @@ impl Pipes {
         }
     }
 
-    /// Reads until the answers are those to a row of commands that only we know.
+    /// Reads until it sees the answers to a sequence of commands that only we know.
     async fn settle(&mut self, until: Instant) -> Result<(), RouterError> {
         self.rest.clear();
         let random = RandomState::new().build_hasher().finish();

@@ -1,18 +1,18 @@
-//! FRR: route maps, typed into bgpd or ospfd over the sockets that `vtysh` uses.
+//! FRR. We configure route maps in bgpd or ospfd, over the sockets that `vtysh` uses.
 //!
-//! bgpd has no interface for programs but its command line. A `network` line with a route map of
-//! its own carries the term; a newer one is set in the map and the line typed again, which replaces
-//! the route in place, touches no session and no other route. The commands take well under 1 ms;
-//! the rest until the neighbour has it is bgpd's own 50 ms of batching.
+//! The only interface of bgpd is its command line. A `network` line with its own route map carries
+//! the term. For a newer term, we change the map and repeat the line. That replaces the route in
+//! place, and affects no session and no other route. The commands take well under 1 ms. Then bgpd
+//! batches updates for 50 ms before the neighbour gets them.
 //!
-//! ospfd announces what `redistribute connected` gives it: the service's address, as long as it is
-//! on an interface. One entry in the line's route map gives the prefix its metric. So the kernel,
-//! which takes an address away when its lifetime ends, also takes the route away from a dead agent;
-//! bgpd does the same unless `no bgp network import-check` is set. Two changes of one LSA within a
-//! second are too many for OSPF: neighbours drop the second and ask for it 5 s later.
+//! ospfd announces the service's address through `redistribute connected`, for as long as it is on
+//! an interface. One entry in that line's route map sets the metric of the prefix. If the agent
+//! dies, the kernel removes the address when its lifetime ends, and the route goes with it. bgpd
+//! does the same unless `no bgp network import-check` is set. An LSA must not change twice within a
+//! second: neighbours drop the second change and ask for it 5 s later.
 //!
-//! What is typed is in the running configuration only. An operator's `write memory` would save a
-//! term with it; after the next restart it is an old one, which newer terms overrule.
+//! These commands change only the running configuration. If an operator types `write memory`, the
+//! current term is saved too. After the next restart it is an old term, and newer ones overrule it.
 
 pub mod commands;
 pub mod view;
@@ -84,8 +84,8 @@ impl Session {
         }
     }
 
-    /// Types lines into the running configuration, all in one piece: the daemon carries them out
-    /// without anything else in between, so that nobody sees a half-written route map at work.
+    /// Adds lines to the running configuration, in one write. The daemon runs them without anything
+    /// in between, so a half-written route map never takes effect.
     async fn configure(&mut self, lines: &[String], until: Instant) -> Result<(), RouterError> {
         let mut all = vec!["configure terminal"];
         all.extend(lines.iter().map(String::as_str));
@@ -95,7 +95,7 @@ impl Session {
         for (line, answer) in all.iter().zip(answers) {
             let is_done = line.starts_with("no ") && answer.result == NOTHING_TO_CHANGE;
             if answer.result != 0 && !is_done {
-                // What follows a refused line was refused as well, having lost its section.
+                // The lines after a refused one were refused too, because they lost their section.
                 return Err(refused(line, Some(answer)));
             }
         }

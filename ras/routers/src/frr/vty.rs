@@ -1,10 +1,10 @@
-//! The line protocol of FRR's daemons (core): a command ends with NUL, its answer with three NULs
-//! and one octet that says how it went.
+//! The line protocol of FRR's daemons (core). A command ends with NUL. Its answer ends with three
+//! NULs and a status octet.
 
 /// One answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// 0 is success; 13 is what a change has nothing to do with (removing what is not there).
+    /// 0 means success. 13 means that there was nothing to change, such as nothing to remove.
     pub result: u8,
     /// What a person would read.
     pub text: String,

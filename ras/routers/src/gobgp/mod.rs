@@ -1,7 +1,7 @@
-//! GoBGP 3: a path added and deleted over gRPC.
+//! GoBGP 3. We add and delete a path over gRPC.
 //!
-//! Adding a path for a prefix that the same client source has replaces it in place. GoBGP forgets
-//! such paths when it restarts, and keeps them when the agent dies.
+//! If the same source adds a path for the same prefix again, it replaces the old one in place.
+//! GoBGP forgets such paths when it restarts, and keeps them when the agent dies.
 
 pub mod api;
 
@@ -192,7 +192,7 @@ impl Session {
         prefix: IpNet,
         until: Instant,
     ) -> Result<Vec<Finding>, RouterError> {
-        // It answered as version 3 does when the session was opened; it has no call for the number.
+        // It answered like version 3 when the session was opened. It has no call for its version.
         let mut findings = vec![Finding::good(Check::Version, "GoBGP 3 answers")];
         let proof = self.proof(prefix, until).await?;
         findings.extend(Finding::of_peers(&proof));
@@ -219,7 +219,7 @@ fn graceful_restart(neighbour: &api::Neighbour) -> Finding {
 
 fn failed(method: &str, status: &Status) -> RouterError {
     let command = method.to_owned();
-    // What the daemon itself says has no cause on our side.
+    // An error that comes from the daemon itself has no source on our side.
     let is_ours = std::error::Error::source(status).is_some();
     match status.code() {
         _ if is_ours => RouterError::Closed { daemon: NAME, command },

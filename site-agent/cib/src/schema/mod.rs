@@ -1,12 +1,11 @@
-//! Whether a CIB is what its schema says, and if not, all that is wrong, each with its line.
+//! Validates a CIB against its schema, and lists all errors with their lines.
 //!
-//! The rules are data (`pacemaker.rules`): one text for the schemas pacemaker-3.0 to 3.10 and 4.0,
-//! with what came and went between them. 3.10 is read as 3.9, and 4.0 without what its release took
-//! away. A configuration of an older schema is translated first ([`crate::upgrade`]).
+//! The rules are data (`pacemaker.rules`). One file covers the schemas pacemaker-3.0 to 3.10 and
+//! 4.0, and notes what each version added or removed. 3.10 is treated as 3.9, and 4.0 as the same
+//! without the features that it removed. Older schemas are translated first ([`crate::upgrade`]).
 //!
-//! The check goes on after an error as if what is wrong was not there, and as if what is missing
-//! was: one mistake is told once. The content of `status` is not checked here,
-//! as it is not by Pacemaker.
+//! After an error, the check continues as if the mistake had been corrected. So each mistake is
+//! reported once. Like Pacemaker, we do not check the content of `status`.
 
 mod grammar;
 mod pattern;
@@ -57,7 +56,7 @@ pub enum SchemaError {
 pub enum Severity {
     /// The configuration can not be taken.
     Error,
-    /// It can be taken, but is likely not what was meant.
+    /// It is accepted, but is probably not what was meant.
     Warning,
 }
 
@@ -185,7 +184,7 @@ impl Schema {
     }
 }
 
-/// A configuration of a schema before 3.0 as one of schema 3, or what is in the way.
+/// Translates a configuration of a schema before 3.0 to schema 3, or says what prevents that.
 pub fn upgrade(doc: &Document) -> Result<Document, Vec<Problem>> {
     crate::upgrade::upgrade(doc).map(|upgraded| upgraded.doc)
 }
@@ -295,7 +294,7 @@ impl<'a> Check<'a> {
         self.problem(element, what, format!("allowed: {}", allowed.join(", or ")));
     }
 
-    /// Notes an id, and says so if another element has it; or notes a reference to one.
+    /// Records an id and reports a duplicate, or records a reference to an id.
     fn note_id(&mut self, element: Element<'a>, left: Id, number: u32, value: &'a str) {
         let arena = &self.grammar.arena;
         let kind = arena.parts(left).into_iter().find_map(|part| match part {
@@ -350,7 +349,7 @@ impl<'a> Check<'a> {
                 stack.push((child, rule));
             }
         }
-        // The first child is checked first: of two with one id, the second is in the wrong.
+        // Check the first child first, so that the second of two equal ids gets the error.
         stack[first..].reverse();
         if !self.grammar.arena.nullable(left) {
             let missing = self.grammar.arena.needed(left).join(", ");

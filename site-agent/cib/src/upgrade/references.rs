@@ -1,6 +1,6 @@
-//! Sets that are given by reference, written out while names are translated.
+//! Expands references to sets while names are translated.
 //!
-//! What a set becomes depends on where it stands, and a reference stands elsewhere than its set.
+//! The translation of a set depends on its position, and a reference has another position.
 
 use crate::ids::Ids;
 use crate::xml::{Document, Element, NodeId};
@@ -47,7 +47,7 @@ pub(super) fn unfold(old: &Document) -> (Document, Vec<Unfolded>) {
     (doc, found)
 }
 
-/// What still says the same as its set becomes a reference again.
+/// Turns each copy that still equals its set back into a reference.
 pub(super) fn fold(doc: &mut Document, unfolded: &[Unfolded], original: &Document) {
     for Unfolded { copy, of } in unfolded {
         let (element, set) = (doc.element(*copy), doc.element(*of));

@@ -1,9 +1,8 @@
-//! Which tickets a resource needs: those of its own constraints, and those of all that it can not
-//! run without.
+//! The tickets that a resource needs, by its own constraints or through resources that it needs.
 //!
-//! A constraint on one resource holds others, too: the members of its group behind it, what must be
-//! where it is, what starts after it. Who asks what runs at a site without a ticket wants none of
-//! these named.
+//! A ticket constraint on one resource also affects others: the later members of its group, the
+//! resources that must be colocated with it, and those that start after it. A list of the resources
+//! that run without a ticket must leave all of these out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -115,8 +114,8 @@ impl<'a> View<'_, 'a> {
         above.pop();
     }
 
-    /// What has an agent in a resource, in those that a tag names, or in those that are made of a
-    /// template.
+    /// The resources with an agent inside a resource, inside those that a tag names, or among those
+    /// that use a template.
     fn within(&self, id: &'a str) -> Vec<&'a str> {
         let tagged = tagged(id, self.ids).unwrap_or_else(|| vec![id]);
         tagged.into_iter().filter_map(|id| self.within.get(id)).flatten().copied().collect()
@@ -176,7 +175,7 @@ impl<'a> View<'_, 'a> {
         }
     }
 
-    /// `forth`: later sets need earlier ones; else it is the other way.
+    /// With `forth`, later sets need earlier ones. Otherwise earlier sets need later ones.
     fn chain(&mut self, sets: &[Set<'a>], forth: bool) {
         for set in sets.iter().filter(|set| set.element.attr("sequential") != Some("false")) {
             let members: Vec<Role<'a>> = roles(set).collect();

@@ -1,8 +1,8 @@
-//! Names of elements and attributes, each kept once.
+//! Interned names of elements and attributes.
 //!
-//! A CIB has a hundred names and millions of uses. A tree keeps the look-up deterministic and safe
-//! from chosen collisions; the parser rarely asks it, because after one name nearly always comes
-//! the name that came there last time ([`Names::follow`]).
+//! A CIB has a hundred names and millions of uses. A tree keeps the lookup deterministic and safe
+//! from hash collisions. The parser rarely needs it, because a name is nearly always followed by
+//! the same name as last time ([`Names::follow`]).
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub(super) struct Names {
     list: Vec<Box<str>>,
     index: BTreeMap<Box<str>, u32>,
-    /// What came after each name when it last stood in a text.
+    /// For each name, the name that followed it last time.
     after: Vec<u32>,
 }
 
@@ -27,7 +27,7 @@ impl Names {
         number
     }
 
-    /// The number of a known name that stands after the name `before` in a text.
+    /// The number of a known name that follows the name `before` in a text.
     pub(super) fn follow(&mut self, before: u32, name: &str) -> Option<u32> {
         let guess = self.after.get(before as usize).copied();
         if let Some(guess) = guess
@@ -40,7 +40,7 @@ impl Names {
         Some(known)
     }
 
-    /// The number for a new name that stands after the name `before` in a text.
+    /// The number for a new name that follows the name `before` in a text.
     pub(super) fn learn(&mut self, before: u32, name: &str) -> u32 {
         let number = self.intern(name);
         self.remember(before, number);

@@ -1,7 +1,7 @@
-//! Heartbeat plug-ins: parameters in the environment, the action and the node as arguments.
+//! Heartbeat plug-ins. They get parameters in the environment, and action and node as arguments.
 //!
-//! A plug-in says whether it could tell its device something, and not what became of the node. So
-//! it proves nothing by itself, unless its description has `status_after` (see [`Description`]).
+//! A plug-in reports whether it could send its command, not what happened to the node. So it proves
+//! nothing by itself, unless its description has `status_after` (see [`Description`]).
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(super) fn call(folders: &Folders, name: &str, order: &Order) -> Result<Call,
     if matches!(order.verb, Verb::Off | Verb::On | Verb::Reboot) {
         call.arguments.push(order.plug.clone());
     }
-    // Their log helper writes where we read, instead of looking for a daemon.
+    // Make their log helper write to our pipe, instead of looking for a log daemon.
     let log = [("HA_LOGD", "no"), ("HA_LOGFACILITY", "none"), ("HA_LOGFILE", "/dev/stderr")];
     call.environment.extend(log.map(|(name, value)| (name.to_owned(), value.to_owned())));
     if order.description.as_ref().is_some_and(|d| d.status_after) {

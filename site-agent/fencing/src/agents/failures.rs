@@ -1,4 +1,4 @@
-//! What agents say when they fail, made into kinds. Their exit code is the same for everything.
+//! Classifies the error messages of agents, which use the same exit code for every failure.
 
 use crate::failure::FailureKind;
 use crate::io::process::Ran;
@@ -30,7 +30,7 @@ const PHRASES: &[(&str, FailureKind)] = &[
     ("no such file or directory", FailureKind::NotInstalled),
 ];
 
-/// The kind of a failure by its words. Our own agents say it themselves: "ERROR: \[kind\] …".
+/// Classifies a failure by its message. Our own agents name the kind: "ERROR: \[kind\] …".
 pub(super) fn kind(said: &str) -> FailureKind {
     let own = said.strip_prefix('[').and_then(|rest| rest.split_once(']'));
     if let Some(kind) = own.and_then(|(word, _)| FailureKind::of_word(word)) {

@@ -1,12 +1,12 @@
-//! A BMC, asked as a web service: Redfish.
+//! A client for BMCs that have a Redfish web service.
 //!
-//! The shipped agent takes the last system of a service that has several, does not look at what the
-//! service says to an order, and waits for ever for one that is silent. Here the system is named,
-//! or the only one; every answer has to be about it; and "off" is the word `Off` alone: a machine
-//! that is still powering off, or whose state is null, is not.
+//! If a service has several systems, the shipped agent takes the last one. It ignores the answer to
+//! a command, and waits for ever for a silent service. Here the system must be named, unless there
+//! is only one, and every answer must be about that system. Only the state `Off` counts as off. A
+//! machine that is still powering off, or whose state is null, does not.
 //!
-//! A [`Service`] carries questions and has the time: [`Https`] is the real one,
-//! [`Played`] a recording.
+//! A [`Service`] carries the requests and has the clock. [`Https`] is the real one, and [`Played`]
+//! replays a recording.
 
 pub mod agent;
 mod https;
@@ -85,7 +85,7 @@ pub fn obey(
         if looked == Ok(Powered(order == Order::On)) {
             return looked;
         }
-        // A service that answered an order with an error has perhaps obeyed all the same.
+        // A service that has answered a command with an error may have carried it out anyway.
         if let (Ok(_), Some(refused)) = (&looked, &refused) {
             return Err(refused.clone());
         }
@@ -161,7 +161,7 @@ impl<S: Service> Asker<'_, S> {
         Ok(system)
     }
 
-    /// Orders; what the service refuses is decided by a look, unless it is who asks.
+    /// Sends the command. After a refusal, a status check decides, unless the login was refused.
     fn reset(&mut self, system: &Value, wanted: &str) -> Result<Option<Failure>, Failure> {
         let reset = &system["Actions"]["#ComputerSystem.Reset"];
         let allowed = reset["ResetType@Redfish.AllowableValues"].as_array();
@@ -188,7 +188,7 @@ fn asked(path: &str, body: Option<&Value>) -> Asked {
     Asked { line, switches: body.is_some() }
 }
 
-/// What is read of an answer. Serial numbers, addresses and the like stay with their owner.
+/// The parts of an answer that we use. Serial numbers, addresses and the like are left out.
 fn used(body: &Value) -> Value {
     let names = ["@odata.id", "Members", "PowerState", "UUID", "Actions"];
     let kept = names.into_iter().filter_map(|name| Some((name, body.get(name)?.clone())));

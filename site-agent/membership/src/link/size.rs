@@ -1,10 +1,12 @@
-//! How large a datagram may be on a path, found by asking.
+//! Path MTU discovery by probing.
 //!
-//! Datagrams are never fragmented by IP (the sockets forbid it), so one that is too large vanishes,
-//! and where a router does not say so, or nobody hears it, small packets go on to arrive: a *black
-//! hole*. The ring would see a healthy neighbour that answers nothing. So beside the small pings,
-//! which alone decide whether a path is up, larger ones are sent: of the next size, to see whether
-//! it arrives, and now and then of the size in use, to see whether it still does.
+//! The sockets forbid IP fragmentation, so a datagram that is too large is dropped. If no router
+//! reports that, or the report is lost, small packets still arrive. This is a *black hole*: the
+//! ring would see a healthy neighbour that never answers.
+//!
+//! Small pings alone decide whether a path is up. In addition, we send pings of the next larger
+//! size, to see whether it arrives. Now and then we also send one of the current size, to see
+//! whether that still works.
 
 use tierce_ring::Time;
 
@@ -44,8 +46,8 @@ impl Size {
         self.now
     }
 
-    /// Called with each regular ping of a path that is up; `next` is the number that another ping
-    /// would have. How large that should be, and the size that was lost if one was.
+    /// Called with each regular ping of a path that is up. `next` is the number that an extra ping
+    /// would get. Returns the size of that ping, and the size that has been given up, if any.
     pub(crate) fn ask(&mut self, now: Time, next: u32) -> (Option<usize>, Option<usize>) {
         self.pings = self.pings.saturating_add(1);
         let mut lost = None;
@@ -83,7 +85,7 @@ impl Size {
         }
     }
 
-    /// Back to what every path carries. The size that is given up.
+    /// Falls back to the size that every path carries. Returns the size that is given up.
     pub(crate) fn shrink(&mut self) -> usize {
         std::mem::replace(&mut self.now, SAFE_DATAGRAM)
     }

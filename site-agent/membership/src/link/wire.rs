@@ -1,19 +1,18 @@
-//! What a datagram looks like.
+//! The format of a datagram.
 //!
 //! | octets | what |
 //! |---|---|
 //! | 2 | `tm` |
 //! | 1 | version |
-//! | 1 | stream: 0 messages, 1 to 8 pings of path 0 to 7 |
-//! | 4 | key: which of the site's |
+//! | 1 | stream: 0 for messages, 1 to 8 for pings of path 0 to 7 |
+//! | 4 | key: which of the site's keys |
 //! | 4 | from: node |
-//! | 4 | to: node; 0: several have the same |
+//! | 4 | to: node, or 0 if several nodes get the same datagram |
 //! | 8 | instance: the sender's life |
 //! | 8 | counter: how many datagrams this life has sealed |
-//! | | sealed: a ping, or messages; then 16 octets that prove all of it |
+//! | | encrypted: a ping or messages, then 16 octets that authenticate the whole datagram |
 //!
-//! Numbers are big-endian. Lengths are checked before anything is read by them; every decoder is
-//! total.
+//! Numbers are big-endian. Every length is checked before it is used, and no decoder panics.
 
 use super::keys::KeyId;
 use crate::limits::{MAX_KEYS, MAX_MESSAGE, MAX_PATHS};
@@ -46,8 +45,8 @@ pub enum Malformed {
     Impossible(&'static str),
 }
 
-/// What kind of datagrams a counter counts; each kind is protected from replays by itself, since a
-/// ping on a slow path may be overtaken by thousands of messages.
+/// A kind of datagram with its own replay window. Each kind needs one, because thousands of
+/// messages may overtake a ping on a slow path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
     /// Messages of the ring.
@@ -56,7 +55,7 @@ pub enum Stream {
     Pings(u8),
 }
 
-/// What stands in clear, and is proved all the same.
+/// The header, which is authenticated but not encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// What kind of datagram.
@@ -65,7 +64,7 @@ pub struct Header {
     pub key: KeyId,
     /// Who sent it.
     pub from: NodeId,
-    /// Whom it is for; nothing: several nodes have the same.
+    /// The recipient. `None` if several nodes get the same datagram.
     pub to: Option<NodeId>,
     /// The sender's life.
     pub instance: u64,
@@ -124,7 +123,7 @@ impl Header {
     }
 }
 
-/// The last ping that was heard, told to who sent it.
+/// The last ping that we heard, echoed to its sender.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Echo {
     /// Its sender's life; 0: none was heard.

@@ -1,17 +1,17 @@
-//! From one ring to the next: what is still delivered, and the view.
+//! The change from one ring to the next: the remaining deliveries, and the new view.
 //!
-//! Extended virtual synchrony (Moser, Amir, Melliar-Smith, Agarwal; ICDCS 1994), as nodes live it
-//! that come together from one ring into the next:
+//! This implements extended virtual synchrony (Moser, Amir, Melliar-Smith, Agarwal; ICDCS 1994).
+//! Nodes that move from one ring to the next together do this:
 //!
-//! 1. What everybody in the old ring is known to have, and agreed messages without a gap before
-//!    them, are delivered as in the old ring.
-//! 2. The rest is delivered as *transitional*: all who come together have it now.
-//! 3. Behind a frame that nobody has any more, only messages of certain senders are delivered:
-//!    those who come together, and those whom a member was together with in an attempt to form a
-//!    ring that was broken off, for they may have finished it. None of them ever had the lost
-//!    frame, so nothing they said can rest on it.
-//! 4. The view is one event. Every member has everybody's state by then, so groups and quorum are
-//!    decided with it.
+//! 1. They deliver as usual the messages that the whole old ring is known to have, and agreed
+//!    messages with no gap before them.
+//! 2. They deliver the rest as *transitional*. All nodes that move together have these by now.
+//! 3. If no node has some frame any more, they deliver later messages only from certain senders.
+//!    These are the nodes that move together, and nodes with which a member tried to form a ring
+//!    and gave up, because those may have completed that ring. None of these senders ever had the
+//!    lost frame, so none of their messages depends on it.
+//! 4. They deliver the view as one event. By then every member has the state of all others, so the
+//!    view also decides groups and quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +68,7 @@ impl Ring {
         self.complain();
     }
 
-    /// What the members called before is old news: they are here now.
+    /// The members' earlier calls are outdated, because they are in this ring now.
     fn know_members(&mut self) {
         for n in &self.home.members {
             if let Some(row) = self.paths.rows.get_mut(n) {
@@ -209,8 +209,8 @@ impl Ring {
         self.judge_voters(&Self::voters(home, &home.marks), &self.last, home.verdict)
     }
 
-    /// Whether a ring that is as good as formed should wait until votes are free: it would be
-    /// quorate then, and its members need not see it without quorum before.
+    /// Whether an almost formed ring should wait until its votes are free. It would then be
+    /// quorate, and its members would not see a view without quorum first.
     pub(super) fn waits_for_votes(&self, token: &Token) -> bool {
         let Some(next) = self.next.as_ref().filter(|_| token.stage == Stage::Closing) else {
             return false;
@@ -244,7 +244,7 @@ impl Ring {
         if self.quorum.quorate {
             self.last = self.home.members.iter().copied().collect();
             self.waiting = false;
-            // One member that has seen all speaks for the ring.
+            // It is enough that one member has seen all nodes.
             self.home.states.values_mut().for_each(|s| s.waiting = false);
             self.shrink_at = self.settings.votes.last_man_standing.map(|window| now + window);
         } else {
@@ -255,7 +255,7 @@ impl Ring {
         }
     }
 
-    /// `last_man_standing`: the votes that are here are all that is expected from now on.
+    /// `last_man_standing`: lowers the expected votes to those that are present.
     pub(super) fn shrink(&mut self, now: Time) {
         if self.shrink_at.take_if(|at| *at <= now).is_none() || self.phase != Phase::Operational {
             return;

@@ -304,7 +304,8 @@ fn words(
             (of(ticket), format!("forced revoke begun, term {term}"))
         }
         Event::TicketLost { ticket, site, term, proof } => {
-            (of(ticket), format!("revoked by force from {site}, term {term}, proof {proof}"))
+            // The timeline of the previous release looks for exactly these words.
+            (of(ticket), format!("taken back from {site}, term {term}, proof {proof}"))
         }
         Event::ProofImproved { session, proof } => {
             (None, format!("the holder of session {session} is down, proof {proof}"))

@@ -4,7 +4,8 @@
 //! daemon answers with any number of [`Reply::Progress`] lines and one final line. Fields are only
 //! ever added; `apiVersion` names the format. The same views are what `tierce ... -o json` prints.
 //!
-//! Programs decide by enums and numbers. Sentences are for people, and any release may reword them.
+//! Programs decide by enums and numbers. Sentences are for people. `compat.rs` lists the few that
+//! the previous release still parses.
 
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@
 //! when a term is acknowledged, because nothing starts before that.
 //!
 //! One renewal is one small packet, whatever the number of tickets. Only tickets whose stop budget
-//! differs from the site's are told one by one, and those that are being revoked by force.
+//! differs from the site's are told one by one, and those that are being taken back.
 
 mod connection;
 
@@ -49,7 +49,7 @@ struct Want {
     term: Term,
     words: Vec<String>,
     budget: Duration,
-    /// The ticket's own deadline, while it is being revoked by force.
+    /// The ticket's own deadline, while it is being taken back.
     pinned: Option<HolderTime>,
     registered: bool,
     armed: bool,
@@ -246,7 +246,7 @@ impl GuardLink {
         self.pump();
     }
 
-    /// The ticket is being revoked by force: from now on it has its own deadline.
+    /// The ticket is being taken back: from now on it has its own deadline.
     pub(crate) fn pin(&mut self, id: TicketId, deadline: HolderTime) {
         let Some(want) = self.wants.get_mut(&id) else { return };
         if want.pinned.is_none() {

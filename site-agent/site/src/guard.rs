@@ -1,126 +1,163 @@
-//! The guard of this node (`tierce-guard`), for tickets that are held for a time.
+//! Tells this node's guard (`tierce-guard`) which tickets are in use here, and until when.
 //!
-//! This process stops in time what tickets have allowed. When it is killed, frozen or starved, the
-//! guard does: it runs `tierce-site-node stop-ticket` at the moment that it was told last, and
-//! takes its last resort when that has not helped before the lease ends. So nothing begins under
-//! such a ticket before the guard knows of it.
+//! The node stops its resources before their lease ends. If it is killed, frozen or starved, the
+//! guard runs `tierce-site-node stop-ticket` instead. If that does not help in time, the guard
+//! takes its last resort. So nothing starts under a ticket until the guard has armed it.
 //!
-//! The node begins a little earlier than its guard (`HEAD_START` of the node), and what it is at is
-//! waited for: see `ticket_resources`.
+//! The node begins its stop a little earlier than the guard (`HEAD_START` of `tierce-node`).
+//! `ticket_resources` describes how the two take turns.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
 
+use thiserror::Error;
 use tierce_executor::tag::{self, Tag};
 use tierce_guard::limits::MAX_GROUPS;
-use tierce_guard::{ArmEntry, BootTime, Code, GuardClient, Lease, Reply, Role, Term, Ticket};
+use tierce_guard::{BootTime, Code, Term, Ticket, boot_now};
+use tierce_guard_link::limits::ANSWER;
+use tierce_guard_link::{Arming, GuardLink, News, Settings, Times, Watch};
 use tierce_node::Held;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
 
-use crate::limits::{GUARD_ANSWER, GUARD_RETRY, GUARD_STOPS, SEARCHES, WORDS};
+use crate::limits::{GUARD_ARMS, GUARD_REQUESTS, SEARCHES};
 use crate::settings::{File, GuardSettings};
 use crate::ticket_resources;
 
-/// The guard, as the node's task speaks to it.
+/// Why nothing may start under a ticket.
+#[derive(Debug, Error)]
+pub(crate) enum Unguarded {
+    #[error("the guard is stopping what ran under the ticket before")]
+    Stopping,
+    #[error("the guard refuses: {0:?}")]
+    Refused(Code),
+    #[error("{0}")]
+    Missing(String),
+    /// The stop command would not find the resource.
+    #[error("{}: {}", .0.display(), .1)]
+    NotNoted(std::path::PathBuf, io::Error),
+}
+
+/// Resolves when the guard has armed a ticket, or has failed to.
+pub(crate) type Armed = oneshot::Receiver<Result<(), Unguarded>>;
+
+/// The handle that the node's task uses.
 #[derive(Debug)]
 pub(crate) struct Guard {
-    words: mpsc::SyncSender<Word>,
-    /// Tickets under which something may run here.
+    requests: mpsc::Sender<Request>,
+    /// The tickets under which something may run here.
     used: BTreeSet<String>,
     told: Vec<Held>,
 }
 
 #[derive(Debug)]
-enum Word {
-    /// Something is to begin under this ticket.
-    Begin(Held, oneshot::Sender<Result<(), String>>),
+enum Request {
+    /// Something is about to start under this ticket.
+    Begin(Held, oneshot::Sender<Result<(), Unguarded>>),
     Prolong(Vec<Held>),
-    /// Nothing runs under it any more.
+    /// Nothing runs under this ticket any more.
     Over(String),
     /// An action has ended, and may have left a daemon.
     Acted,
 }
 
 impl Guard {
-    /// Begins to speak to the guard, and starts it if there is none.
+    /// Starts the thread that talks to the guard. The guard itself starts with the first ticket.
     pub(crate) fn new(
         settings: GuardSettings,
         file: &File,
         path: &Path,
         executor: tierce_executor::Settings,
-    ) -> std::io::Result<Self> {
-        let (words, told) = mpsc::sync_channel(WORDS);
+    ) -> io::Result<Self> {
+        let (requests, receiver) = mpsc::channel(GUARD_REQUESTS);
         let program = std::env::current_exe()?;
-        let link = Link {
-            settings,
+        let link = Settings {
             socket: file.folder.join("guard.sock"),
+            last_resort: settings.last_resort.clone(),
+            program: Some(vec![program.with_file_name("tierce-guard").into()]),
+        };
+        // `Held::rest` includes the margin, and each ticket has its own deadline.
+        let (margin, none) = (settings.margin(), Duration::ZERO);
+        let times = Times { margin, stretched: none, budget: none, answer: ANSWER };
+        let thread = Thread {
+            link: GuardLink::new(link, times),
+            settings,
+            // A guard keeps this command across an upgrade, so its form must not change.
             stop: vec![
                 program.display().to_string(),
                 "stop-ticket".to_owned(),
                 std::path::absolute(path)?.display().to_string(),
             ],
-            program: program.with_file_name("tierce-guard"),
-            client: None,
-            child: None,
-            again: None,
             held: BTreeMap::new(),
+            waiting: Vec::new(),
             executor,
             searches: 0,
         };
-        std::thread::Builder::new().name("guard".to_owned()).spawn(move || link.run(&told))?;
-        Ok(Self { words, used: ticket_resources::tickets(&file.folder), told: Vec::new() })
+        // Built on its own thread: a runtime must not be dropped inside another one.
+        std::thread::Builder::new().name("guard".to_owned()).spawn(move || {
+            match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime.block_on(thread.run(receiver)),
+                Err(error) => tracing::error!(%error, "no guard: nothing starts under a ticket"),
+            }
+        })?;
+        Ok(Self { requests, used: ticket_resources::tickets(&file.folder), told: Vec::new() })
     }
 
-    /// Something is to begin under this ticket; when it may, or why not.
-    pub(crate) fn begin(&mut self, held: Held) -> oneshot::Receiver<Result<(), String>> {
+    /// Arms a ticket, because something is about to start under it.
+    pub(crate) fn begin(&mut self, held: Held) -> Armed {
         let (tell, told) = oneshot::channel();
         self.used.insert(held.ticket.clone());
-        // Without room nobody answers, and nothing begins.
-        let _ = self.words.try_send(Word::Begin(held, tell));
+        // If the queue is full, the receiver gets an error and nothing starts.
+        let _ = self.requests.try_send(Request::Begin(held, tell));
         told
     }
 
-    /// Until when the node knows that tickets may be used.
+    /// Passes on the leases of the tickets that are in use here.
     pub(crate) fn prolong(&mut self, mut held: Vec<Held>) {
         held.retain(|held| self.used.contains(&held.ticket));
-        if held != self.told && self.words.try_send(Word::Prolong(held.clone())).is_ok() {
+        if held != self.told && self.requests.try_send(Request::Prolong(held.clone())).is_ok() {
             self.told = held;
         }
     }
 
-    /// Tickets under which nothing runs here any more are over for the guard.
+    /// Disarms the tickets under which nothing runs here any more.
     pub(crate) fn look(&mut self, folder: &Path) {
         let now = ticket_resources::tickets(folder);
         for over in self.used.difference(&now) {
-            let _ = self.words.try_send(Word::Over(over.clone()));
+            let _ = self.requests.try_send(Request::Over(over.clone()));
         }
         self.used = now;
-        let _ = self.words.try_send(Word::Acted);
+        let _ = self.requests.try_send(Request::Acted);
     }
 }
 
-/// The connection; a thread of its own, for a guard that does not answer must not hold up the node.
-struct Link {
+/// Drives the link. It has its own thread, so that a slow disk does not delay a renewal that is
+/// on its way, and a search for processes does not delay the node.
+struct Thread {
+    link: GuardLink,
     settings: GuardSettings,
-    socket: PathBuf,
-    program: PathBuf,
+    /// The stop command, without ticket and patience.
     stop: Vec<String>,
-    client: Option<GuardClient>,
-    child: Option<Child>,
-    /// Not before then is it tried again.
-    again: Option<Instant>,
     held: BTreeMap<String, Held>,
+    waiting: Vec<Waiting>,
     executor: tierce_executor::Settings,
-    /// So many more renewals search for the tickets' processes.
+    /// This many more renewals search for the processes of the tickets.
     searches: u32,
 }
 
-/// The guard has numbers for tickets: the same after each start, for it outlives this process.
+/// An operation that waits until its ticket is armed.
+struct Waiting {
+    ticket: Ticket,
+    tell: oneshot::Sender<Result<(), Unguarded>>,
+    /// The guard must answer by then.
+    answer_by: BootTime,
+    /// The guard must end its own stop of the ticket by then.
+    stopped_by: BootTime,
+}
+
+/// The guard's number for a ticket. It must never change, because the guard outlives this process.
 fn number(ticket: &str) -> Ticket {
     let hash = ticket
         .bytes()
@@ -128,228 +165,152 @@ fn number(ticket: &str) -> Ticket {
     Ticket(hash)
 }
 
-fn entry(held: &Held) -> ArmEntry {
-    let at = |time: Duration| BootTime(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
-    let lease = Lease { stop_at: at(held.until), deadline: at(held.until + held.rest) };
-    ArmEntry { ticket: number(&held.ticket), term: Term(held.term), lease }
+fn deadline(held: &Held) -> BootTime {
+    BootTime(0).after(held.until).after(held.rest)
 }
 
-/// Why the guard has not done what it was asked for.
-#[derive(Debug, PartialEq, Eq)]
-enum Undone {
-    /// It is stopping that ticket, and can be told of it again when it has.
-    Stopping,
-    /// Anything else, in words.
-    Failed(String),
-}
-
-impl fmt::Display for Undone {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Stopping => f.write_str("the guard is stopping what ran under the ticket before"),
-            Self::Failed(why) => f.write_str(why),
-        }
-    }
-}
-
-/// Something that is to begin when the guard knows of its ticket,
-/// and until when that is waited for.
-struct Waiting {
-    ticket: String,
-    tell: oneshot::Sender<Result<(), String>>,
-    until: Instant,
-}
-
-impl Link {
-    fn run(mut self, words: &mpsc::Receiver<Word>) {
-        let mut waiting: Vec<Waiting> = Vec::new();
+impl Thread {
+    async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         loop {
-            let word = if waiting.is_empty() {
-                words.recv().map_err(|_| RecvTimeoutError::Disconnected)
-            } else {
-                words.recv_timeout(GUARD_STOPS)
-            };
-            match word {
-                Ok(Word::Begin(held, tell)) => {
-                    let (ticket, until) = (held.ticket.clone(), Instant::now() + held.rest);
-                    self.held.insert(ticket.clone(), held);
-                    waiting.push(Waiting { ticket, tell, until });
-                }
-                Ok(Word::Prolong(all)) => {
-                    for held in all {
-                        self.held.insert(held.ticket.clone(), held);
-                    }
-                    let entries: Vec<ArmEntry> = self.held.values().map(entry).collect();
-                    // The guard does not answer when it is told of nothing.
-                    if !entries.is_empty()
-                        && let Err(why) = self.ask(|client| client.arm(&entries))
-                    {
-                        tracing::warn!(%why, "the guard was not told of a lease");
-                    }
-                    if self.searches > 0 {
-                        self.searches -= 1;
-                        self.tell_groups();
-                    }
-                }
-                Ok(Word::Acted) => self.searches = SEARCHES,
-                Ok(Word::Over(ticket)) => {
-                    if let Some(held) = self.held.remove(&ticket) {
-                        let over = [(number(&ticket), Term(held.term))];
-                        let _ = self.ask(|client| client.disarm(&over));
-                    }
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => break,
-            }
-            for one in std::mem::take(&mut waiting) {
-                let told = match self.told(&one.ticket) {
-                    // The first time it may have been greeted for a ticket with more time.
-                    Err(Undone::Failed(_)) => self.told(&one.ticket),
-                    told => told,
-                };
-                if told == Err(Undone::Stopping) && Instant::now() < one.until {
-                    waiting.push(one);
-                } else {
-                    let _ = one.tell.send(told.map_err(|why| why.to_string()));
-                }
+            let wake = self.step(boot_now());
+            let pause =
+                Duration::from_nanos(wake.unwrap_or_default().0.saturating_sub(boot_now().0));
+            tokio::select! {
+                request = requests.recv() => match request {
+                    Some(request) => self.request(request),
+                    None => break,
+                },
+                () = self.link.readable() => {}
+                () = sleep(pause), if wake.is_some() => {}
             }
         }
-        if let Some(child) = &mut self.child {
-            // It refuses while it guards something.
-            let pid = nix::unistd::Pid::from_raw(child.id().cast_signed());
-            let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
-            let _ = child.try_wait();
+        // The guard refuses to end until it has read the last disarming.
+        let answered = async {
+            while !self.link.is_quiet() {
+                self.link.readable().await;
+                self.link.read(boot_now());
+            }
+        };
+        let _ = timeout(ANSWER, answered).await;
+        self.link.shut_down();
+    }
+
+    /// Does what is due, and returns when to call it again.
+    fn step(&mut self, now: BootTime) -> Option<BootTime> {
+        self.link.read(now);
+        // A node without tickets needs no guard.
+        let needed = !self.held.is_empty();
+        if needed {
+            self.link.tick(now);
+        }
+        while let Some(news) = self.link.poll_news() {
+            if let News::Acted { ticket, what } = news {
+                tracing::warn!(ticket = ticket.0, what, "the guard acts");
+            }
+        }
+        for one in std::mem::take(&mut self.waiting) {
+            match self.outcome(&one, now) {
+                Some(outcome) => drop(one.tell.send(outcome)),
+                None => self.waiting.push(one),
+            }
+        }
+        let limits = self.waiting.iter().flat_map(|one| [one.answer_by, one.stopped_by]);
+        limits.filter(|at| *at > now).chain(self.link.poll_deadline().filter(|_| needed)).min()
+    }
+
+    /// Whether the operation may start. `None`: it waits on.
+    fn outcome(&self, one: &Waiting, now: BootTime) -> Option<Result<(), Unguarded>> {
+        match self.link.arming(one.ticket) {
+            // A stop has ended the ticket's use since. `task::adopt` arms it again after the start.
+            None => Some(Ok(())),
+            // Until the link is quiet, the answer may be the one to an earlier request.
+            Some(Arming::Armed) if self.link.is_quiet() => Some(Ok(())),
+            Some(Arming::Refused(Code::Stopping)) => {
+                (now >= one.stopped_by).then_some(Err(Unguarded::Stopping))
+            }
+            Some(Arming::Refused(code)) if code != Code::NoStopCommand && self.link.is_quiet() => {
+                Some(Err(Unguarded::Refused(code)))
+            }
+            // The link reports the end of the guard's stop before it arms the ticket again.
+            Some(_) if self.link.missing().is_none() && now < one.stopped_by => None,
+            Some(_) => (now >= one.answer_by).then(|| {
+                let why = self.link.missing().unwrap_or("the guard has not armed the ticket");
+                Err(Unguarded::Missing(why.to_owned()))
+            }),
         }
     }
 
-    /// Tells the guard what its last resort `kill` has to end.
+    fn request(&mut self, request: Request) {
+        match request {
+            Request::Begin(held, tell) => {
+                let now = boot_now();
+                let (answer_by, stopped_by) = (now.after(GUARD_ARMS), now.after(held.rest));
+                let ticket = number(&held.ticket);
+                self.waiting.push(Waiting { ticket, tell, answer_by, stopped_by });
+                self.want(held);
+            }
+            Request::Prolong(all) => {
+                for held in all {
+                    match self.held.get_mut(&held.ticket) {
+                        Some(old) if *old == held => {}
+                        Some(old) if (old.term, old.rest) == (held.term, held.rest) => {
+                            self.link.renew(number(&held.ticket), deadline(&held));
+                            *old = held;
+                        }
+                        _ => self.want(held),
+                    }
+                }
+                if self.searches > 0 {
+                    self.searches -= 1;
+                    self.tell_groups();
+                }
+            }
+            Request::Acted => self.searches = SEARCHES,
+            Request::Over(ticket) => {
+                if let Some(held) = self.held.remove(&ticket) {
+                    self.link.release(number(&ticket), Term(held.term));
+                }
+            }
+        }
+    }
+
+    fn want(&mut self, held: Held) {
+        let patience = (held.rest / 3).as_millis().to_string();
+        let watch = Watch {
+            term: Term(held.term),
+            stop: [&self.stop[..], &[held.ticket.clone(), patience]].concat(),
+            budget: held.rest,
+            deadline: Some(deadline(&held)),
+        };
+        let (ticket, times) = (number(&held.ticket), self.link.times());
+        // A new margin costs a new connection. The guard refuses a lease that is shorter than it.
+        let new_margin = self.link.missing().is_some() || held.rest < times.margin;
+        self.held.insert(held.ticket.clone(), held);
+        if new_margin {
+            self.link.follow(Times { margin: self.margin(), ..times });
+        }
+        self.link.want(ticket, watch);
+        self.searches = SEARCHES;
+    }
+
+    /// The guard takes its last resort this long before a lease ends. A watchdog device needs the
+    /// whole configured margin.
+    fn margin(&self) -> Duration {
+        let shortest = self.held.values().map(|held| held.rest / 3).min();
+        let wanted = self.settings.margin();
+        let device = self.link.resort() == "watchdog";
+        shortest.filter(|_| !device).map_or(wanted, |shortest| shortest.min(wanted))
+    }
+
+    /// Tells the guard which process groups its last resort `kill` must end.
     fn tell_groups(&mut self) {
-        if self.settings.last_resort != "kill" || self.held.is_empty() {
+        if !self.link.wants_groups() || self.held.is_empty() {
             return;
         }
         let tags: BTreeMap<_, _> =
             self.held.keys().map(|t| (self.executor.tag(t), number(t))).collect();
         for (tag, processes) in tag::find(|pid| Tag::of(pid).filter(|tag| tags.contains_key(tag))) {
-            let groups = tag::groups(&processes, MAX_GROUPS);
-            if let Err(why) = self.ask(|client| client.set_groups(tags[&tag], &groups)) {
-                tracing::warn!(%why, "the guard was not told of a ticket's processes");
-            }
-        }
-    }
-
-    /// The guard knows how this ticket is stopped, and when.
-    fn told(&mut self, ticket: &str) -> Result<(), Undone> {
-        let Some(held) = self.held.get(ticket) else { return Ok(()) };
-        self.searches = SEARCHES;
-        let (entry, number) = (entry(held), number(ticket));
-        let patience = (held.rest / 3).as_millis().to_string();
-        let words = [&self.stop[..], &[ticket.to_owned(), patience]].concat();
-        let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-        self.ask(|client| client.set_stop(number, &words))?;
-        self.ask(|client| client.arm(&[entry]))
-    }
-
-    /// Asks for something, and waits until it is done.
-    fn ask(
-        &mut self,
-        ask: impl FnOnce(&mut GuardClient) -> Result<u32, tierce_guard::ClientError>,
-    ) -> Result<(), Undone> {
-        self.connect().map_err(Undone::Failed)?;
-        let Some(client) = &mut self.client else {
-            return Err(Undone::Failed("there is no guard".to_owned()));
-        };
-        let seq = ask(client).map_err(|e| Undone::Failed(e.to_string()));
-        let done = seq.and_then(|seq| answer(client, seq));
-        if matches!(done, Err(Undone::Failed(_))) {
-            self.client = None;
-        }
-        done
-    }
-
-    fn connect(&mut self) -> Result<(), String> {
-        if self.client.is_some() {
-            return Ok(());
-        }
-        let begun = Instant::now();
-        if self.again.is_some_and(|again| begun < again) {
-            return Err("the guard does not answer".to_owned());
-        }
-        self.again = Some(begun + GUARD_RETRY);
-        loop {
-            match GuardClient::connect(&self.socket) {
-                Ok(client) => {
-                    self.greet(client)?;
-                    self.again = None;
-                    return Ok(());
-                }
-                Err(e) if begun.elapsed() > GUARD_ANSWER => return Err(e.to_string()),
-                Err(_) => self.start().map_err(|e| format!("the guard cannot be started: {e}"))?,
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-
-    /// A guard that was started again has forgotten everything.
-    fn greet(&mut self, mut client: GuardClient) -> Result<(), String> {
-        let seq = client.hello(Role::Agent, self.margin()).map_err(|e| e.to_string())?;
-        answer(&mut client, seq).map_err(|why| why.to_string())?;
-        self.client = Some(client);
-        let tickets: Vec<String> = self.held.keys().cloned().collect();
-        for ticket in tickets {
-            if let Err(Undone::Failed(why)) = self.told(&ticket) {
-                return Err(why);
-            }
-        }
-        Ok(())
-    }
-
-    /// The last resort comes so long before the end of a lease; a device sets its own time.
-    fn margin(&self) -> Duration {
-        let shortest = self.held.values().map(|held| held.rest / 3).min();
-        let device = self.settings.last_resort.starts_with("watchdog");
-        let wanted = self.settings.margin();
-        shortest.filter(|_| !device).map_or(wanted, |shortest| shortest.min(wanted))
-    }
-
-    fn start(&mut self) -> std::io::Result<()> {
-        if self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None))) {
-            return Ok(());
-        }
-        let mut command = Command::new(&self.program);
-        command.arg("--socket").arg(&self.socket);
-        command.args(["--last-resort", &self.settings.last_resort]);
-        command.arg("--events").arg(self.socket.with_extension("events"));
-        if self.settings.last_resort.starts_with("watchdog") {
-            let seconds = self.settings.margin().as_secs().max(1).to_string();
-            command.args(["--watchdog-timeout", &seconds]);
-        }
-        // What ends this process does not end it.
-        command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
-        self.child = Some(command.spawn()?);
-        Ok(())
-    }
-}
-
-/// Waits for the answer to a request. What the guard tells by itself goes into the log.
-fn answer(client: &mut GuardClient, seq: u32) -> Result<(), Undone> {
-    let until = Instant::now() + GUARD_ANSWER;
-    loop {
-        let left = until.saturating_duration_since(Instant::now());
-        match client.wait(left).map_err(|e| Undone::Failed(e.to_string()))? {
-            Some(Reply::Ack(ack)) if ack.seq == seq => {
-                return match ack.code {
-                    Code::Done => Ok(()),
-                    Code::Stopping => Err(Undone::Stopping),
-                    code => Err(Undone::Failed(format!("the guard refuses: {code:?}"))),
-                };
-            }
-            Some(Reply::Event { kind, ticket, .. }) => {
-                tracing::warn!(?kind, ticket = ticket.0, "the guard acts");
-            }
-            None if left.is_zero() => {
-                return Err(Undone::Failed("the guard does not answer".to_owned()));
-            }
-            _ => {}
+            self.link.groups(tags[&tag], tag::groups(&processes, MAX_GROUPS));
         }
     }
 }

@@ -45,14 +45,10 @@ pub const MAX_FRAME: usize = 128 << 20;
 pub const AGENT_NEWS: Duration = Duration::from_millis(50);
 /// Pause between two looks whether an agent has ended.
 pub const AGENT_LOOK: Duration = Duration::from_millis(5);
-/// Words to the guard that may wait.
-pub const WORDS: usize = 256;
-/// A guard answers within this time, and is there so long after it was started.
-pub const GUARD_ANSWER: Duration = Duration::from_secs(1);
-/// A guard that stops a ticket is told this often that something is to begin under it again.
-pub const GUARD_STOPS: Duration = Duration::from_millis(50);
-/// A guard that could not be reached is tried again after this long.
-pub const GUARD_RETRY: Duration = Duration::from_secs(2);
+/// Requests that may wait for the thread that talks to the guard.
+pub const GUARD_REQUESTS: usize = 256;
+/// An operation waits this long for a guard that is missing: one second each to start and answer.
+pub const GUARD_ARMS: Duration = Duration::from_secs(2);
 /// Pause between two looks whether the guard has stopped what an action is about.
 pub const GONE_LOOK: Duration = Duration::from_millis(50);
 /// The core's clock is looked at so often, though nothing happens.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tierce_dns::{DnsError, Sight};
 use tierce_executor::{self as executor, Context, Outcome, Status, turn};
+use tierce_guard_link::Watch;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 use tokio::sync::oneshot;
@@ -19,7 +20,7 @@ use super::processes::Owner;
 use super::service::{DnsTrouble, Done, Full, Service};
 use super::settings::{Work, lock_path};
 use super::stop_ticket::is_unusable;
-use super::{RunnerEvent, clock, cluster};
+use super::{RunnerEvent, clock, cluster, guard};
 
 impl Service {
     /// Effects of every machine that was touched, and of those that these touch.
@@ -54,14 +55,19 @@ impl Service {
             Effect::Arm(term) => {
                 let full = &self.full[index];
                 if let Some(id) = full.id {
-                    let words = self.stop_words(&full.setting.name);
-                    self.guard.want(id, term, words, full.setting.plan.stop_budget);
+                    let watch = Watch {
+                        term: guard::term(term),
+                        stop: self.stop_words(&full.setting.name),
+                        budget: full.setting.plan.stop_budget,
+                        deadline: None,
+                    };
+                    self.guard.want(guard::ticket(id), watch);
                 }
             }
             Effect::Disarm(term) => {
                 self.full[index].own_deadline = None;
                 if let Some(id) = self.full[index].id {
-                    self.guard.release(id, term);
+                    self.guard.release(guard::ticket(id), guard::term(term));
                 }
             }
             Effect::Tell(telling) => self.telling(index, telling),
@@ -379,10 +385,10 @@ impl Service {
     /// Ends in order: what was disarmed is known to the guard, sessions are closed. Resources that
     /// run are left to the guard.
     pub(super) async fn end(&mut self) {
-        let until = tokio::time::Instant::now() + super::limits::GUARD_ANSWER;
+        let until = tokio::time::Instant::now() + tierce_guard_link::limits::ANSWER;
         while !self.guard.is_quiet() {
             tokio::select! {
-                () = self.guard.readable() => self.guard.read(clock::now()),
+                () = self.guard.readable() => self.guard.read(guard::at(clock::now())),
                 () = tokio::time::sleep_until(until) => break,
             }
         }

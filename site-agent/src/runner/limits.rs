@@ -89,19 +89,6 @@ pub const ROUTER_LOOK: Duration = Duration::from_secs(10);
 /// it: an agent that is restarted has its tickets again before that.
 pub const ROUTER_LEFT: Duration = Duration::from_mins(1);
 
-/// First pause before the guard is started or connected to again; doubled up to the next one.
-pub const GUARD_RETRY_MIN: Duration = Duration::from_millis(10);
-/// Longest such pause.
-pub const GUARD_RETRY_MAX: Duration = Duration::from_secs(2);
-/// A guard that does not answer for this long counts as lost, renewal period notwithstanding.
-pub const GUARD_ANSWER: Duration = Duration::from_secs(1);
-/// An arming that the guard would not take yet is repeated after this long.
-pub const GUARD_REARM: Duration = Duration::from_millis(100);
-/// After so many of these in a row the ticket is given up: the guard took the last resort for it.
-pub const GUARD_REFUSALS: u32 = 50;
-/// Requests to the guard that may be unanswered: well within its socket's buffer.
-pub const GUARD_WINDOW: usize = 64;
-
 /// How long a stop by the guard waits for the agent's own stop of the same ticket.
 pub const LOCK_WAIT: Duration = Duration::from_millis(500);
 /// So long after a start its daemons are looked for again: they have left their starter's group.

@@ -13,7 +13,7 @@
 //! | `service` | the loop: orders, results and time into the machines, their effects outward |
 //! | `acting` | carries the machines' effects out: actions, endpoints, names, what is told |
 //! | `watching` | checks, renewals, evidence of life: what is done without an order |
-//! | `guard` | the link to the node guard (L2) |
+//! | `guard` | settings and ids for the link to the node guard (L2) |
 //! | `endpoints` | kernel gate and address (L1), routes and DNS (L3, L4) |
 //! | `cluster`, `pacemaker` | what the cluster of a site of many nodes is told |
 //! | `nodes` | what the nodes of a Pacemaker cluster are told that follow this one |

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use tierce_dns::{Prepared, Sight};
 use tierce_executor::{Action, Context, Executor, Status};
+use tierce_guard_link::{GuardLink, News};
 use tierce_ticket::ids::{SessionId, Term, TicketId};
 use tierce_ticket::message::Readiness;
 use tierce_ticket::time::HolderTime;
@@ -21,7 +22,7 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
 use super::clock;
 use super::endpoints::Endpoints;
-use super::guard::{GuardLink, News};
+use super::guard;
 use super::limits::{MAX_HANDLERS, MAX_STOPS};
 use super::machine::{Input, Machine, Verdict};
 use super::memory::{Memory, grace};
@@ -199,7 +200,7 @@ impl Service {
             site: config.site.clone(),
             data: config.data.clone(),
             stop_config: options.config_path.clone(),
-            guard: GuardLink::new(config, &timing),
+            guard: guard::link(config, &timing),
             endpoints: Endpoints::new(&config.site),
             executor,
             mailbox,
@@ -238,7 +239,7 @@ impl Service {
         loop {
             let now = clock::now();
             let left = self.orders(now);
-            self.guard.tick(now);
+            self.guard.tick(guard::at(now));
             self.tick(now);
             self.carry_out(now);
             if let Some(answer) = left {
@@ -303,7 +304,7 @@ impl Service {
                     }
                 }
             }
-            Woken::Guard => self.guard.read(clock::now()),
+            Woken::Guard => self.guard.read(guard::at(clock::now())),
             Woken::Room(listened) => self.hand_over(listened),
             Woken::Other => {}
         }
@@ -330,7 +331,8 @@ impl Service {
     fn pause(&self) -> std::time::Duration {
         let now = clock::now();
         let timer = self.timers.first().map(|(at, _)| *at);
-        let next = [timer, self.guard.poll_deadline(), Some(self.next_pulse)];
+        let guard = self.guard.poll_deadline().map(|at| HolderTime::from_nanos(at.0));
+        let next = [timer, guard, Some(self.next_pulse)];
         let next = next.into_iter().flatten().min().unwrap_or(self.next_pulse);
         next.since(now).min(self.timing.renew_every)
     }
@@ -358,7 +360,7 @@ impl Service {
                 }
                 Ask::Reconfigure(tickets, timing) => {
                     self.timing = timing;
-                    self.guard.follow(&timing);
+                    self.guard.follow(guard::times(&timing));
                     self.settle(&tickets);
                 }
                 Ask::Shutdown(answer) => end = Some(answer),
@@ -408,7 +410,7 @@ impl Service {
             RunnerOrder::TicketLease { ticket, name, deadline } => {
                 if let Some(index) = self.find(ticket, &name) {
                     self.full[index].own_deadline = Some(deadline);
-                    self.guard.pin(ticket, deadline);
+                    self.guard.pin(guard::ticket(ticket), guard::at(deadline));
                     self.renew_endpoints();
                 }
             }
@@ -494,17 +496,17 @@ impl Service {
         let now = clock::now();
         match news {
             News::Armed { ticket, term } => {
-                if let Some(index) = self.ids.get(&ticket) {
-                    self.step(now, *index, Input::Armed(term));
+                if let Some(index) = self.ids.get(&TicketId(ticket.0)) {
+                    self.step(now, *index, Input::Armed(Term(term.0)));
                 }
             }
             News::Refused { ticket, why } => {
-                if let Some(index) = self.ids.get(&ticket) {
+                if let Some(index) = self.ids.get(&TicketId(ticket.0)) {
                     self.step(now, *index, Input::Hopeless(why));
                 }
             }
             News::Acted { ticket, what } => {
-                if let Some(index) = self.ids.get(&ticket).copied() {
+                if let Some(index) = self.ids.get(&TicketId(ticket.0)).copied() {
                     self.note(index, None, what);
                     self.step(now, index, Input::Disturbed);
                 }

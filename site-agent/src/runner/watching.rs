@@ -12,7 +12,7 @@ use super::machine::{Input, Part};
 use super::processes::{self, HANDLER_MARK, Owner, Process};
 use super::service::{Done, Service};
 use super::settings::{Loss, Work};
-use super::{RunnerEvent, RunnerView, TicketRun, clock, cluster, handler, readiness};
+use super::{RunnerEvent, RunnerView, TicketRun, clock, cluster, guard, handler, readiness};
 use crate::config::Cluster;
 
 impl Service {
@@ -79,7 +79,7 @@ impl Service {
             return;
         }
         self.lease = Some(deadline);
-        self.guard.lease(deadline);
+        self.guard.lease(guard::at(deadline));
         self.renew_endpoints();
         self.prolong();
         self.memory.keep(deadline);
@@ -184,7 +184,7 @@ impl Service {
         for (name, list) in found {
             let id = self.names.get(name).and_then(|index| self.full[*index].id);
             if let Some(id) = id {
-                self.guard.groups(id, processes::groups(list));
+                self.guard.groups(guard::ticket(id), processes::groups(list));
             }
         }
     }

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use super::{Done, Key, Task, clock};
+use crate::guard::{Armed, Unguarded};
 use crate::{actions, ticket_resources};
 
 impl Task {
@@ -61,18 +62,22 @@ impl Task {
         let folder = self.file.folder.clone();
         self.work.spawn(async move {
             let not_begun = |why: String| actions::ending(1, None, why, Duration::ZERO);
+            let is_over = || until.is_some_and(|until| until <= clock().since);
             place.comes().await;
             for guarded in guarded {
                 let guarded = tokio::select! {
                     () = place.voided() => return Done::Answered { call, ok: false },
                     guarded = guarded => guarded,
                 };
-                if let Err(why) = guarded.unwrap_or_else(|_| Err("it has ended".to_owned())) {
+                let ended = |_| Err(Unguarded::Missing("it has ended".to_owned()));
+                if let Err(why) = guarded.unwrap_or_else(ended)
+                    && !is_over()
+                {
                     let why = format!("it would run without the node's guard: {why}");
                     return Done::Ended { call, ending: not_begun(why) };
                 }
             }
-            if until.is_some_and(|until| until <= clock().since) {
+            if is_over() {
                 let why = "its ticket's time was over before it had begun".to_owned();
                 let ending = Ending { blameless: true, ..not_begun(why) };
                 return Done::Ended { call, ending };
@@ -112,19 +117,14 @@ impl Task {
     }
 
     /// What begins under tickets is noted, and the guard has to know of it first.
-    fn guarded(
-        &mut self,
-        operation: &Operation,
-        held: Vec<Held>,
-    ) -> Vec<oneshot::Receiver<Result<(), String>>> {
+    fn guarded(&mut self, operation: &Operation, held: Vec<Held>) -> Vec<Armed> {
         let Some(guard) = &mut self.guard else { return Vec::new() };
         if held.is_empty() {
             return Vec::new();
         }
         if let Err(e) = ticket_resources::note(&self.file.folder, operation) {
-            let why = format!("{}: {e}", self.file.folder.display());
             let (tell, told) = oneshot::channel();
-            let _ = tell.send(Err(why));
+            let _ = tell.send(Err(Unguarded::NotNoted(self.file.folder.clone(), e)));
             return vec![told];
         }
         held.into_iter().map(|held| guard.begin(held)).collect()

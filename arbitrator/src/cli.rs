@@ -4,7 +4,6 @@
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -13,6 +12,7 @@ use tierce_link::JoinString;
 use tierce_store::secret;
 
 use crate::admin::{Admin, Source};
+use crate::daemon::RunArgs;
 use crate::layout::{Quota, read_member};
 use crate::limits::MAX_REQUEST_BYTES;
 use crate::trouble::{Code, Trouble};
@@ -35,26 +35,6 @@ pub enum Verb {
     /// Add, list and remove tenants, with the daemon running or not.
     #[command(subcommand)]
     Tenant(TenantVerb),
-}
-
-/// Arguments of `run`.
-#[derive(Debug, Args)]
-pub struct RunArgs {
-    /// Data directory; made when missing.
-    #[arg(long, value_name = "DIR")]
-    pub data: PathBuf,
-    /// Where QUIC listens: the only address that is open to the world.
-    #[arg(long, value_name = "ADDR")]
-    pub listen: SocketAddr,
-    /// Where /metrics, /healthz and /readyz are served; a loopback address.
-    #[arg(long, value_name = "ADDR")]
-    pub metrics: Option<SocketAddr>,
-    /// The control socket [default: DIR/control.sock].
-    #[arg(long, value_name = "PATH")]
-    pub control: Option<PathBuf>,
-    /// Run as this user; `root` stays root [default, when started by root: tierce, if it exists].
-    #[arg(long, value_name = "NAME")]
-    pub user: Option<String>,
 }
 
 /// The tenant commands.

@@ -13,8 +13,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::daemon::Shared;
 use crate::limits::{MAX_CONTROL_CLIENTS, MAX_REQUEST_BYTES, REQUEST_TIMEOUT};
+use crate::shared::Shared;
 use crate::trouble::{Code, Trouble};
 
 /// A pause after a failed accept (out of descriptors), so that it does not spin.

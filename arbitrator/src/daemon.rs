@@ -11,9 +11,10 @@ use std::os::unix::net::UnixListener as StdUnixListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use clap::Args;
 use nix::unistd::{Gid, Uid, chown, geteuid};
 use tierce_link::Settings;
 use tierce_member::{Host, HostOptions};
@@ -23,7 +24,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::cli::RunArgs;
 use crate::hardening::{
     AsOwner, OwnStatus, Places, Step, Target, become_user, default_user, deny_calls,
     no_new_privileges, restrict_files,
@@ -33,61 +33,30 @@ use crate::limits::{
     BEAT, BLOCKING_THREADS, EVENT_QUEUE, LINK_END, LOCK_TRIES, LONGEST_PERIOD, LOSSES,
     MAX_CONNECTIONS, RUNTIME_END,
 };
+use crate::shared::{Beat, Shared};
 use crate::stats::StatsCache;
 use crate::tenants::Tenants;
 use crate::trouble::{Code, Trouble};
 use crate::{control, http, maintenance, notify, report};
 
-/// What all parts of the running daemon share.
-pub(crate) struct Shared {
-    pub(crate) tenants: Arc<Tenants>,
-    pub(crate) stats: StatsCache,
-    pub(crate) hardening: Vec<Step>,
-    pub(crate) status: OwnStatus,
-    pub(crate) beat: Beat,
-    pub(crate) stop: Notify,
-    ready: AtomicBool,
-}
-
-impl Shared {
-    pub(crate) fn is_ready(&self) -> bool {
-        self.ready.load(Ordering::Relaxed)
-    }
-
-    /// Reads directory and certificates again.
-    pub(crate) async fn reload(&self) -> Result<(), Trouble> {
-        notify::reloading();
-        let read = self.tenants.read_directory().await;
-        maintenance::look(&self.tenants, true).await;
-        notify::ready(&self.tenants.summary());
-        read
-    }
-}
-
-/// Shows that the main loop turns.
-pub(crate) struct Beat {
-    start: Instant,
-    last_ms: AtomicU64,
-}
-
-impl Beat {
-    fn new() -> Self {
-        Self { start: Instant::now(), last_ms: AtomicU64::new(0) }
-    }
-
-    fn now_ms(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    fn turn(&self) {
-        self.last_ms.store(self.now_ms(), Ordering::Relaxed);
-    }
-
-    /// Whether it has turned within the last eight beats.
-    pub(crate) fn is_turning(&self) -> bool {
-        let age = self.now_ms().saturating_sub(self.last_ms.load(Ordering::Relaxed));
-        u128::from(age) < 8 * BEAT.as_millis()
-    }
+/// Arguments of `run`.
+#[derive(Debug, Args)]
+pub struct RunArgs {
+    /// Data directory; made when missing.
+    #[arg(long, value_name = "DIR")]
+    pub data: PathBuf,
+    /// Where QUIC listens: the only address that is open to the world.
+    #[arg(long, value_name = "ADDR")]
+    pub listen: SocketAddr,
+    /// Where /metrics, /healthz and /readyz are served; a loopback address.
+    #[arg(long, value_name = "ADDR")]
+    pub metrics: Option<SocketAddr>,
+    /// The control socket [default: DIR/control.sock].
+    #[arg(long, value_name = "PATH")]
+    pub control: Option<PathBuf>,
+    /// Run as this user; `root` stays root [default, when started by root: tierce, if it exists].
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
 }
 
 // --- starting -------------------------------------------------------------------------------

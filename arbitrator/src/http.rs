@@ -11,8 +11,8 @@ use tierce_metrics::CONTENT_TYPE;
 use tierce_metrics::http::{Answer, Request};
 use tierce_wire::control::API_VERSION;
 
-use crate::daemon::Shared;
 use crate::metrics::{Scene, render};
+use crate::shared::Shared;
 
 pub(crate) async fn answer(shared: Arc<Shared>, request: Request) -> Answer {
     match &*request.path {

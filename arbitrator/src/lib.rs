@@ -46,14 +46,15 @@ mod maintenance;
 mod metrics;
 mod notify;
 mod report;
+mod shared;
 mod stats;
 mod tenant;
 mod tenants;
 mod times;
 mod trouble;
 
-pub use cli::{Cli, OutputAs, QuotaArgs, RunArgs, TenantVerb, Verb, execute, run};
-pub use daemon::serve;
+pub use cli::{Cli, OutputAs, QuotaArgs, TenantVerb, Verb, execute, run};
+pub use daemon::{RunArgs, serve};
 pub use layout::Quota;
 pub use trouble::{Code, Trouble};
 

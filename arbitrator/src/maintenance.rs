@@ -10,13 +10,9 @@
 //! go on, no peer accepts a new one, and stopping would only take those that are left. A member is
 //! not *started* on an ended certificate.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use tierce_link::pki::{CA_FILE, CERT_FILE, CRL_FILE, KEY_FILE};
 use tierce_link::{CertInfo, CountersSnapshot, JoinError, PkiError, Refusal, Tenant};
 use tierce_member::HostError;
 use tierce_store::check_room;
@@ -31,23 +27,10 @@ use crate::limits::{
     REFUSALS_EVERY, RENEW_WAIT, REVOKED_EVERY, STORE_STOP_FACTOR,
 };
 use crate::notify;
-use crate::tenant::{Cause, Condition, TenantState};
+use crate::tenant::{Cause, Condition, Stamp, TenantState};
 use crate::tenants::Tenants;
 use crate::times;
 use crate::trouble::Trouble;
-
-/// Which version of the files of a member's folder is there.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stamp([Option<(u64, i64, i64, u64)>; 4]);
-
-impl Stamp {
-    pub(crate) fn of(pki: &Path) -> Self {
-        Self([CA_FILE, CERT_FILE, KEY_FILE, CRL_FILE].map(|file| {
-            let m = fs::metadata(pki.join(file)).ok()?;
-            Some((m.ino(), m.mtime(), m.mtime_nsec(), m.size()))
-        }))
-    }
-}
 
 /// What was measured of a tenant's folder.
 struct Measured {
@@ -365,21 +348,6 @@ fn over(quota: &Quota, tickets: u32, store_bytes: u64) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_replaced_file_is_seen_even_when_size_and_second_are_the_same() {
-        let dir = tempfile::tempdir().unwrap();
-        let put = |text: &str| {
-            let temp = dir.path().join("temp");
-            fs::write(&temp, text).unwrap();
-            fs::rename(&temp, dir.path().join(CERT_FILE)).unwrap();
-            Stamp::of(dir.path())
-        };
-        let first = put("aaaa");
-        assert_eq!(first, Stamp::of(dir.path()));
-        assert_ne!(first, put("bbbb"));
-        assert_ne!(Stamp::of(dir.path()), Stamp::default());
-    }
 
     #[test]
     fn renewal_is_tried_more_often_as_the_end_comes_near() {

@@ -9,7 +9,7 @@ use tierce_trace::{Entry, Parcel, Redactor, Value};
 use tierce_wire::control::API_VERSION;
 use tokio::runtime::Handle;
 
-use crate::daemon::Shared;
+use crate::shared::Shared;
 
 /// Answers from now on, as long as the daemon is there.
 pub(crate) fn answer(shared: &Arc<Shared>) {

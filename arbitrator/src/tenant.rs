@@ -1,16 +1,32 @@
 //! One tenant's entry: its member, its condition, its reasons.
 
 use std::collections::VecDeque;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use tierce_link::CertInfo;
+use tierce_link::pki::{CA_FILE, CERT_FILE, CRL_FILE, KEY_FILE};
 use tierce_member::{MemberHandle, StatsView};
 
 use crate::layout::Quota;
 use crate::limits::{
     KEEP_RECORDING_EVERY, MAX_ALARMS, MAX_REASON_BYTES, RETRY_AFRESH, RETRY_FIRST, RETRY_LONGEST,
 };
-use crate::maintenance::Stamp;
+
+/// Which version of the files of a member's folder is there.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Stamp([Option<(u64, i64, i64, u64)>; 4]);
+
+impl Stamp {
+    pub(crate) fn of(pki: &Path) -> Self {
+        Self([CA_FILE, CERT_FILE, KEY_FILE, CRL_FILE].map(|file| {
+            let m = fs::metadata(pki.join(file)).ok()?;
+            Some((m.ino(), m.mtime(), m.mtime_nsec(), m.size()))
+        }))
+    }
+}
 
 /// What an alarm leaves behind.
 #[derive(Clone, Debug)]
@@ -227,6 +243,21 @@ mod tests {
         }
         let why = format!("full; {STILL_HELD}");
         assert!(matches!(entry.condition, Condition::Stopped { why: w, .. } if w == why));
+    }
+
+    #[test]
+    fn a_replaced_file_is_seen_even_when_size_and_second_are_the_same() {
+        let dir = tempfile::tempdir().unwrap();
+        let put = |text: &str| {
+            let temp = dir.path().join("temp");
+            fs::write(&temp, text).unwrap();
+            fs::rename(&temp, dir.path().join(CERT_FILE)).unwrap();
+            Stamp::of(dir.path())
+        };
+        let first = put("aaaa");
+        assert_eq!(first, Stamp::of(dir.path()));
+        assert_ne!(first, put("bbbb"));
+        assert_ne!(Stamp::of(dir.path()), Stamp::default());
     }
 
     #[test]

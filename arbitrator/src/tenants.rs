@@ -26,8 +26,7 @@ use tokio::time::timeout;
 use crate::admin::removed;
 use crate::layout::{DataDir, Quota, TenantDir};
 use crate::limits::{MEMBER_END, MEMBERS_END, REVOKED_AFTER_CHANGE, TAKEOVER_TRIES};
-use crate::maintenance::Stamp;
-use crate::tenant::{Cause, Condition, STILL_HELD, TenantState};
+use crate::tenant::{Cause, Condition, STILL_HELD, Stamp, TenantState};
 use crate::times;
 use crate::trouble::Trouble;
 

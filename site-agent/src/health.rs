@@ -14,7 +14,9 @@ use tierce_ticket::registry::Ticket;
 use tierce_wire::control::RouteView;
 use tierce_wire::finding::Cause;
 
+use crate::attributes::attribute;
 use crate::config::Config;
+use crate::format::{CURE, cure};
 use crate::runner::{Concern, TicketRun, executor_settings};
 use crate::start_report::StartReport;
 
@@ -24,8 +26,6 @@ pub(crate) const FAULT: &str = "tierce.fault";
 pub(crate) const CONCERN: &str = "tierce.concern.";
 /// Separates the two parts of a concern.
 const NEXT: &str = " => ";
-/// Separates the reason why a service does not run from the command that helps.
-pub(crate) const CURE: &str = "; next: ";
 /// The term of a fault at a site that does not hold the ticket.
 pub(crate) const STANDBY: Term = Term(0);
 
@@ -106,11 +106,6 @@ pub(crate) fn is_fit(ticket: &Ticket, site: &MemberName) -> bool {
     !failed && Fault::published(ticket, site).is_none()
 }
 
-/// Splits a reason from its cure, if it has one.
-pub(crate) fn cure(why: &str) -> (&str, Option<&str>) {
-    why.split_once(CURE).map_or((why, None), |(why, next)| (why, Some(next)))
-}
-
 /// Why no router can learn this route, if so.
 fn no_router(route: &RouteView) -> Option<String> {
     if route.peers.iter().any(|peer| peer.up) {
@@ -141,12 +136,6 @@ impl Concern {
 
 fn shortened(text: &str, bytes: usize) -> &str {
     &text[..text.floor_char_boundary(bytes)]
-}
-
-/// The value of a ticket's attribute at a site.
-pub(crate) fn attribute<'a>(ticket: &'a Ticket, site: &MemberName, name: &str) -> Option<&'a str> {
-    let found = ticket.attributes.iter().find(|((s, n), _)| s == site && n.as_str() == name);
-    found.map(|(_, value)| value.as_str())
 }
 
 /// What a ticket needs on this machine and does not find, in a sentence each.

@@ -19,8 +19,8 @@ use tierce_ticket::ids::LogIndex;
 use tierce_ticket::registry::{Event, Registry};
 use tierce_wire::control::DecisionView;
 
+use crate::format::utc;
 use crate::limits::{HISTORY_QUEUE, HISTORY_SYNC};
-use crate::view::format::utc;
 
 /// Rows of one page when history is searched for one ticket.
 const PAGE: usize = 512;

@@ -17,18 +17,22 @@
 //! | `control` | the control socket |
 //! | `history` | decisions, kept for questions |
 //! | `health` | what is wrong at this site, in the form in which the other sites read it |
-//! | `told` | how a site tells the others that what was granted runs |
+//! | `authority` | joins and revocations |
+//! | `start_report` | how a site tells the others that what was granted runs |
 //! | `metrics` | Prometheus and health |
 //! | [`report`] | what this machine can tell of what happened |
 //! | `limits` | every bound |
 
 mod abilities;
 mod agent;
+mod attributes;
+mod authority;
 pub mod cib;
 mod cli;
 pub mod config;
 mod control;
 mod facts;
+mod format;
 mod health;
 mod heap;
 mod history;

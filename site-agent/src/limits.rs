@@ -116,3 +116,19 @@ pub const REPORT_ASKS: Duration = Duration::from_secs(4);
 pub const REPORT_TEXT_BYTES: usize = 8 << 20;
 /// Clients must reach a service so soon after its start. Otherwise the ticket goes back or on.
 pub const REACH_WAIT: Duration = Duration::from_secs(10);
+
+/// Default TTL of DNS records, seconds.
+pub const DNS_TTL: u32 = 5;
+/// Default hold time of BGP.
+pub const BGP_HOLD: Duration = Duration::from_secs(9);
+/// Time for one request to a routing daemon; they answer within milliseconds.
+pub const ROUTER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A routing daemon that did not do as told is told again after this long.
+pub const ROUTER_RETRY: Duration = Duration::from_secs(1);
+/// From telling a routing daemon to looking what its neighbours know: FRR saves up for 60 ms.
+pub const ROUTER_SETTLE: Duration = Duration::from_secs(1);
+/// Between two looks at what a routing daemon's neighbours have been told.
+pub const ROUTER_LOOK: Duration = Duration::from_secs(10);
+/// A route that an earlier agent left with a daemon is taken away after this long, if nobody wants
+/// it: an agent that is restarted has its tickets again before that.
+pub const ROUTER_LEFT: Duration = Duration::from_mins(1);

@@ -20,8 +20,8 @@ use tierce_trace::{Parcel, Redactions, Redactor};
 use tierce_wire::control::{API_VERSION, Ask, Request};
 
 use crate::config::{Cluster, Config};
+use crate::format::utc;
 use crate::limits::{REPORT_ASKS, REPORT_TEXT_BYTES};
-use crate::view::format::utc;
 
 /// What the system is asked, and the file for its answer.
 const SYSTEM: &[(&str, &[&str])] = &[

@@ -16,12 +16,12 @@ use tierce_wire::control::AlarmView;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::config::Config;
+use crate::format::utc;
 use crate::health::{Fault, Missing};
 use crate::history::History;
 use crate::limits::MAX_ALARMS;
 use crate::runner::{Concern, RunnerHandle};
 use crate::start_report::StartReport;
-use crate::view::format::utc;
 
 /// What a client asks of the main loop.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::registry::Ticket;
 
-use crate::health::attribute;
+use crate::attributes::attribute;
 
 /// The attribute's name.
 pub(crate) const ATTRIBUTE: &str = "tierce.run";

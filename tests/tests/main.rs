@@ -2,6 +2,7 @@
 //! documents as a book.
 
 mod book;
+mod cycles;
 mod house;
 mod language;
 mod supply;

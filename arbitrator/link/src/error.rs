@@ -11,7 +11,6 @@ use quinn::{ConnectionError, VarInt};
 use thiserror::Error;
 
 use crate::identity::{Identity, IdentityError, Tenant};
-use crate::pki::PkiError;
 
 /// Why the link could not do what the daemon asked.
 #[derive(Debug, Error)]
@@ -323,6 +322,97 @@ impl DownReason {
             Self::Shutdown => "shutdown",
             Self::Transport => "transport",
         }
+    }
+}
+
+/// What can go wrong with certificates and their folders.
+#[derive(Debug, Error)]
+pub enum PkiError {
+    /// A file could not be read or written.
+    #[error("{}: {source}; nothing was changed; check the path, its owner and the disk", path.display())]
+    File {
+        /// Which file.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// A file does not hold what it should.
+    #[error("{}: {what}; it is not used; restore it from a copy or issue it again", path.display())]
+    Damaged {
+        /// Which file.
+        path: PathBuf,
+        /// What is wrong with it.
+        what: String,
+    },
+    /// The folder holds an authority already.
+    #[error(
+        "{} holds a certificate authority already; it was not touched; \
+         choose another folder for the new tenant", .0.display()
+    )]
+    CaExists(PathBuf),
+    /// A name is not a name.
+    #[error(transparent)]
+    Identity(IdentityError),
+    /// The member is not of this authority's tenant.
+    #[error(
+        "{found} does not belong to tenant {tenant}; nothing was signed; use its own authority"
+    )]
+    OtherTenant {
+        /// The authority's tenant.
+        tenant: Tenant,
+        /// The member.
+        found: Identity,
+    },
+    /// The member is of this authority's tenant, and another authority made its folder.
+    #[error(
+        "the authority in {} did not make {}; nothing was changed; \
+         name the one that did: `ca` in agent.toml, or --ca", ca.display(), member.display()
+    )]
+    OtherAuthority {
+        /// The authority's folder.
+        ca: PathBuf,
+        /// The member's folder.
+        member: PathBuf,
+    },
+    /// The authority does not know any more what it has taken back.
+    #[error(
+        "the authority has forgotten {lost} of the revoked certificates in {}; \
+         that older list stays in force; copy the file into the authority's folder", path.display()
+    )]
+    Forgotten {
+        /// The member's list.
+        path: PathBuf,
+        /// So many of its certificates.
+        lost: usize,
+    },
+    /// The name is taken by a member with the other role.
+    #[error(
+        "the name `{}` belongs to {taken} already; nothing was signed; \
+         names are unique within a tenant: choose another", taken.name
+    )]
+    NameTaken {
+        /// Who has the name.
+        taken: Identity,
+    },
+    /// Nothing matches what is to be revoked.
+    #[error("no certificate of this authority matches `{0}`; nothing was revoked; see pki list")]
+    NothingToRevoke(String),
+    /// An invitation that cannot be written.
+    #[error("invitation refused: {0}; none was made")]
+    BadInvite(String),
+    /// The certificate library refused.
+    #[error("{what}: {why}; nothing was changed; report this as a defect")]
+    Crypto {
+        /// What was being done.
+        what: &'static str,
+        /// What the library said.
+        why: String,
+    },
+}
+
+impl PkiError {
+    pub(crate) fn crypto<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> Self {
+        move |e| Self::Crypto { what, why: e.to_string() }
     }
 }
 

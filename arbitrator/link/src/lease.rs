@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
+use crate::alpn::LEASE_ALPN;
 use crate::error::Refusal;
 use crate::exchange::{Asker, Line, Protocol, words};
 use crate::identity::Identity;
@@ -17,7 +18,7 @@ use crate::limits::{LEASE_TIMEOUT, MAX_LEASE_BYTES};
 use crate::pki::PkiError;
 
 pub(crate) const LEASE: Protocol = Protocol {
-    alpn: b"tierce-lease/1",
+    alpn: LEASE_ALPN,
     largest: MAX_LEASE_BYTES,
     connect: LEASE_TIMEOUT,
     wait: LEASE_TIMEOUT,

@@ -22,9 +22,11 @@
 //! - *datagrams never wait, frames keep order*: a renewal that cannot go out now is worthless, a
 //!   ledger entry is not.
 
+mod alpn;
 mod bucket;
 mod budget;
 mod counters;
+mod crypto;
 mod error;
 mod exchange;
 mod files;

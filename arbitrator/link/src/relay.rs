@@ -11,11 +11,12 @@ use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::alpn::RELAY_ALPN;
 use crate::exchange::{Asker, Line, Protocol};
 use crate::limits::RELAY_TIMEOUT;
 
 pub(crate) const RELAY: Protocol =
-    Protocol { alpn: b"tierce-relay/1", largest: 0, connect: RELAY_TIMEOUT, wait: RELAY_TIMEOUT };
+    Protocol { alpn: RELAY_ALPN, largest: 0, connect: RELAY_TIMEOUT, wait: RELAY_TIMEOUT };
 
 /// A connection to the agent that acts. It ends when it is dropped.
 #[derive(Debug)]

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
+use crate::alpn::REPORT_ALPN;
 use crate::error::Refusal;
 use crate::exchange::{Asker, Protocol};
 use crate::identity::{Identity, Name, Role};
@@ -17,7 +18,7 @@ use crate::limits::{MAX_REPORT_BYTES, REPORT_CONNECT, REPORT_TIMEOUT, VERDICT_TI
 use crate::pki::PkiError;
 
 pub(crate) const REPORT: Protocol = Protocol {
-    alpn: b"tierce-report/1",
+    alpn: REPORT_ALPN,
     largest: MAX_REPORT_BYTES,
     connect: REPORT_CONNECT,
     wait: REPORT_TIMEOUT,

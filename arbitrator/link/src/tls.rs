@@ -11,11 +11,11 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, aws_lc_rs as provider_of, verify_tls13_signature};
+use rustls::crypto::verify_tls13_signature;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{
@@ -27,32 +27,14 @@ use rustls::{
     SignatureScheme,
 };
 
+use crate::alpn::{JOIN_ALPN, LEASE_ALPN, RELAY_ALPN, REPORT_ALPN, REVOKED_ALPN, VERDICT_ALPN};
 use crate::budget::Budget;
+use crate::crypto::provider;
 use crate::error::{LinkError, Refusal};
 use crate::identity::{Identity, Tenant};
-use crate::join::JOIN_ALPN;
-use crate::lease::LEASE;
 use crate::limits::TenantQuota;
-use crate::link::revoked::REVOKED_ALPN;
 use crate::pki::{CertInfo, Crl, Fingerprint, MemberDir, PkiError, identity_of};
-use crate::relay::RELAY;
-use crate::report::REPORT;
 use crate::sync::{lock, read, write};
-use crate::verdict::VERDICT;
-
-/// The cryptography of every handshake: hybrid post-quantum key exchange first.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    let make = || {
-        let kx_groups = vec![
-            provider_of::kx_group::X25519MLKEM768,
-            provider_of::kx_group::X25519,
-            provider_of::kx_group::SECP256R1,
-        ];
-        Arc::new(CryptoProvider { kx_groups, ..provider_of::default_provider() })
-    };
-    PROVIDER.get_or_init(make).clone()
-}
 
 // --- one tenant -----------------------------------------------------------------------------
 
@@ -173,7 +155,7 @@ pub(crate) fn server_config(
         .iter()
         .cloned()
         .chain([JOIN_ALPN, REVOKED_ALPN].map(Vec::from))
-        .chain([VERDICT.alpn, REPORT.alpn, LEASE.alpn, RELAY.alpn].map(Vec::from))
+        .chain([VERDICT_ALPN, REPORT_ALPN, LEASE_ALPN, RELAY_ALPN].map(Vec::from))
         .collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

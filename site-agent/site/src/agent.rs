@@ -25,12 +25,10 @@ use tierce_store::secret::lock_file;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::control::ControlError;
-use crate::limits::{AGENT_LOOK, ANSWER, MAX_FRAME, MAX_WRITES};
-use crate::task::{Ask, Site};
+use crate::error::ControlError;
+use crate::limits::{AGENT_LOOK, ANSWER, MAX_FRAME};
 
 /// The first byte of an agent's connection; questions begin with a JSON value.
 pub(crate) const AGENT: u8 = 1;
@@ -151,14 +149,19 @@ pub(crate) async fn wait_for_end(socket: &Path, longest: Duration) {
     }
 }
 
-async fn send(to: &mut (impl AsyncWrite + Unpin), what: &impl Serialize) -> io::Result<()> {
+pub(crate) async fn send(
+    to: &mut (impl AsyncWrite + Unpin),
+    what: &impl Serialize,
+) -> io::Result<()> {
     let bytes = postcard::to_allocvec(what).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
     let whole = [&length.to_le_bytes()[..], &bytes].concat();
     timeout(ANSWER, to.write_all(&whole)).await?
 }
 
-async fn receive<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
+pub(crate) async fn receive<T: DeserializeOwned>(
+    from: &mut (impl AsyncRead + Unpin),
+) -> io::Result<T> {
     let length = from.read_u32_le().await? as usize;
     if length > MAX_FRAME {
         return Err(io::Error::other(format!("a word of {length} bytes")));
@@ -166,27 +169,4 @@ async fn receive<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io
     let mut bytes = vec![0; length];
     from.read_exact(&mut bytes).await?;
     postcard::from_bytes(&bytes).map_err(io::Error::other)
-}
-
-/// The node's end: carries words both ways until the agent is gone.
-pub(crate) async fn serve(site: Site, stream: UnixStream) -> io::Result<()> {
-    let (tell, mut told) = mpsc::channel(MAX_WRITES);
-    let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-    let number = site.answer(|number| Ask::Agent(tell, number)).await.map_err(gone)?;
-    let (mut from, mut to) = stream.into_split();
-    let hear = async {
-        loop {
-            let said = receive(&mut from).await?;
-            site.ask(Ask::Said(number, said)).await.map_err(gone)?;
-        }
-    };
-    let speak = async {
-        while let Some(what) = told.recv().await {
-            send(&mut to, &what).await?;
-        }
-        Ok(())
-    };
-    let ended: io::Result<()> = tokio::select! { ended = hear => ended, ended = speak => ended };
-    site.ask(Ask::Gone(number)).await.map_err(gone)?;
-    ended
 }

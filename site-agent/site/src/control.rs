@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 use tierce_cib::xml::Document;
 use tierce_fencing::Confirmation;
 pub use tierce_node::{Finding, Held};
@@ -18,9 +17,11 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use crate::agent;
+pub use crate::error::ControlError;
 use crate::error::SiteError;
+use crate::handle::{Ask, Site, State, serve_agent};
 use crate::limits::{ANSWER, MAX_ASK_BYTES};
-use crate::task::{Ask, Site, State};
+pub use crate::settings::USUAL_SOCKET;
 use crate::view::{FencingView, MembershipView, Trial};
 
 /// What a node is asked.
@@ -81,25 +82,6 @@ pub enum Question {
         although_on: bool,
     },
 }
-
-/// Why there is no answer.
-#[derive(Debug, Error)]
-pub enum ControlError {
-    /// Nobody answers.
-    #[error("no node of a site answers at {path}: {why}; nothing was changed; is it running?")]
-    Nobody {
-        /// The socket.
-        path: String,
-        /// What the system said.
-        why: String,
-    },
-    /// It answers, and has not done it.
-    #[error("{0}")]
-    Refused(String),
-}
-
-/// Where the socket is if nobody says.
-pub const USUAL_SOCKET: &str = "/run/tierce/site.sock";
 
 /// Asks the node at a socket, and waits for its answer.
 pub fn ask(path: &Path, question: &Question) -> Result<String, ControlError> {
@@ -171,7 +153,7 @@ fn read<T: DeserializeOwned>(path: &Path, question: &Question) -> Result<T, Cont
 pub async fn serve(site: Site, mut stream: UnixStream) -> std::io::Result<()> {
     let first = timeout(ANSWER, stream.read_u8()).await??;
     if first == agent::AGENT {
-        return agent::serve(site, stream).await;
+        return serve_agent(site, stream).await;
     }
     let mut text = vec![first];
     timeout(ANSWER, (&mut stream).take(MAX_ASK_BYTES).read_to_end(&mut text)).await??;

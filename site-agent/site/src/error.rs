@@ -1,4 +1,4 @@
-//! Why a node does not run.
+//! Why a node does not run, or does not answer.
 
 use std::path::PathBuf;
 
@@ -42,4 +42,20 @@ pub enum SiteError {
     /// It has ended.
     #[error("this node of the site has ended; see its log")]
     Ended,
+}
+
+/// Why there is no answer.
+#[derive(Debug, Error)]
+pub enum ControlError {
+    /// Nobody answers.
+    #[error("no node of a site answers at {path}: {why}; nothing was changed; is it running?")]
+    Nobody {
+        /// The socket.
+        path: String,
+        /// What the system said.
+        why: String,
+    },
+    /// It answers, and has not done it.
+    #[error("{0}")]
+    Refused(String),
 }

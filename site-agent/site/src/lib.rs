@@ -6,6 +6,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
+//! | `handle` | how others ask the node's task |
 //! | `task` | carries the node's effects out, and brings it the answers |
 //! | `actions` | operations through the executor; recurring ones until they are cancelled |
 //! | `guard` | has the node's guard stop in time what tickets allow, if this process does not |
@@ -46,6 +47,7 @@ mod arbitrator;
 mod devices;
 mod error;
 mod guard;
+mod handle;
 mod installed;
 mod journal;
 mod task;
@@ -53,6 +55,6 @@ mod ticket_resources;
 
 pub use actions::attempt;
 pub use error::SiteError;
+pub use handle::{Ask, Site, State};
 pub use installed::installed;
-pub use task::{Ask, Site, State};
 pub use ticket_resources::stop_ticket;

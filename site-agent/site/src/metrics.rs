@@ -18,23 +18,8 @@ use tokio::sync::Mutex;
 
 use crate::limits::SCRAPE_LIFE;
 use crate::settings::File;
-use crate::view::{MembershipView, PathView};
+use crate::view::{Fencings, MembershipView, PathView};
 use crate::{Ask, Site, SiteError, State, devices};
-
-/// Fencings that this node ordered, by what became of them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Fencings {
-    /// A device has proved that the machine has stopped.
-    pub proved: u64,
-    /// Nothing has.
-    pub failed: u64,
-}
-
-impl Fencings {
-    pub(crate) fn count(&mut self, proved: bool) {
-        *(if proved { &mut self.proved } else { &mut self.failed }) += 1;
-    }
-}
 
 /// What is told, as it was at one moment.
 struct Scene {

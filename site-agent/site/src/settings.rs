@@ -33,7 +33,8 @@ pub use tierce_ring::Timing;
 use tierce_ring::{NodeId, TieBreaker};
 use tierce_store::secret;
 
-use crate::control::USUAL_SOCKET;
+/// Where the socket is if nobody says.
+pub const USUAL_SOCKET: &str = "/run/tierce/site.sock";
 
 /// See the module.
 #[derive(Clone, Debug, Deserialize)]

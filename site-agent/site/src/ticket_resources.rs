@@ -19,7 +19,6 @@ use crate::actions::{self, Agents};
 use crate::control::{Question, question};
 use crate::limits::{GONE_LOOK, TELL_NODE};
 use crate::settings::File;
-use crate::task::Place;
 
 /// The folder of notes, and that of locks.
 fn places(folder: &Path) -> (PathBuf, PathBuf) {
@@ -110,14 +109,14 @@ pub(crate) async fn run(
     folder: &Path,
     agents: &Agents,
     operation: &Operation,
-    place: &Place,
+    is_void: impl Fn() -> bool,
 ) -> Option<Ending> {
     let record = &operation.record;
     let watched = record.task != "monitor" && noted(folder, &record.rsc);
     let patience = Duration::from_millis(operation.timeout);
     let _turn = if watched { alone(folder, &record.rsc, patience).await } else { None };
     // Behind the wait: a stop that has come since has had its turn already, or waits for this one.
-    if place.is_void() {
+    if is_void() {
         return None;
     }
     Some(if watched {

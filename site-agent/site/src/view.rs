@@ -266,6 +266,21 @@ impl PathView {
     }
 }
 
+/// Fencings that this node ordered, by what became of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Fencings {
+    /// A device has proved that the machine has stopped.
+    pub proved: u64,
+    /// Nothing has.
+    pub failed: u64,
+}
+
+impl Fencings {
+    pub(crate) fn count(&mut self, proved: bool) {
+        *(if proved { &mut self.proved } else { &mut self.failed }) += 1;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tierce_scheduler::history;

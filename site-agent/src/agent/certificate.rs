@@ -5,17 +5,16 @@
 
 use std::time::{Duration, SystemTime};
 
-use tierce_link::limits::MAX_ADDRESSES;
-use tierce_link::{Ca, JoinError, Link, Name, PkiError};
+use tierce_link::{Ca, Link, Name};
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::member::Input;
 use tokio::time::{Instant, sleep};
 
 use super::Agent;
-use super::tickets::tenant;
+use crate::authority::{others, take_up_revocations, tenant};
 use crate::config::Config;
+use crate::format::about;
 use crate::shared::Shared;
-use crate::view::format::about;
 
 /// How often the certificate is looked at.
 const EVERY: Duration = Duration::from_hours(1);
@@ -96,42 +95,6 @@ fn stop_if_revoked(shared: &Shared) {
     if revoked && shared.member.input(Input::Revoked).is_err() {
         tracing::warn!("the member is busy; its certificate was taken back, which it hears later");
     }
-}
-
-/// Enforces what the authority has taken back. The old list stays in force while it does not
-/// answer. An error is for people: it does not pass by itself.
-pub(crate) async fn take_up_revocations(link: &Link, config: &Config) -> Result<(), String> {
-    let tenant = tenant(config)?;
-    let newer = if let Some(dir) = config.ca.clone() {
-        let pki = config.pki_dir();
-        let published = tokio::task::spawn_blocking(move || {
-            Ca::open(&dir).and_then(|ca| ca.publish_crl(&pki)).map_err(|e| e.to_string())
-        });
-        let newer = published.await.unwrap_or_else(|e| Err(e.to_string()))?;
-        if newer {
-            link.reload_tenant(&tenant).map_err(|e| e.to_string())?;
-        }
-        newer
-    } else {
-        match link.update_revocations(&tenant, &others(config)).await {
-            Ok(newer) => newer,
-            Err(JoinError::Pki(e @ PkiError::Forgotten { .. })) => return Err(e.to_string()),
-            Err(why) => {
-                tracing::debug!("no list of revoked certificates: {why}");
-                false
-            }
-        }
-    };
-    if newer {
-        tracing::info!("a newer list of revoked certificates is enforced");
-    }
-    Ok(())
-}
-
-/// Where the other members are reached.
-fn others(config: &Config) -> Vec<String> {
-    let others = config.members.iter().filter(|m| m.name != config.site);
-    others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES).collect()
 }
 
 /// Keeps the certificate good while the agent stands by. People may have put a new one there, too.

@@ -53,9 +53,6 @@ use crate::limits::{FILES_AGAIN, GATHER, LOOK_AROUND, OWN_COMMANDS};
 use crate::report::redactor;
 use crate::runner::RunnerEvent;
 use crate::shared::{LoopRequest, Shared};
-pub(crate) use certificate::take_up_revocations;
-pub(crate) use publish::set as set_attribute;
-pub(crate) use start::serve_joins;
 pub(crate) use start::{StartError, lock};
 
 /// An input that found no room is given again after this long.

@@ -17,8 +17,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::abilities;
+use crate::attributes::{attribute, set_attribute};
 use crate::facts::Facts;
-use crate::health::{self, CONCERN, FAULT, Fault, attribute};
+use crate::health::{self, CONCERN, FAULT, Fault};
 use crate::limits::{LOOK_AROUND, MAX_CONCERNS, OWN_COMMANDS, PUBLISH_PAUSE};
 use crate::report::redactor;
 use crate::runner::Concern;
@@ -115,31 +116,26 @@ fn changes(
     for (name, value) in &wanted.site {
         let mut all = registry.site(me).into_iter().flat_map(|site| &site.attributes);
         if all.find(|(other, _)| other.as_str() == name).map(|(_, value)| value) != value.as_ref() {
-            changes.extend(set(AttributeScope::Site(me.clone()), name, value.clone()));
+            changes.extend(set_attribute(AttributeScope::Site(me.clone()), name, value.clone()));
         }
     }
     for t in registry.tickets() {
         let scope = || AttributeScope::TicketAt(t.name.clone(), me.clone());
         let fault = wanted.faults.get(t.name.as_str());
         if attribute(t, me, FAULT) != fault.map(String::as_str) {
-            changes.extend(set(scope(), FAULT, fault.cloned()));
+            changes.extend(set_attribute(scope(), FAULT, fault.cloned()));
         }
         // A start that worked replaces the record of one that failed.
         if StartReport::by(t, me).is_some_and(|told| told.result.is_err())
             && let Some(told) = started(t.id).filter(|told| told.result.is_ok())
         {
-            changes.extend(set(scope(), ATTRIBUTE, Some(told.write())));
+            changes.extend(set_attribute(scope(), ATTRIBUTE, Some(told.write())));
         }
         if changes.len() >= OWN_COMMANDS {
             break;
         }
     }
     changes
-}
-
-/// The command that sets or removes one of the agent's own attributes.
-pub(crate) fn set(scope: AttributeScope, name: &str, value: Option<String>) -> Option<Command> {
-    Some(Command::SetAttribute { scope, name: name.parse().ok()?, value })
 }
 
 /// Looks once a second whether the machine has disk space, and what the tickets need.

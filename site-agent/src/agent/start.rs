@@ -18,10 +18,8 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use sd_notify::NotifyState;
 use tierce_link::pki::{CERT_FILE, MemberDir};
-use tierce_link::{Ca, Settings, TenantQuota};
-use tierce_member::{
-    Host, HostError, HostOptions, MemberHandle, MemberOptions, OLDER_STORE, PeerAddress,
-};
+use tierce_link::{Settings, TenantQuota};
+use tierce_member::{Host, HostError, HostOptions, MemberOptions, OLDER_STORE, PeerAddress};
 use tierce_store::{check_room, secret};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::ids::NameError;
@@ -32,6 +30,7 @@ use tokio::time::timeout;
 
 use super::standby::Turn;
 use super::{Agent, Heard, Signals};
+use crate::authority::serve_joins;
 use crate::config::{Cluster, Config, Level, check};
 use crate::control::answer::{code, error};
 use crate::history::{History, HistoryError};
@@ -296,25 +295,6 @@ fn member_options(config: &Config) -> Result<MemberOptions, StartError> {
         plan: Some(config.plan()),
         quota: TenantQuota::default(),
     })
-}
-
-/// The one site that has the authority's folder serves joins and renewals for the others.
-///
-/// That site follows no other authority. Nor does a site of many nodes: its other nodes would keep
-/// their old certificates.
-pub(crate) fn serve_joins(host: &Host, member: &MemberHandle, config: &Config) {
-    if config.cluster().is_some() {
-        let _ = member.keep_authority("has several nodes, which need their certificates by hand");
-    } else if config.ca.is_some() {
-        let _ = member.keep_authority("has the authority (`ca` in agent.toml, or DATA/authority)");
-    }
-    let Some(dir) = &config.ca else { return };
-    let closed = secret::check(&dir.join("ca-key.pem")).map_err(|e| e.to_string());
-    let served = closed.and_then(|()| Ca::open(dir).map_err(|e| e.to_string()));
-    let served = served.and_then(|ca| host.link().serve_joins(ca).map_err(|e| e.to_string()));
-    if let Err(e) = served {
-        tracing::warn!("joins are not served here: {e}");
-    }
 }
 
 /// Tells the service manager, if there is one.

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 
 use super::Agent;
 use super::start::peers;
+use crate::authority::tenant;
 use crate::config::Config;
 use crate::limits::OWN_COMMANDS;
 use crate::report::redactor;
@@ -139,10 +140,6 @@ impl Agent {
         tokio::spawn(async move { set_all(&shared, policies).await });
         Ok(format!("the file was read again; {}", said.join("; ")))
     }
-}
-
-pub(super) fn tenant(config: &Config) -> Result<tierce_link::Tenant, String> {
-    tierce_link::Tenant::new(&config.tenant).map_err(|e| e.to_string())
 }
 
 /// What this site has to make; nothing when it falls to another one, or there is no majority.

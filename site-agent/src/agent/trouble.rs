@@ -8,7 +8,8 @@ use tierce_ticket::ids::{TicketId, TicketName};
 use tierce_ticket::member::Alarm;
 use tokio::sync::mpsc;
 
-use super::{Agent, set_attribute};
+use super::Agent;
+use crate::attributes::set_attribute;
 use crate::health::{FAULT, Fault};
 use crate::limits::{DUMPS_WAITING, MEMBER_ANSWERS, TELL_ATTEMPTS};
 use crate::start_report::{ATTRIBUTE, StartReport};

@@ -19,6 +19,7 @@ mod fences;
 mod keys;
 mod names;
 mod place;
+pub(crate) mod speakers;
 mod tickets;
 pub mod types;
 

@@ -3,7 +3,7 @@
 use tierce_dns::{DnsError, Key, Name, Settings, SiteName};
 
 use super::types::DnsConfig;
-use crate::runner::limits::DNS_TTL;
+use crate::limits::DNS_TTL;
 
 impl DnsConfig {
     /// What this site writes, for every term. Reads the key's file.

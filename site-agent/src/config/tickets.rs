@@ -14,8 +14,8 @@ use super::check::{Checker, Level};
 use super::derive;
 use super::faults::agent_fault;
 use super::place::nearest;
+use super::speakers::RouteError;
 use super::types::{Config, DnsConfig, RouteConfig, TicketConfig};
-use crate::routes::Fault;
 
 impl Checker {
     pub(super) fn tickets(&mut self, c: &Config) {
@@ -273,12 +273,12 @@ impl Checker {
         match route.check() {
             Ok(()) => {}
             // The other tickets do not need this file, so it does not keep the agent down.
-            Err(fault @ Fault::KeyFile { .. }) => self.warn(
+            Err(fault @ RouteError::KeyFile { .. }) => self.warn(
                 &format!("{at}, key-file"),
                 format!("{fault}: the ticket is not started here"),
                 "write the key into a file of the agent's own: chmod 600",
             ),
-            Err(Fault::Settings(what)) => self.error(&at, what, "correct it"),
+            Err(RouteError::Settings(what)) => self.error(&at, what, "correct it"),
         }
         if matches!(route, RouteConfig::Bgp(bgp) if bgp.standby == Some(true)) && !has_gate {
             let what = "standby: routers may send clients here while another site serves, and there \

@@ -21,15 +21,15 @@ use tokio::time::Instant;
 use super::answer::{self, Failure, code, error, inspect, not_done, usage};
 use super::wait::{Goal, wait};
 use crate::abilities;
-use crate::agent::set_attribute;
+use crate::attributes::set_attribute;
 use crate::config::{Span, TicketConfig};
 use crate::facts::{Eligibility, Facts};
+use crate::format::ms;
 use crate::limits::{LOOK_AROUND, PUBLISH_PAUSE};
 use crate::limits::{MAX_HISTORY, PROGRESS_EVERY};
 use crate::shared::{LoopRequest, Shared};
 use crate::start_report::{ATTRIBUTE, StartReport};
 use crate::view::Scene;
-use crate::view::format::ms;
 
 type Answer = Result<Reply, Failure>;
 
@@ -191,7 +191,7 @@ impl Client<'_> {
                 _ = every.tick() => {
                     let text = format!(
                         "waiting for the ledger's decision, for {} at the most",
-                        crate::view::format::about(tierce_ticket::limits::COMMAND_WAIT)
+                        crate::format::about(tierce_ticket::limits::COMMAND_WAIT)
                     );
                     let _ = self.progress.send(Reply::Progress { text }).await;
                 }

@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::answer::{self, Failure, code};
 use crate::facts::TicketFacts;
+use crate::format::{about, ms};
 use crate::health::Fault;
 use crate::limits::{LOOK_AROUND, MAX_WAIT, PROGRESS_EVERY, REACH_WAIT};
 use crate::shared::Shared;
 use crate::start_report::StartReport;
-use crate::view::format::{about, ms};
 
 /// What a client waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,10 +13,8 @@ use tierce_ticket::ids::Term;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::speakers::Through;
-use crate::runner::limits::{
-    ROUTER_LEFT, ROUTER_LOOK, ROUTER_RETRY, ROUTER_SETTLE, ROUTER_TIMEOUT,
-};
+use crate::config::speakers::Through;
+use crate::limits::{ROUTER_LEFT, ROUTER_LOOK, ROUTER_RETRY, ROUTER_SETTLE, ROUTER_TIMEOUT};
 
 /// How a route shall be.
 #[derive(Clone, Debug, PartialEq)]

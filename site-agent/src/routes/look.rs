@@ -9,10 +9,10 @@ use tierce_ospf::{NeighbourState, SpeakerStatus as OspfStatus};
 use tierce_routers::{Finding, Grade, Proof, Router};
 use tierce_wire::control::{RouteFinding, RoutePeer, RouteView};
 
-use super::speakers::{SpeakerSettings, Through};
-use super::{Announcer, ipv4, text};
+use super::{Announcer, text};
 use crate::config::RouteConfig;
-use crate::runner::limits::BGP_HOLD;
+use crate::config::speakers::{SpeakerSettings, Through, ipv4};
+use crate::limits::BGP_HOLD;
 
 /// Whom a route goes out by, in words.
 fn by(route: &RouteConfig) -> String {

@@ -9,7 +9,6 @@
 //! drop the route at once; a daemon goes on announcing. Neither is what keeps two sites apart: that
 //! is the gate, and the newer term, which overrules the older one by itself.
 //!
-//! - `speakers`: a ticket's settings as the speakers take them.
 //! - `daemon_route`: keeps a daemon at what is wanted.
 //! - `look`: what an operator sees of a route, and the test before a ticket depends on it.
 //!
@@ -18,21 +17,21 @@
 
 mod daemon_route;
 mod look;
-mod speakers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tierce_bgp::{IpNet, Speakers};
-use tierce_ospf::{Ipv4Net, SpeakerHandle as Ospf};
+use tierce_bgp::Speakers;
+use tierce_ospf::SpeakerHandle as Ospf;
 use tierce_ticket::ids::Term;
 use tierce_wire::control::RouteView;
 
 pub use look::{kernel_lease, look_before, needed_config};
-pub use speakers::Fault;
+
+pub use crate::config::speakers::RouteError;
 
 use crate::config::RouteConfig;
+use crate::config::speakers::{SpeakerSettings, ipv4};
 use daemon_route::DaemonRoute;
-use speakers::SpeakerSettings;
 
 /// What announces.
 enum Announcer {
@@ -159,11 +158,4 @@ impl Routes {
 
 fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
-}
-
-fn ipv4(prefix: IpNet) -> Result<Ipv4Net, String> {
-    match prefix {
-        IpNet::V4(prefix) => Ok(prefix),
-        IpNet::V6(_) => Err(format!("{prefix}: the OSPF speaker announces IPv4 alone")),
-    }
 }

@@ -22,7 +22,7 @@ use super::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK};
 use super::machine::{Action, Verdict};
 use super::pacemaker::{self, Look, Place, Seen};
 use crate::config::Cluster;
-use crate::health::cure;
+use crate::format::cure;
 
 /// Where to look if no cure is known.
 const NODE_LOG: &str = "journalctl -u tierce-site -n 50";

@@ -73,21 +73,6 @@ pub const DNS_RETRY: Duration = Duration::from_secs(2);
 /// How long further authorities are asked for new records: secondaries that are notified follow
 /// within 5 s even where their primary saves up notifications.
 pub const DNS_FOLLOW: Duration = Duration::from_secs(10);
-/// Default TTL of DNS records, seconds.
-pub const DNS_TTL: u32 = 5;
-/// Default hold time of BGP.
-pub const BGP_HOLD: Duration = Duration::from_secs(9);
-/// Time for one request to a routing daemon; they answer within milliseconds.
-pub const ROUTER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A routing daemon that did not do as told is told again after this long.
-pub const ROUTER_RETRY: Duration = Duration::from_secs(1);
-/// From telling a routing daemon to looking what its neighbours know: FRR saves up for 60 ms.
-pub const ROUTER_SETTLE: Duration = Duration::from_secs(1);
-/// Between two looks at what a routing daemon's neighbours have been told.
-pub const ROUTER_LOOK: Duration = Duration::from_secs(10);
-/// A route that an earlier agent left with a daemon is taken away after this long, if nobody wants
-/// it: an agent that is restarted has its tickets again before that.
-pub const ROUTER_LEFT: Duration = Duration::from_mins(1);
 
 /// How long a stop by the guard waits for the agent's own stop of the same ticket.
 pub const LOCK_WAIT: Duration = Duration::from_millis(500);

@@ -14,7 +14,7 @@ use super::service::{Done, Service};
 use super::settings::Setting;
 use super::{Concern, clock, cluster};
 use crate::config::{Cluster, Config};
-use crate::health::CURE;
+use crate::format::CURE;
 
 /// What is known of the cluster of the site's nodes.
 pub(super) struct Watched {

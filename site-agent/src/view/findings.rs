@@ -14,7 +14,8 @@ use tierce_wire::finding::{Cause, Finding, Severity};
 use super::Scene;
 use super::status::next_alone;
 use crate::abilities;
-use crate::health::{CURE, FAULT, Fault, STANDBY, cure};
+use crate::format::{CURE, cure};
+use crate::health::{FAULT, Fault, STANDBY};
 use crate::limits::{CERTIFICATE_ENDS, MAX_CONCERNS};
 use crate::runner::Concern;
 use crate::start_report::StartReport;
@@ -136,7 +137,7 @@ impl Scene {
             (None, true) => Cause::NoHolder,
             (None, false) => Cause::NotGranted,
         };
-        let since = super::format::utc(t.since_ms / 1_000 * 1_000);
+        let since = crate::format::utc(t.since_ms / 1_000 * 1_000);
         let text = format!("no site has run {name} since {since}: {}", line.because);
         Some(of(t, Critical, cause, text, line.next))
     }

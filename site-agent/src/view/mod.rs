@@ -4,7 +4,6 @@
 //! Invariant: a member without a majority says `unknown`, never `free`: it cannot know.
 
 pub(crate) mod findings;
-pub(crate) mod format;
 pub(crate) mod plan;
 pub(crate) mod status;
 pub(crate) mod ticket;

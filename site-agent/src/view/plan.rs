@@ -11,7 +11,7 @@ use tierce_ticket::timing::show;
 use tierce_wire::control::{PlanStep, PlanView};
 
 use super::Scene;
-use super::format::{about, ms};
+use crate::format::{about, ms};
 use crate::health::STANDBY;
 use crate::start_report::{ATTRIBUTE, StartReport};
 

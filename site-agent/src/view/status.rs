@@ -16,7 +16,7 @@ use tierce_wire::control::{API_VERSION, MemberView, StatusView, TicketView};
 use tierce_wire::finding::Finding;
 
 use super::Scene;
-use super::format::ms;
+use crate::format::ms;
 use crate::limits::MAX_FINDINGS;
 
 /// The standing of a member whose store the cluster does not know.

@@ -11,8 +11,8 @@ use tierce_wire::control::{PolicyView, StartView, TicketView};
 use tierce_wire::finding::{Cause, Finding};
 
 use super::Scene;
-use super::format::{about, ms, utc};
 use crate::config::Span;
+use crate::format::{about, ms, utc};
 use crate::runner::TicketRun;
 use crate::start_report::{ATTRIBUTE, StartReport};
 

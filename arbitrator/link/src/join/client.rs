@@ -217,7 +217,7 @@ impl Grant {
 fn fits(cert: &[u8], key_pem: &str) -> bool {
     PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .ok()
-        .and_then(|der| tls::provider().key_provider.load_private_key(der).ok())
+        .and_then(|der| crate::crypto::provider().key_provider.load_private_key(der).ok())
         .map(|key| CertifiedKey::new(vec![CertificateDer::from(cert.to_vec())], key))
         .is_some_and(|pair| pair.keys_match().is_ok())
 }

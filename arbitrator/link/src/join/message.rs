@@ -2,10 +2,9 @@
 //! stream. The decoders are total; the reader bounds the bytes.
 
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
-use super::string::Secret;
 use crate::identity::Identity;
+use crate::pki::invitation::{JoinRefusal, Secret};
 
 /// What a client asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,44 +43,6 @@ pub enum JoinResponse {
     Crl(Option<Vec<u8>>),
     /// No, and why.
     Refused(JoinRefusal),
-}
-
-/// Why a join or a renewal was refused.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
-pub enum JoinRefusal {
-    /// No invitation has this secret.
-    #[error("no invitation of this authority has this secret; ask for a new join string")]
-    UnknownSecret,
-    /// The invitation was used before.
-    #[error(
-        "this join string was used already; if it was not you, revoke that member; \
-         ask for a new join string"
-    )]
-    Used,
-    /// The invitation's time is over.
-    #[error("this join string has expired; ask for a new one")]
-    Expired,
-    /// The invitation is for somebody else.
-    #[error("this join string invites {invited}; join under that name or ask for another string")]
-    WrongName {
-        /// Who was invited.
-        invited: Box<Identity>,
-    },
-    /// The request names another tenant.
-    #[error("this authority is another tenant's; use an address of your own tenant's members")]
-    WrongTenant,
-    /// The signing request is not one.
-    #[error("the signing request is malformed; update the joining member's software")]
-    BadRequest,
-    /// The certificate shown is revoked.
-    #[error("the certificate is revoked; ask the tenant's operator for a new join string")]
-    Revoked,
-    /// A renewal without a certificate.
-    #[error("a renewal needs the member's present certificate; use a join string instead")]
-    NoCertificate,
-    /// The authority's folder cannot be used now.
-    #[error("the authority cannot sign now; its operator finds the reason in the trace there")]
-    Internal,
 }
 
 impl JoinRequest {

@@ -9,17 +9,15 @@
 //! Renewal goes the same way without a string: the member shows the certificate that it has. So a
 //! certificate rolls while the daemon runs: [`renew`], then reload the tenant.
 //!
-//! Reading order: `string`, `message` (what travels), `client`, `server`.
+//! Reading order: `message` (what travels), `client`, `server`.
 
 mod client;
 mod message;
 pub(crate) mod server;
-mod string;
 
 pub use client::{JoinError, PendingKey, fetch_crl, join, renew};
-pub use message::{JoinRefusal, JoinRequest, JoinResponse};
-pub(crate) use string::check_addresses;
-pub use string::{JoinString, JoinStringError, Secret};
+pub use message::{JoinRequest, JoinResponse};
 
-/// The application protocol of joins and renewals.
-pub const JOIN_ALPN: &[u8] = b"tierce-join/1";
+pub use crate::alpn::JOIN_ALPN;
+pub(crate) use crate::pki::invitation::check_addresses;
+pub use crate::pki::invitation::{JoinRefusal, JoinString, JoinStringError, Secret};

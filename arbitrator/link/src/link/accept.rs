@@ -17,9 +17,10 @@ use tokio::time::timeout;
 
 use super::conn::{self, Conn, Streams, read_hello};
 use super::hello::{Accepted, Claim, DialSeq, Hello, Incarnation};
-use super::revoked::{self, REVOKED_ALPN};
+use super::revoked;
 use super::table::Inner;
 use super::{LinkEvent, STANDBY_ALPN};
+use crate::alpn::REVOKED_ALPN;
 use crate::bucket::Bucket;
 use crate::counters::Counters;
 use crate::error::{Refusal, RefusedBy, refusal_of};

@@ -14,14 +14,13 @@ use tokio::time::timeout;
 
 use super::table::Inner;
 use super::{LinkEvent, transport};
+use crate::alpn::REVOKED_ALPN;
 use crate::error::{Refusal, RefusedBy};
 use crate::identity::Tenant;
 use crate::limits::MAX_JOIN_MESSAGE_BYTES;
 use crate::pki::{Fingerprint, take_up_crl};
 use crate::tls::{self, TenantTls, Trust};
 
-/// Request and answer are each a list in DER, or empty.
-pub(crate) const REVOKED_ALPN: &[u8] = b"tierce-revoked/1";
 /// The pause after a swap that worked.
 pub(super) const PAUSE: Duration = Duration::from_secs(5);
 

@@ -19,13 +19,13 @@ use time::OffsetDateTime;
 
 use super::cert::{Fingerprint, Serial, sha256};
 use super::crl::{certificate_pem, to_pem};
+use super::invitation::{JoinRefusal, JoinString, Secret, check_addresses};
 use super::ledger::{Entry, Ledger};
 use super::member::load_certificate;
 use super::{CA_FILE, CRL_FILE, CertInfo, Crl, MemberDir, PkiError, take_up_crl, write_member};
 use crate::error::at;
 use crate::files;
 use crate::identity::{Identity, Role, Tenant};
-use crate::join::{JoinRefusal, JoinString, Secret, check_addresses};
 use crate::limits::{CA_CERTIFICATE_LIFE, CERTIFICATE_BACKDATE, MEMBER_CERTIFICATE_LIFE};
 
 const CA_KEY_FILE: &str = "ca-key.pem";

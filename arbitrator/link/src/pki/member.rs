@@ -17,9 +17,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::crl::{certificate_pem, to_pem};
 use super::{CA_FILE, CERT_FILE, CRL_FILE, CertInfo, Crl, KEY_FILE, PkiError};
+use crate::crypto::provider;
 use crate::error::at;
 use crate::files;
-use crate::tls;
 
 /// A member's credentials, read and checked against each other.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ impl MemberDir {
             path: cert_path,
             what: "not the certificate of a member".into(),
         })?;
-        let key = load_key(&dir.join(KEY_FILE), &cert, &tls::provider())?;
+        let key = load_key(&dir.join(KEY_FILE), &cert, &provider())?;
         let crl = Crl::load(&dir.join(CRL_FILE), &ca)?;
         Ok(Self { info, ca, key: Arc::new(key), crl })
     }

@@ -7,7 +7,7 @@
 //!
 //! Reading order: [`cert`](self) (what a certificate says), `crl` (what is revoked), `ledger` (what
 //! the authority remembers), `ca` (issue, invite, redeem, revoke),
-//! `member` (a member's own folder).
+//! `invitation` (the join string), `member` (a member's own folder).
 //!
 //! Invariants:
 //! - *one use*: an invitation is marked used, durably, before the certificate that it buys exists;
@@ -18,13 +18,9 @@
 mod ca;
 mod cert;
 mod crl;
+pub(crate) mod invitation;
 mod ledger;
 mod member;
-
-use std::io;
-use std::path::PathBuf;
-
-use thiserror::Error;
 
 pub use ca::{Ca, Granted, InviteInfo, InviteState, Issued, IssuedInfo, Listing, Revoke};
 pub(crate) use cert::identity_of;
@@ -33,7 +29,7 @@ pub(crate) use crl::{Crl, certificate_pem};
 pub use member::MemberDir;
 pub(crate) use member::{is_signed_by, take_up_crl, write_member};
 
-use crate::identity::{Identity, IdentityError, Tenant};
+pub use crate::error::PkiError;
 
 /// Name of the authority's certificate in both kinds of folder.
 pub const CA_FILE: &str = "ca.pem";
@@ -43,94 +39,3 @@ pub const CERT_FILE: &str = "cert.pem";
 pub const KEY_FILE: &str = "key.pem";
 /// Name of the revocation list in both kinds of folder.
 pub const CRL_FILE: &str = "crl.pem";
-
-/// What can go wrong with certificates and their folders.
-#[derive(Debug, Error)]
-pub enum PkiError {
-    /// A file could not be read or written.
-    #[error("{}: {source}; nothing was changed; check the path, its owner and the disk", path.display())]
-    File {
-        /// Which file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// A file does not hold what it should.
-    #[error("{}: {what}; it is not used; restore it from a copy or issue it again", path.display())]
-    Damaged {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong with it.
-        what: String,
-    },
-    /// The folder holds an authority already.
-    #[error(
-        "{} holds a certificate authority already; it was not touched; \
-         choose another folder for the new tenant", .0.display()
-    )]
-    CaExists(PathBuf),
-    /// A name is not a name.
-    #[error(transparent)]
-    Identity(IdentityError),
-    /// The member is not of this authority's tenant.
-    #[error(
-        "{found} does not belong to tenant {tenant}; nothing was signed; use its own authority"
-    )]
-    OtherTenant {
-        /// The authority's tenant.
-        tenant: Tenant,
-        /// The member.
-        found: Identity,
-    },
-    /// The member is of this authority's tenant, and another authority made its folder.
-    #[error(
-        "the authority in {} did not make {}; nothing was changed; \
-         name the one that did: `ca` in agent.toml, or --ca", ca.display(), member.display()
-    )]
-    OtherAuthority {
-        /// The authority's folder.
-        ca: PathBuf,
-        /// The member's folder.
-        member: PathBuf,
-    },
-    /// The authority does not know any more what it has taken back.
-    #[error(
-        "the authority has forgotten {lost} of the revoked certificates in {}; \
-         that older list stays in force; copy the file into the authority's folder", path.display()
-    )]
-    Forgotten {
-        /// The member's list.
-        path: PathBuf,
-        /// So many of its certificates.
-        lost: usize,
-    },
-    /// The name is taken by a member with the other role.
-    #[error(
-        "the name `{}` belongs to {taken} already; nothing was signed; \
-         names are unique within a tenant: choose another", taken.name
-    )]
-    NameTaken {
-        /// Who has the name.
-        taken: Identity,
-    },
-    /// Nothing matches what is to be revoked.
-    #[error("no certificate of this authority matches `{0}`; nothing was revoked; see pki list")]
-    NothingToRevoke(String),
-    /// An invitation that cannot be written.
-    #[error("invitation refused: {0}; none was made")]
-    BadInvite(String),
-    /// The certificate library refused.
-    #[error("{what}: {why}; nothing was changed; report this as a defect")]
-    Crypto {
-        /// What was being done.
-        what: &'static str,
-        /// What the library said.
-        why: String,
-    },
-}
-
-impl PkiError {
-    pub(crate) fn crypto<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> Self {
-        move |e| Self::Crypto { what, why: e.to_string() }
-    }
-}

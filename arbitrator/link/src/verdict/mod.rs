@@ -21,6 +21,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::alpn::VERDICT_ALPN;
 use crate::exchange::{Asker, Protocol};
 use crate::identity::{Identity, Name, Role};
 use crate::limits::{MAX_VERDICT_MESSAGE_BYTES, VERDICT_TIMEOUT};
@@ -31,7 +32,7 @@ pub(crate) use tie_breaker::TieBreaker;
 
 /// The protocol of these questions.
 pub(crate) const VERDICT: Protocol = Protocol {
-    alpn: b"tierce-verdict/1",
+    alpn: VERDICT_ALPN,
     largest: MAX_VERDICT_MESSAGE_BYTES,
     connect: VERDICT_TIMEOUT,
     wait: VERDICT_TIMEOUT,

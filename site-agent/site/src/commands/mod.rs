@@ -36,8 +36,8 @@ use tierce_scheduler::history::Change;
 use time::OffsetDateTime;
 
 use crate::control::{ControlError, Question, USUAL_SOCKET, ask, state};
+use crate::handle::State;
 use crate::limits::ATTEMPTS;
-use crate::task::State;
 
 pub use edit::{Edit, Scope, edit};
 

@@ -5,12 +5,11 @@ use std::time::Duration;
 use tierce_fencing::{
     Action as Power, Confirmation, FailureKind, Fencer, Request, Settings, Verdict,
 };
-use tierce_node::Input;
 use tierce_scheduler::Operation;
 use tierce_scheduler::history::Change;
 use tokio::sync::oneshot;
 
-use super::{Done, Task, clock};
+use super::{Done, Task};
 use crate::limits::{BY_HAND, DEVICE_CHECK, FENCING, GLANCE, LOOK, SHORTEST_INTERVAL};
 use crate::view::{FencingView, Trial};
 use crate::{concerns, devices};
@@ -224,8 +223,7 @@ impl Task {
             }
         }
         if !changes.is_empty() {
-            let number = self.awaited(None);
-            self.node.step(clock(), Input::Status { number, changes });
+            self.submit_status(changes);
         }
     }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tierce_fencing::FailureKind;
-use tierce_node::{Input, Role};
+use tierce_node::Role;
 use tierce_scheduler::history::Change;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
@@ -63,8 +63,7 @@ impl Task {
         };
         let changes: Vec<Change> = over.copied().chain(new).map(change).collect();
         if !changes.is_empty() {
-            let number = self.awaited(None);
-            self.node.step(now, Input::Status { number, changes });
+            self.submit_status(changes);
         }
     }
 

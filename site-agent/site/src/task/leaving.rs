@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tierce_node::{Held, Input};
+use tierce_node::Held;
 use tierce_scheduler::history::Change;
 use tokio::sync::oneshot;
 
@@ -26,8 +26,7 @@ pub(super) struct Leaving {
 impl Task {
     pub(super) fn begin_leaving(&mut self, tell: oneshot::Sender<()>) {
         if let Some(fencing) = FencingView::in_force(self.node.cib(), &self.file.node) {
-            let (number, changes) = (self.awaited(None), vec![fencing.outlived()]);
-            self.node.step(clock(), Input::Status { number, changes });
+            self.submit_status(vec![fencing.outlived()]);
         }
         let now = clock().since;
         // A service manager ends the agent first, so the hand-over may be under way already.
@@ -55,9 +54,7 @@ impl Task {
             leaving.waits_until = None;
             let (node, name) = (self.file.node.clone(), "shutdown".to_owned());
             let value = Some(now.moment.epoch().to_string());
-            let (number, changes) =
-                (self.awaited(None), vec![Change::Attribute { node, name, value }]);
-            self.node.step(now, Input::Status { number, changes });
+            self.submit_status(vec![Change::Attribute { node, name, value }]);
         }
         if agent_ends && self.agent.is_some() {
             self.end_agent("this node leaves the site");

@@ -82,7 +82,7 @@ impl Task {
                 let ending = Ending { blameless: true, ..not_begun(why) };
                 return Done::Ended { call, ending };
             }
-            match ticket_resources::run(&folder, &agents, &operation, &place).await {
+            match ticket_resources::run(&folder, &agents, &operation, || place.is_void()).await {
                 Some(ending) => Done::Ran { call, operation, ending },
                 None => Done::Answered { call, ok: false },
             }
@@ -112,8 +112,7 @@ impl Task {
             });
         }
         self.guard.iter_mut().for_each(|guard| guard.look(&self.file.folder));
-        let number = self.awaited(None);
-        self.node.step(clock(), Input::Status { number, changes });
+        self.submit_status(changes);
     }
 
     /// What begins under tickets is noted, and the guard has to know of it first.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
-use tierce_node::{Input, Role};
+use tierce_node::Role;
 use tierce_scheduler::history::Change;
 use tierce_scheduler::{Operation, Prepared, Work};
 use tokio::task::{AbortHandle, spawn_blocking};
@@ -86,8 +86,7 @@ impl Task {
             }
         }
         if !changes.is_empty() {
-            let number = self.awaited(None);
-            self.node.step(clock(), Input::Status { number, changes });
+            self.submit_status(changes);
         }
     }
 }

@@ -36,7 +36,7 @@ impl One {
 
 /// The place of an operation, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(super) struct Place {
     void: watch::Receiver<bool>,
     before: Vec<watch::Receiver<()>>,
     _over: watch::Sender<()>,
@@ -91,7 +91,7 @@ impl Place {
     }
 
     /// Whether it must not begin any more.
-    pub(crate) fn is_void(&self) -> bool {
+    pub(super) fn is_void(&self) -> bool {
         *self.void.borrow()
     }
 

@@ -8,7 +8,7 @@ use tierce_ticket::ids::TicketName;
 use tokio::time::sleep;
 
 use super::{Answer, Client};
-use crate::agent::take_up_revocations;
+use crate::authority::take_up_revocations;
 use crate::control::answer::{self, code, error, inspect};
 use crate::control::wait::Goal;
 use crate::limits::MAX_WAIT;

@@ -14,7 +14,7 @@ use tierce_wire::control::{ErrorView, Reply};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::{Answer, Client};
-use crate::agent::serve_joins;
+use crate::authority::serve_joins;
 use crate::config::Config;
 use crate::control::answer::{code, error};
 use crate::shared::Shared;

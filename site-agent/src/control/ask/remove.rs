@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Answer, Client, name};
-use crate::agent::take_up_revocations;
+use crate::authority::take_up_revocations;
 use crate::control::answer::{self, Failure, code, error, usage};
 
 /// How long connected members have to answer.

@@ -422,12 +422,12 @@ mod tests {
         let off = state(&mut cib(&format!("{WEB}{off}"), &node("", 7)));
         assert_eq!(off.failed, None);
         assert_eq!(
-            crate::health::cure(&off.idle.unwrap()).0,
+            crate::format::cure(&off.idle.unwrap()).0,
             "web is stopped: location constraint l"
         );
         let standby =
             state(&mut cib(WEB, &node(r#"<nvpair id="y" name="standby" value="on"/>"#, 7)));
-        assert_eq!(crate::health::cure(&standby.idle.unwrap()).1, Some("tierce cluster online n1"));
+        assert_eq!(crate::format::cure(&standby.idle.unwrap()).1, Some("tierce cluster online n1"));
         assert_eq!(state(&mut cib(WEB, &node("", 0))).idle, None, "it runs");
     }
 

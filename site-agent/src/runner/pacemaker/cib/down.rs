@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tierce_cib::values::INFINITY;
 use tierce_scheduler::{Explanation, Fate, NodeReason};
 
-use crate::health::CURE;
+use crate::format::CURE;
 
 /// Causes sort before their effects, and only the first reason is reported.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

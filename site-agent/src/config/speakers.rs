@@ -8,18 +8,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_bgp::{Asn, BfdConfig, BfdPath as Path, IpNet, Key, MedBase, Signature, SpeakerConfig};
-use tierce_ospf::{Algorithm, Method, NetworkKind};
+use tierce_ospf::{Algorithm, Ipv4Net, Method, NetworkKind};
 use tierce_routers::{Bird, Daemon, ExaBgp, Frr, GoBgp, Speaks};
 
-use crate::config::{BgpConfig, BgpPeerConfig, OspfConfig, RouteConfig, RouterConfig};
-use crate::runner::limits::BGP_HOLD;
+use super::types::{BgpConfig, BgpPeerConfig, OspfConfig, RouteConfig, RouterConfig};
+use crate::limits::BGP_HOLD;
 
 /// Longest secret that is read; the protocols take fewer octets.
 const MAX_SECRET: u64 = 256;
 
 /// Why a route cannot be announced as the file has it.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub enum RouteError {
     /// The settings contradict themselves or the protocol.
     #[error("{0}")]
     Settings(String),
@@ -34,7 +34,7 @@ pub enum Fault {
 }
 
 /// What announces, with its settings.
-pub(super) enum SpeakerSettings {
+pub(crate) enum SpeakerSettings {
     /// The agent itself, to each peer.
     Bgp { speakers: Vec<SpeakerConfig>, standby: bool },
     /// The agent itself.
@@ -45,22 +45,22 @@ pub(super) enum SpeakerSettings {
 
 /// A routing daemon, and how terms become its metrics.
 #[derive(Clone, Debug)]
-pub(super) struct Through {
-    pub(super) daemon: Daemon,
-    pub(super) speaks: Speaks,
-    pub(super) base: u64,
-    pub(super) next_hop: Option<IpAddr>,
+pub(crate) struct Through {
+    pub(crate) daemon: Daemon,
+    pub(crate) speaks: Speaks,
+    pub(crate) base: u64,
+    pub(crate) next_hop: Option<IpAddr>,
 }
 
 impl Through {
-    pub(super) fn metric(&self, term: u64) -> Result<u32, String> {
+    pub(crate) fn metric(&self, term: u64) -> Result<u32, String> {
         self.speaks.metric(self.base, term).map_err(|e| e.to_string())
     }
 }
 
 #[allow(clippy::needless_pass_by_value)] // as `map_err` gives it
-fn settings(what: impl ToString) -> Fault {
-    Fault::Settings(what.to_string())
+fn settings(what: impl ToString) -> RouteError {
+    RouteError::Settings(what.to_string())
 }
 
 impl RouteConfig {
@@ -75,7 +75,7 @@ impl RouteConfig {
     }
 
     /// The same for routes that one speaker serves.
-    pub(super) fn speaker(&self) -> String {
+    pub(crate) fn speaker(&self) -> String {
         let mut of_all = self.clone();
         let prefix = match &mut of_all {
             Self::Bgp(bgp) => &mut bgp.prefix,
@@ -87,7 +87,7 @@ impl RouteConfig {
     }
 
     /// The settings of what announces, checked. Reads files with secrets.
-    pub(super) fn speaker_settings(&self) -> Result<SpeakerSettings, Fault> {
+    pub(crate) fn speaker_settings(&self) -> Result<SpeakerSettings, RouteError> {
         match self {
             Self::Bgp(bgp) => bgp.speaker_settings(),
             Self::Ospf(ospf) => ospf.speaker_settings(),
@@ -96,7 +96,7 @@ impl RouteConfig {
     }
 
     /// What is wrong with it, before a router or a grant says so.
-    pub(crate) fn check(&self) -> Result<(), Fault> {
+    pub(crate) fn check(&self) -> Result<(), RouteError> {
         let prefix = self.prefix().map_err(settings)?;
         match self.speaker_settings()? {
             SpeakerSettings::Bgp { speakers, .. } => speakers.iter().try_for_each(|speaker| {
@@ -105,7 +105,7 @@ impl RouteConfig {
             }),
             SpeakerSettings::Ospf(config) => {
                 config.check().map_err(settings)?;
-                let prefix = super::ipv4(prefix).map_err(settings)?;
+                let prefix = ipv4(prefix).map_err(settings)?;
                 config.metric(prefix, config.base).map(drop).map_err(settings)
             }
             SpeakerSettings::Daemon(through) => {
@@ -116,7 +116,7 @@ impl RouteConfig {
 }
 
 impl BgpConfig {
-    fn speaker_settings(&self) -> Result<SpeakerSettings, Fault> {
+    fn speaker_settings(&self) -> Result<SpeakerSettings, RouteError> {
         if self.peers.is_empty() {
             return Err(settings("there is no [[ticket.bgp.peer]]"));
         }
@@ -125,7 +125,7 @@ impl BgpConfig {
         Ok(SpeakerSettings::Bgp { speakers, standby: self.standby.unwrap_or(false) })
     }
 
-    fn speaker(&self, peer: &BgpPeerConfig) -> Result<SpeakerConfig, Fault> {
+    fn speaker(&self, peer: &BgpPeerConfig) -> Result<SpeakerConfig, RouteError> {
         let (local, remote) = (Asn(self.local_as), Asn(peer.number));
         let mut config = SpeakerConfig::new(peer.address, remote, local, self.router_id);
         config.hold_time = self.hold_time.map_or(BGP_HOLD, Duration::from);
@@ -152,7 +152,7 @@ impl BgpConfig {
 }
 
 impl OspfConfig {
-    fn speaker_settings(&self) -> Result<SpeakerSettings, Fault> {
+    fn speaker_settings(&self) -> Result<SpeakerSettings, RouteError> {
         let mut config = tierce_ospf::OspfConfig::new(&self.interface, self.router_id);
         config.area = self.area.unwrap_or(config.area);
         config.network = match self.network.as_deref() {
@@ -171,7 +171,8 @@ impl OspfConfig {
             let key = secret(path)?;
             let id = self.key_id.unwrap_or(1);
             let key = tierce_ospf::Key::new(id, Algorithm::HmacSha256, &key);
-            let wrong = || Fault::KeyFile { path: path.clone(), why: "1 to 32 octets".to_owned() };
+            let wrong =
+                || RouteError::KeyFile { path: path.clone(), why: "1 to 32 octets".to_owned() };
             config.keys = vec![key.ok_or_else(wrong)?];
         }
         Ok(SpeakerSettings::Ospf(config))
@@ -179,7 +180,7 @@ impl OspfConfig {
 }
 
 impl RouterConfig {
-    pub(super) fn speaker_settings(&self) -> Result<Through, Fault> {
+    pub(crate) fn speaker_settings(&self) -> Result<Through, RouteError> {
         let speaks = match self.speaks.as_deref() {
             None | Some("bgp") => Speaks::Bgp,
             Some("ospf") => Speaks::Ospf,
@@ -216,9 +217,16 @@ impl RouterConfig {
     }
 }
 
+pub(crate) fn ipv4(prefix: IpNet) -> Result<Ipv4Net, String> {
+    match prefix {
+        IpNet::V4(prefix) => Ok(prefix),
+        IpNet::V6(_) => Err(format!("{prefix}: the OSPF speaker announces IPv4 alone")),
+    }
+}
+
 /// The first line of a file that is for its owner alone.
-fn secret(path: &std::path::Path) -> Result<Vec<u8>, Fault> {
-    let refused = |why: String| Fault::KeyFile { path: path.to_owned(), why };
+fn secret(path: &std::path::Path) -> Result<Vec<u8>, RouteError> {
+    let refused = |why: String| RouteError::KeyFile { path: path.to_owned(), why };
     let file = File::open(path).map_err(|e| refused(e.to_string()))?;
     let about = file.metadata().map_err(|e| refused(e.to_string()))?;
     if about.mode() & 0o077 != 0 {

@@ -1,0 +1,119 @@
+//! Opens what a node needs, and starts its task.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use tierce_cib::xml::Document;
+use tierce_membership::Membership;
+use tierce_node::{Kept, Node};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::{Health, Running, Strays, Task, Underway};
+use crate::actions::Agents;
+use crate::agent;
+use crate::arbitrator::Arbitrator;
+use crate::error::SiteError;
+use crate::guard::Guard;
+use crate::handle::Site;
+use crate::journal::Disk;
+use crate::limits::{ASKS, MAX_WRITES};
+use crate::settings::File;
+use crate::store::Store;
+use crate::view::Fencings;
+
+impl Site {
+    /// Joins the site. Needs a tokio runtime. A node without a CIB begins with an empty one, and
+    /// takes that of the others. `path`: where the file is, for the node's guard.
+    pub async fn start(file: &File, path: &Path) -> Result<Self, SiteError> {
+        let store = Store::open(&file.folder)?;
+        let doc = match store.read()? {
+            Some(doc) => doc,
+            None => empty(),
+        };
+        let agents = Agents::new(file, Duration::MAX)?;
+        let guard = match &file.guard {
+            settings if settings.last_resort == "off" => None,
+            settings => Some(
+                Guard::new(settings.clone(), file, path, agents.executor.settings().clone())
+                    .map_err(SiteError::Guard)?,
+            ),
+        };
+        let (written, writes) = mpsc::channel(MAX_WRITES);
+        let (disk, journal) =
+            Disk::open(&file.folder, &file.node, written).map_err(SiteError::Journal)?;
+        let settings = file.membership()?;
+        agent::wait_for_end(&file.control, settings.ring.timing.bound()).await;
+        let belief = settings.ring.timing.bound();
+        let (nodes, votes) = (file.node_list(), settings.ring.votes.clone());
+        let kept = Kept { cib: doc, journal, nodes, votes };
+        let node = Node::new(file.id()?, &file.node, kept);
+        let membership = Membership::start(settings, node.card())?;
+        let events = membership.subscribe().await?;
+        let (asks, asked) = mpsc::channel(ASKS);
+        let task = Task {
+            node,
+            disk,
+            agent: None,
+            guard,
+            arbitrator: Arbitrator::new(file.arbitrator.clone()),
+            file: file.clone(),
+            belief,
+            membership,
+            store,
+            agents,
+            fencer: None,
+            devices_due: true,
+            started: BTreeSet::new(),
+            work: JoinSet::new(),
+            recurring: BTreeMap::new(),
+            underway: Underway::default(),
+            running: Running::read(&file.folder),
+            strays: Strays::default(),
+            tags: BTreeMap::new(),
+            changes: BTreeMap::new(),
+            last_change: 0,
+            view: None,
+            alarms: Vec::new(),
+            fencings: Fencings::default(),
+            unkept: false,
+            mend_at: Duration::ZERO,
+            leaving: None,
+            health: Health::default(),
+            fencing: BTreeMap::new(),
+        };
+        tokio::spawn(task.run(events, asked, writes));
+        Ok(Self { asks })
+    }
+}
+
+/// A CIB in which nothing is configured: older than every other. As in clusters that pcs sets up,
+/// what runs does not move for balance alone.
+fn empty() -> Document {
+    let mut doc = Document::new("cib");
+    let root = doc.root().node_id();
+    for (name, value) in [
+        ("validate-with", "pacemaker-3.9"),
+        ("admin_epoch", "0"),
+        ("epoch", "0"),
+        ("num_updates", "0"),
+    ] {
+        doc.set(root, name, value);
+    }
+    let configuration = doc.create(root, "configuration");
+    for part in ["crm_config", "nodes", "resources", "constraints"] {
+        doc.create(configuration, part);
+    }
+    let defaults = doc.create(configuration, "rsc_defaults");
+    let set = doc.create(defaults, "meta_attributes");
+    doc.set(set, "id", "build-resource-defaults");
+    let stickiness = doc.create(set, "nvpair");
+    for (name, value) in
+        [("id", "build-resource-stickiness"), ("name", "resource-stickiness"), ("value", "1")]
+    {
+        doc.set(stickiness, name, value);
+    }
+    doc.create(root, "status");
+    doc
+}

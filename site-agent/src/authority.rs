@@ -1,0 +1,67 @@
+//! What this site does for the tenant's certificate authority: joins and revocations.
+
+use tierce_link::limits::MAX_ADDRESSES;
+use tierce_link::{Ca, JoinError, Link, PkiError};
+use tierce_member::{Host, MemberHandle};
+use tierce_store::secret;
+
+use crate::config::Config;
+
+/// The one site that has the authority's folder serves joins and renewals for the others.
+///
+/// That site follows no other authority. Nor does a site of many nodes: its other nodes would keep
+/// their old certificates.
+pub(crate) fn serve_joins(host: &Host, member: &MemberHandle, config: &Config) {
+    if config.cluster().is_some() {
+        let _ = member.keep_authority("has several nodes, which need their certificates by hand");
+    } else if config.ca.is_some() {
+        let _ = member.keep_authority("has the authority (`ca` in agent.toml, or DATA/authority)");
+    }
+    let Some(dir) = &config.ca else { return };
+    let closed = secret::check(&dir.join("ca-key.pem")).map_err(|e| e.to_string());
+    let served = closed.and_then(|()| Ca::open(dir).map_err(|e| e.to_string()));
+    let served = served.and_then(|ca| host.link().serve_joins(ca).map_err(|e| e.to_string()));
+    if let Err(e) = served {
+        tracing::warn!("joins are not served here: {e}");
+    }
+}
+
+/// Enforces what the authority has taken back. The old list stays in force while it does not
+/// answer. An error is for people: it does not pass by itself.
+pub(crate) async fn take_up_revocations(link: &Link, config: &Config) -> Result<(), String> {
+    let tenant = tenant(config)?;
+    let newer = if let Some(dir) = config.ca.clone() {
+        let pki = config.pki_dir();
+        let published = tokio::task::spawn_blocking(move || {
+            Ca::open(&dir).and_then(|ca| ca.publish_crl(&pki)).map_err(|e| e.to_string())
+        });
+        let newer = published.await.unwrap_or_else(|e| Err(e.to_string()))?;
+        if newer {
+            link.reload_tenant(&tenant).map_err(|e| e.to_string())?;
+        }
+        newer
+    } else {
+        match link.update_revocations(&tenant, &others(config)).await {
+            Ok(newer) => newer,
+            Err(JoinError::Pki(e @ PkiError::Forgotten { .. })) => return Err(e.to_string()),
+            Err(why) => {
+                tracing::debug!("no list of revoked certificates: {why}");
+                false
+            }
+        }
+    };
+    if newer {
+        tracing::info!("a newer list of revoked certificates is enforced");
+    }
+    Ok(())
+}
+
+/// Where the other members are reached.
+pub(crate) fn others(config: &Config) -> Vec<String> {
+    let others = config.members.iter().filter(|m| m.name != config.site);
+    others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES).collect()
+}
+
+pub(crate) fn tenant(config: &Config) -> Result<tierce_link::Tenant, String> {
+    tierce_link::Tenant::new(&config.tenant).map_err(|e| e.to_string())
+}

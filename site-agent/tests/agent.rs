@@ -593,7 +593,7 @@ async fn the_removal_of_the_site_with_the_authority_locks_it_out() {
     let file = std::fs::read_to_string(cluster.path("rome.toml")).unwrap();
     let at = file.lines().find_map(|l| l.strip_prefix("listen = ")).unwrap().trim_matches('"');
     let why = paris.ask(tierce_link::Role::Site, &"rome".parse().unwrap(), at).await.unwrap_err();
-    assert!(why.contains("authority"), "{why}");
+    assert!(why.to_string().contains("authority"), "{why}");
 }
 
 #[test]

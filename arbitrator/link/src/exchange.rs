@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quinn::TransportConfig;
 use quinn::crypto::rustls::QuicClientConfig;
+use thiserror::Error;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -45,67 +46,79 @@ impl Asker {
         &self.0.info.identity
     }
 
-    /// Asks whoever is at an address, which must be `whom`. An error is in words.
+    /// Asks whoever is at an address, which must be `whom`.
     pub(crate) async fn ask(
         &self,
         protocol: &Protocol,
         whom: &Identity,
         address: &str,
         request: impl FnOnce() -> Vec<u8>,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>, AskError> {
         let asked = async {
             let line = self.connect(protocol, whom, address).await?;
             let answer = line.ask(&request(), protocol.largest).await;
             // A connection that ended says why better than the stream that ended with it.
             let ended = line.end().await;
-            answer.ok_or_else(|| ended.map_or("it ended too early".to_owned(), words))
+            answer.ok_or_else(|| ended.unwrap_or(AskError::Answer("it ended too early")))
         };
         let asked = timeout(protocol.wait, asked).await;
-        asked.map_err(|_| "no answer in time".to_owned())?
+        asked.map_err(|_| AskError::unreachable("no answer in time"))?
     }
 
-    /// A connection to whoever is at an address, which must be `whom`. An error is in words.
+    /// A connection to whoever is at an address, which must be `whom`.
     pub(crate) async fn connect(
         &self,
         protocol: &Protocol,
         whom: &Identity,
         address: &str,
-    ) -> Result<Line, String> {
+    ) -> Result<Line, AskError> {
         let connecting = async {
-            let mut found = lookup_host(address).await.map_err(|e| e.to_string())?;
-            let target = found.next().ok_or("its name has no address")?;
+            let mut found = lookup_host(address).await.map_err(AskError::unreachable)?;
+            let target =
+                found.next().ok_or_else(|| AskError::unreachable("its name has no address"))?;
             let trust = Trust::Tenant { tls: self.0.clone(), peer: Some(whom.clone()) };
             let (config, refusal) =
                 tls::client_config(trust, Some(&self.0), vec![protocol.alpn.to_vec()])
-                    .map_err(|e| e.to_string())?;
+                    .map_err(AskError::unreachable)?;
             let line = Line::open(target, &whom.tenant, config).await;
-            line.map_err(|failure| refusal.get().map_or_else(|| words(failure), |r| r.to_string()))
+            line.map_err(|failure| refusal.get().map_or(failure, AskError::Refused))
         };
         let connected = timeout(protocol.connect, connecting).await;
-        connected.map_err(|_| "nobody answers".to_owned())?
+        connected.map_err(|_| AskError::unreachable("nobody answers"))?
     }
 }
 
-/// What is told of it.
-pub(crate) fn words(failure: Failure) -> String {
-    match failure {
-        Failure::Refused(refusal) => refusal.to_string(),
-        Failure::Unreachable(why) => why,
-        Failure::Answer(what) => what.to_owned(),
-    }
-}
-
-/// Why there is no answer.
-pub(crate) enum Failure {
-    /// Nobody is there, or nobody in time.
+/// Why a question to another member has no answer.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum AskError {
+    /// Nobody is there, or nobody answers in time.
+    #[error("{0}")]
     Unreachable(String),
-    /// The connection was refused.
+    /// One of the two ends has refused the connection.
+    #[error("{0}")]
     Refused(Refusal),
-    /// There is one that does not fit.
+    /// The answer is incomplete or unusable.
+    #[error("{0}")]
     Answer(&'static str),
 }
 
-impl From<quinn::ConnectionError> for Failure {
+impl AskError {
+    pub(crate) fn unreachable(why: impl Display) -> Self {
+        Self::Unreachable(why.to_string())
+    }
+}
+
+/// An [`AskError`] with the address that was tried.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{address}: {why}")]
+pub struct AskErrorAt {
+    /// `host:port`.
+    pub address: String,
+    /// What went wrong there.
+    pub why: AskError,
+}
+
+impl From<quinn::ConnectionError> for AskError {
     fn from(error: quinn::ConnectionError) -> Self {
         match refusal_of(&error).0 {
             Refusal::Other | Refusal::Timeout => Self::Unreachable(error.to_string()),
@@ -123,13 +136,13 @@ pub(crate) async fn exchange(
     connect: Duration,
     request: impl FnOnce() -> Vec<u8>,
     largest: usize,
-) -> Result<Vec<u8>, Failure> {
+) -> Result<Vec<u8>, AskError> {
     let connected = timeout(connect, Line::open(target, tenant, config)).await;
-    let line = connected.map_err(|_| Failure::Unreachable("nobody answers".to_owned()))??;
+    let line = connected.map_err(|_| AskError::unreachable("nobody answers"))??;
     let answer = line.ask(&request(), largest).await;
     let ended = line.end().await;
     // A connection that ended says why better than the stream that ended with it.
-    answer.ok_or_else(|| ended.unwrap_or(Failure::Answer("it ended too early")))
+    answer.ok_or_else(|| ended.unwrap_or(AskError::Answer("it ended too early")))
 }
 
 /// A connection for questions. It ends when it is dropped.
@@ -144,21 +157,20 @@ impl Line {
         target: SocketAddr,
         tenant: &Tenant,
         config: rustls::ClientConfig,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, AskError> {
         let local: SocketAddr = match target {
             SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
             SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
         };
-        let unreachable = |e: &dyn Display| Failure::Unreachable(e.to_string());
-        let endpoint = quinn::Endpoint::client(local).map_err(|e| unreachable(&e))?;
-        let crypto = QuicClientConfig::try_from(config).map_err(|e| unreachable(&e))?;
+        let endpoint = quinn::Endpoint::client(local).map_err(AskError::unreachable)?;
+        let crypto = QuicClientConfig::try_from(config).map_err(AskError::unreachable)?;
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
         // An answer that takes a while to make is no silence: members end idle connections soon.
         let mut transport = TransportConfig::default();
         transport.keep_alive_interval(Some(EXCHANGE_KEEP_ALIVE));
         config.transport_config(Arc::new(transport));
         let connecting = endpoint.connect_with(config, target, &tenant.sni());
-        let conn = connecting.map_err(|e| unreachable(&e))?.await?;
+        let conn = connecting.map_err(AskError::unreachable)?.await?;
         Ok(Self { endpoint, conn })
     }
 
@@ -177,12 +189,12 @@ impl Line {
     }
 
     /// Ends it in order, and says why it had ended before, if it had.
-    pub(crate) async fn end(self) -> Option<Failure> {
+    pub(crate) async fn end(self) -> Option<AskError> {
         // Read before we close, which would overwrite it.
         let ended = self.conn.close_reason();
         self.conn.close(0u32.into(), b"done");
         // So that the server hears of it.
         self.endpoint.wait_idle().await;
-        ended.map(Failure::from)
+        ended.map(AskError::from)
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::alpn::LEASE_ALPN;
 use crate::error::Refusal;
-use crate::exchange::{Asker, Line, Protocol, words};
+use crate::exchange::{AskError, AskErrorAt, Asker, Line, Protocol};
 use crate::identity::Identity;
 use crate::limits::{LEASE_TIMEOUT, MAX_LEASE_BYTES};
 use crate::pki::PkiError;
@@ -42,16 +42,18 @@ impl Follower {
         Ok(Self { asker: Asker::open(dir)?, addresses, line: None })
     }
 
-    /// Asks once. After an error, which is in words, the next question goes to the next address.
-    pub async fn ask(&mut self, question: &[u8]) -> Result<Vec<u8>, String> {
+    /// Asks once. After an error, the next question goes to the next address.
+    pub async fn ask(&mut self, question: &[u8]) -> Result<Vec<u8>, AskErrorAt> {
         let address = self.addresses.first().cloned().unwrap_or_default();
         if self.line.is_none() {
             match self.asker.connect(&LEASE, self.asker.identity(), &address).await {
                 Ok(line) => self.line = Some(line),
-                Err(why) => return Err(self.failed(&why)),
+                Err(why) => return Err(self.failed(why)),
             }
         }
-        let Some(line) = &self.line else { return Err("there is no connection".to_owned()) };
+        let Some(line) = &self.line else {
+            return Err(self.failed(AskError::unreachable("there is no connection")));
+        };
         let why = match timeout(LEASE.wait, line.ask(question, LEASE.largest)).await {
             Ok(Some(answer)) => return Ok(answer),
             Ok(None) => match self.line.take() {
@@ -61,14 +63,14 @@ impl Follower {
             Err(_) => None,
         };
         self.line = None;
-        Err(self.failed(&why.map_or("no answer in time".to_owned(), words)))
+        Err(self.failed(why.unwrap_or_else(|| AskError::unreachable("no answer in time"))))
     }
 
-    fn failed(&mut self, why: &str) -> String {
+    fn failed(&mut self, why: AskError) -> AskErrorAt {
         let address = self.addresses.first().cloned().unwrap_or_default();
         let next = 1.min(self.addresses.len());
         self.addresses.rotate_left(next);
-        format!("{address}: {why}")
+        AskErrorAt { address, why }
     }
 }
 

@@ -46,6 +46,7 @@ pub mod verdict;
 
 pub use counters::{CountersSnapshot, TenantCountersSnapshot};
 pub use error::{DownReason, LinkError, Refusal, RefusedBy, SendError};
+pub use exchange::{AskError, AskErrorAt};
 pub use files::{must_be_regular, read_small, write_private};
 pub use identity::{Identity, IdentityError, Name, Role, Tenant};
 pub use join::{JoinError, JoinRefusal, JoinString};

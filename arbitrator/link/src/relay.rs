@@ -6,17 +6,30 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional, join};
 use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::alpn::RELAY_ALPN;
-use crate::exchange::{Asker, Line, Protocol};
+use crate::exchange::{AskError, AskErrorAt, Asker, Line, Protocol};
 use crate::limits::RELAY_TIMEOUT;
+use crate::pki::PkiError;
 
 pub(crate) const RELAY: Protocol =
     Protocol { alpn: RELAY_ALPN, largest: 0, connect: RELAY_TIMEOUT, wait: RELAY_TIMEOUT };
+
+/// Why there is no connection to the agent that acts.
+#[derive(Debug, Error)]
+pub enum RelayError {
+    /// The site's certificate cannot be used.
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+    /// No agent acts at any of the addresses.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
+    NobodyActs(Vec<AskErrorAt>),
+}
 
 /// A connection to the agent that acts. It ends when it is dropped.
 #[derive(Debug)]
@@ -28,13 +41,13 @@ pub struct Relay {
 
 impl Relay {
     /// Tries all addresses of the site at once. `dir` is the folder of the site's certificate.
-    pub async fn open(dir: &Path, addresses: &[String]) -> Result<Self, String> {
-        let asker = Arc::new(Asker::open(dir).map_err(|e| e.to_string())?);
+    pub async fn open(dir: &Path, addresses: &[String]) -> Result<Self, RelayError> {
+        let asker = Arc::new(Asker::open(dir)?);
         let mut tries = JoinSet::new();
         for address in addresses {
             let (asker, address) = (asker.clone(), address.clone());
             tries.spawn(async move {
-                Self::at(&asker, &address).await.map_err(|why| format!("{address}: {why}"))
+                Self::at(&asker, &address).await.map_err(|why| AskErrorAt { address, why })
             });
         }
         let mut reasons = Vec::new();
@@ -44,12 +57,12 @@ impl Relay {
                 Err(why) => reasons.push(why),
             }
         }
-        reasons.sort();
-        Err(reasons.join(", "))
+        reasons.sort_by_key(ToString::to_string);
+        Err(RelayError::NobodyActs(reasons))
     }
 
     /// One byte each way shows who acts, so that a command goes to one agent only.
-    async fn at(asker: &Asker, address: &str) -> Result<Self, String> {
+    async fn at(asker: &Asker, address: &str) -> Result<Self, AskError> {
         let line = asker.connect(&RELAY, asker.identity(), address).await?;
         let greeted = async {
             let (mut send, mut recv) = line.stream().await?;
@@ -57,8 +70,11 @@ impl Relay {
             recv.read_u8().await.ok()?;
             Some((send, recv))
         };
-        let (send, recv) =
-            timeout(RELAY.wait, greeted).await.ok().flatten().ok_or("does not act")?;
+        let (send, recv) = timeout(RELAY.wait, greeted)
+            .await
+            .ok()
+            .flatten()
+            .ok_or(AskError::Answer("does not act"))?;
         Ok(Self { send, recv, _line: line })
     }
 

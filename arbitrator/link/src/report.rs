@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::alpn::REPORT_ALPN;
 use crate::error::Refusal;
-use crate::exchange::{Asker, Protocol};
+use crate::exchange::{AskError, Asker, Protocol};
 use crate::identity::{Identity, Name, Role};
 use crate::limits::{MAX_REPORT_BYTES, REPORT_CONNECT, REPORT_TIMEOUT, VERDICT_TIMEOUT};
 use crate::pki::PkiError;
@@ -37,8 +37,8 @@ impl Reporter {
         Asker::open(dir).map(Self)
     }
 
-    /// Asks the member of that role and name at an address, `host:port`. An error is in words.
-    pub async fn ask(&self, role: Role, name: &Name, address: &str) -> Result<Vec<u8>, String> {
+    /// Asks the member of that role and name at an address, `host:port`.
+    pub async fn ask(&self, role: Role, name: &Name, address: &str) -> Result<Vec<u8>, AskError> {
         let tenant = self.0.identity().tenant.clone();
         let whom = Identity { tenant, role, name: name.clone() };
         self.0.ask(&REPORT, &whom, address, Vec::new).await

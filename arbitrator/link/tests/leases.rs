@@ -16,7 +16,10 @@ async fn only_machines_with_the_sites_own_certificate_are_told_of_its_leases() {
     let addresses = vec![free.to_string(), rome.addr().to_string()];
 
     let mut node = Follower::open(&dir, addresses.clone()).unwrap();
-    assert!(node.ask(b"a").await.unwrap_err().contains(&free.to_string()), "nobody is there");
+    assert!(
+        node.ask(b"a").await.unwrap_err().to_string().contains(&free.to_string()),
+        "nobody is there"
+    );
     for question in [&b"b"[..], b"c"] {
         assert_eq!(node.ask(question).await.unwrap(), [question, b"!"].concat());
     }
@@ -27,11 +30,11 @@ async fn only_machines_with_the_sites_own_certificate_are_told_of_its_leases() {
     for (role, name) in [(Role::Site, "paris"), (Role::Arbitrator, "zurich")] {
         let dir = world.member(role, name);
         let mut other = Follower::open(&dir, vec![rome.addr().to_string()]).unwrap();
-        let why = other.ask(b"until when?").await.unwrap_err();
+        let why = other.ask(b"until when?").await.unwrap_err().to_string();
         assert!(why.contains("name-mismatch"), "{why}");
     }
     let others = World::new("acme");
     let mut stranger =
         Follower::open(&others.member(Role::Site, "rome"), vec![rome.addr().to_string()]).unwrap();
-    assert!(stranger.ask(b"until when?").await.unwrap_err().contains("wrong-ca"));
+    assert!(stranger.ask(b"until when?").await.unwrap_err().to_string().contains("wrong-ca"));
 }

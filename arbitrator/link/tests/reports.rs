@@ -26,7 +26,7 @@ async fn a_site_hears_every_member_of_its_tenant_and_an_arbitrator_hears_nobody(
     let ask = async |role, who: &str, at: String| paris.ask(role, &name(who), &at).await;
 
     // Nobody has said yet what is to be told.
-    let why = ask(Role::Site, "rome", at(&rome)).await.unwrap_err();
+    let why = ask(Role::Site, "rome", at(&rome)).await.unwrap_err().to_string();
     assert!(why.contains("no-common-version"), "{why}");
     rome.link.tell_reports(teller("rome"));
     zurich.link.tell_reports(teller("zurich"));
@@ -35,15 +35,15 @@ async fn a_site_hears_every_member_of_its_tenant_and_an_arbitrator_hears_nobody(
         assert!(told.starts_with(format!("{who} to paris: ").as_bytes()));
         assert_eq!(told.len(), 3 << 20);
     }
-    let why = ask(Role::Site, "bern", at(&rome)).await.unwrap_err();
+    let why = ask(Role::Site, "bern", at(&rome)).await.unwrap_err().to_string();
     assert!(why.contains("name-mismatch"), "{why}");
 
     let third = Reporter::open(&world.path("zurich")).unwrap();
-    let why = third.ask(Role::Site, &name("rome"), &at(&rome)).await.unwrap_err();
+    let why = third.ask(Role::Site, &name("rome"), &at(&rome)).await.unwrap_err().to_string();
     assert!(why.contains("name-mismatch"), "{why}");
     let stranger = World::new("acme");
     let stranger = Reporter::open(&stranger.member(Role::Site, "paris")).unwrap();
-    let why = stranger.ask(Role::Site, &name("rome"), &at(&rome)).await.unwrap_err();
+    let why = stranger.ask(Role::Site, &name("rome"), &at(&rome)).await.unwrap_err().to_string();
     assert!(why.contains("wrong-ca"), "{why}");
 }
 

@@ -22,6 +22,6 @@ mod task;
 pub use clocks::now;
 pub use host::{Host, HostError, HostOptions, MemberOptions, OLDER_STORE, PeerAddress};
 pub use journal::{SiteJournal, SiteWritten, ToSite};
-pub use task::authority::AuthorityStep;
+pub use task::authority::{AuthorityError, AuthorityStep};
 pub use task::links::Links;
 pub use task::{Busy, MemberEvent, MemberHandle, Stats, StatsView};

@@ -57,7 +57,7 @@ pub use reading::Recording;
 pub use recorder::{Recorder, RecorderOptions, dump, hlc_now, hlc_observe, hlc_observe_from};
 pub use recorder::{record, recorder};
 pub use redact::{Redactions, Redactor, is_secret_key};
-pub use violation::{abort_on_panic, contain, contain_task, safety_violation};
+pub use violation::{Panic, abort_on_panic, contain, contain_task, safety_violation};
 
 /// Result of this crate's operations.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -54,21 +54,26 @@ pub fn abort_on_panic() {
     }));
 }
 
+/// A contained panic, with its message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Panic(pub String);
+
 /// Does work whose panic ends this work alone, and gives the message. For what shares nothing with
 /// the rest of the process: one tenant's member at an arbitrator of many.
-pub fn contain<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+pub fn contain<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     let before = CONTAINED.replace(true);
     let done = catch_unwind(AssertUnwindSafe(work));
     CONTAINED.set(before);
     done.map_err(|payload| {
         let text = payload.downcast_ref::<&str>().copied();
         let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-        text.unwrap_or("a panic without a message").to_owned()
+        Panic(text.unwrap_or("a panic without a message").to_owned())
     })
 }
 
 /// The same for a task.
-pub async fn contain_task<T>(task: impl Future<Output = T>) -> Result<T, String> {
+pub async fn contain_task<T>(task: impl Future<Output = T>) -> Result<T, Panic> {
     let mut task = pin!(task);
     poll_fn(|cx| match contain(|| task.as_mut().poll(cx)) {
         Ok(Poll::Pending) => Poll::Pending,

@@ -114,7 +114,7 @@ fn child_that_contains_a_panic() {
     }
     abort_on_panic();
     let broken = contain(|| -> () { panic!("in one tenant") });
-    assert_eq!(broken, Err("in one tenant".to_owned()));
+    assert_eq!(broken, Err(tierce_trace::Panic("in one tenant".to_owned())));
     assert_eq!(contain(|| 7), Ok(7));
     std::thread::spawn(|| panic!("in the process")).join().unwrap_err();
 }

@@ -132,7 +132,7 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
     }
     let agent = |name: &str, words: &[&str]| {
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-        call(name, &words, socket).map_err(|why| refused(&why))
+        call(name, &words, socket).map_err(|why| refused(&why.to_string()))
     };
     let known = |node: &str| {
         let text = ask(socket, &Question::Cib).map_err(|e| failed(&e))?;
@@ -179,7 +179,7 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
         ClusterCommand::Daily(command) => daily::run(ctx, socket, command),
         ClusterCommand::Keygen { to } => keygen::keygen(ctx, to),
         ClusterCommand::Start { resource } => {
-            edit(socket, Edit::Enable(resource)).map_err(|why| refused(&why))?;
+            edit(socket, Edit::Enable(resource)).map_err(|why| refused(&why.to_string()))?;
             done(ctx, &format!("{} may run; tierce cluster status shows it", plain(resource)))
         }
         ClusterCommand::Stop { resource } => {

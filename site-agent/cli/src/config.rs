@@ -88,8 +88,9 @@ fn check_node(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
     let inspect = format!("tierce config check {}", path.display());
     let file = NodeFile::read(path)
         .map_err(|e| Failure::sentence(codes::CONFIG, &e.to_string(), &inspect))?;
-    let absent =
-        file.check_ring().map_err(|why| Failure::sentence(codes::CONFIG, &why, &inspect))?;
+    let absent = file
+        .check_ring()
+        .map_err(|why| Failure::sentence(codes::CONFIG, &why.to_string(), &inspect))?;
     if ctx.out.is_json() {
         ctx.out.json(
             &json!({ "path": path, "sound": true, "node": file.node, "missingKeys": absent }),

@@ -139,6 +139,7 @@ async fn collect(config: &Config, here: bool) -> (Parcel, Vec<Told>) {
                     let (reporter, name) = (reporter.clone(), name.clone());
                     asked.spawn(async move {
                         let answer = reporter.ask(role, &name, &address).await;
+                        let answer = answer.map_err(|e| e.to_string());
                         // Beside this thread, which has to keep the other connections alive.
                         let unpack = |a: Vec<u8>| Parcel::unpack(&a).map_err(|e| e.to_string());
                         let unpacked = tokio::task::spawn_blocking(move || answer.and_then(unpack));

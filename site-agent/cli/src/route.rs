@@ -193,8 +193,9 @@ fn setup(ctx: &Ctx, which: &Which) -> Result<Exit, Failure> {
     let mut text = String::new();
     for (ticket, route) in which.routes()? {
         let Some(lines) = routes::needed_config(&route) else { continue };
-        let lines =
-            lines.map_err(|why| Failure::sentence(codes::CONFIG, &why, "tierce config check"))?;
+        let lines = lines.map_err(|why| {
+            Failure::sentence(codes::CONFIG, &why.to_string(), "tierce config check")
+        })?;
         let _ = writeln!(text, "# ticket {ticket}\n{}", lines.trim_end());
     }
     if text.is_empty() {

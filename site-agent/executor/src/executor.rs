@@ -150,7 +150,7 @@ impl Executor {
         if !outcome.is_ok() {
             return Err(refuse(outcome.to_string()));
         }
-        Metadata::parse(&outcome.stdout).map_err(refuse)
+        Metadata::parse(&outcome.stdout).map_err(|e| refuse(e.to_string()))
     }
 
     /// The same, asked once for as long as the agent's file stays as it is. None: it does not say.

@@ -40,7 +40,7 @@ mod turn;
 
 pub use error::Error;
 pub use executor::Executor;
-pub use metadata::{ActionDefaults, Metadata, Parameter, Reload};
+pub use metadata::{ActionDefaults, Metadata, MetadataError, Parameter, Reload};
 pub use outcome::{Outcome, Status};
 pub use ran::Started;
 pub use settings::{Bus, Settings};

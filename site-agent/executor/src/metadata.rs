@@ -65,20 +65,31 @@ pub struct Reload<'a> {
     pub restart: Vec<&'a str>,
 }
 
+/// Why an agent's `meta-data` output cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MetadataError {
+    /// It is not well-formed XML, or it is too large.
+    #[error("{0}")]
+    Xml(String),
+    /// Its root element has this name, and not `resource-agent`.
+    #[error("root element is {0}")]
+    Root(String),
+}
+
 impl Metadata {
-    /// Reads an agent's `meta-data` output. The reason, where it cannot be read.
-    pub fn parse(text: &str) -> std::result::Result<Self, String> {
+    /// Reads an agent's `meta-data` output.
+    pub fn parse(text: &str) -> std::result::Result<Self, MetadataError> {
         // Agents name a DTD, which is not read: nothing outside the text is.
         let options = ParsingOptions {
             allow_dtd: true,
             nodes_limit: MAX_METADATA_NODES,
             ..Default::default()
         };
-        let document =
-            Document::parse_with_options(text.trim_start(), options).map_err(|e| e.to_string())?;
+        let document = Document::parse_with_options(text.trim_start(), options)
+            .map_err(|e| MetadataError::Xml(e.to_string()))?;
         let root = document.root_element();
         if !root.has_tag_name("resource-agent") {
-            return Err(format!("root element is {}", root.tag_name().name()));
+            return Err(MetadataError::Root(root.tag_name().name().to_owned()));
         }
         let all = |list: &'static str, item: &'static str| {
             root.children()
@@ -217,7 +228,7 @@ mod tests {
     fn metadata_that_is_none_is_refused_with_the_reason() {
         assert!(Metadata::parse("").is_err());
         assert!(Metadata::parse("usage: Dummy {start|stop}").is_err());
-        assert!(Metadata::parse("<a/>").unwrap_err().contains("root element is a"));
+        assert_eq!(Metadata::parse("<a/>").unwrap_err(), MetadataError::Root("a".to_owned()));
         let bomb = "<!DOCTYPE r [<!ENTITY a \"aaaaaaaaaa\"><!ENTITY b \"&a;&a;&a;&a;&a;&a;\">\
                     <!ENTITY c \"&b;&b;&b;&b;&b;&b;\">]><resource-agent name=\"&c;\"/>";
         assert!(Metadata::parse(bomb).is_ok_and(|m| m.name.len() <= 360));

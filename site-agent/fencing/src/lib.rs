@@ -54,7 +54,7 @@ pub use device::{Agent, Device};
 pub use error::FencingError;
 pub use failure::{Failure, FailureKind};
 pub use fencer::{Fencer, Settings, steps};
-pub use io::{Cassette, Fault, Player, Recorder, World};
+pub use io::{Cassette, CassetteError, Fault, Player, Recorder, World};
 pub use request::{Action, Delay, Request, Verb};
 pub use topology::{Level, Plan, Target, plans};
 pub use verdict::{Outcome, PowerBack, Proof, Record, Seen, Try, Verdict, Why};

@@ -39,6 +39,9 @@ pub enum SiteError {
         /// What the system said.
         source: std::io::Error,
     },
+    /// These resources may still run. Each entry names one, with the result of its stop.
+    #[error("not stopped: {}", .0.join(", "))]
+    NotStopped(Vec<String>),
     /// It has ended.
     #[error("this node of the site has ended; see its log")]
     Ended,

@@ -156,6 +156,9 @@ pub enum SettingsError {
          use 127.0.0.1:PORT"
     )]
     Open(SocketAddr),
+    /// No ring can work with it.
+    #[error(transparent)]
+    Ring(#[from] tierce_membership::MembershipError),
 }
 
 impl File {
@@ -188,12 +191,12 @@ impl File {
     }
 
     /// Whether a ring can work with this file. Returns the keys that are not on this machine.
-    pub fn check_ring(&self) -> Result<Vec<PathBuf>, String> {
+    pub fn check_ring(&self) -> Result<Vec<PathBuf>, SettingsError> {
         let (keys, absent): (Vec<_>, Vec<_>) =
             self.keys.iter().cloned().partition(|key| key.exists());
-        let mut settings = Self { keys, ..self.clone() }.membership().map_err(|e| e.to_string())?;
+        let mut settings = Self { keys, ..self.clone() }.membership()?;
         settings.keys.extend(absent.iter().filter_map(|_| SiteKey::new(&[1; 32]).ok()));
-        settings.check().map_err(|e| e.to_string())?;
+        settings.check()?;
         Ok(absent)
     }
 

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::actions::{self, Agents};
 use crate::control::{Question, question};
+use crate::error::SiteError;
 use crate::limits::{GONE_LOOK, TELL_NODE};
 use crate::settings::File;
 
@@ -146,8 +147,8 @@ async fn until_gone(folder: &Path, agents: &Agents, operation: &Operation) -> En
 
 /// Stops everything that runs under a ticket on this node, without the node's process; an action of
 /// it that is under way has so long to end. The error says what may still run.
-pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), String> {
-    let agents = Agents::new(file, patience).map_err(|e| e.to_string())?;
+pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), SiteError> {
+    let agents = Agents::new(file, patience)?;
     let (mut stopped, mut remains) = (Vec::new(), Vec::new());
     let under = |operation: &Operation| operation.tickets.iter().any(|t| t == ticket);
     let until = tokio::time::Instant::now() + patience;
@@ -171,7 +172,7 @@ pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Resul
         // A frozen node reads it when it wakes. A dead one probes everything at its start.
         let _ = timeout(TELL_NODE, question(&file.control, &Question::Stopped(stopped))).await;
     }
-    if remains.is_empty() { Ok(()) } else { Err(format!("not stopped: {}", remains.join(", "))) }
+    if remains.is_empty() { Ok(()) } else { Err(SiteError::NotStopped(remains)) }
 }
 
 #[cfg(test)]

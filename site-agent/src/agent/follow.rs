@@ -102,7 +102,7 @@ async fn follow(config: Config, question: watch::Receiver<Question>, tell: mpsc:
             Ok(mut follower) => loop {
                 let asked = now();
                 let words = serde_json::to_vec(&*question.borrow()).unwrap_or_default();
-                let answer = follower.ask(&words).await;
+                let answer = follower.ask(&words).await.map_err(|e| e.to_string());
                 let answer = answer.and_then(|text| {
                     serde_json::from_slice(&text).map_err(|e| format!("its answer: {e}"))
                 });

@@ -62,7 +62,7 @@ impl Site {
         let until = Instant::now() + RELAY_PATIENCE;
         loop {
             let why = match Relay::open(&self.config.pki_dir(), &addresses).await {
-                Err(why) => why,
+                Err(why) => why.to_string(),
                 Ok(relay) => match copy(relay, line, writer).await {
                     Ok(()) => return None,
                     Err(e) if reads => e.to_string(),

@@ -11,7 +11,7 @@ use tierce_wire::control::{RouteFinding, RoutePeer, RouteView};
 
 use super::{Announcer, text};
 use crate::config::RouteConfig;
-use crate::config::speakers::{SpeakerSettings, Through, ipv4};
+use crate::config::speakers::{RouteError, SpeakerSettings, Through, ipv4};
 use crate::limits::BGP_HOLD;
 
 /// Whom a route goes out by, in words.
@@ -243,9 +243,9 @@ async fn look_at_daemon(
 
 /// The lines that a routing daemon's own configuration needs for this route, once; nothing for the
 /// agent's own speakers.
-pub fn needed_config(route: &RouteConfig) -> Option<Result<String, String>> {
+pub fn needed_config(route: &RouteConfig) -> Option<Result<String, RouteError>> {
     let RouteConfig::Router(router) = route else { return None };
-    Some(route.prefix().and_then(|prefix| {
-        router.speaker_settings().map(|through| through.daemon.needed_config(prefix)).map_err(text)
+    Some(route.prefix().map_err(RouteError::Settings).and_then(|prefix| {
+        router.speaker_settings().map(|through| through.daemon.needed_config(prefix))
     }))
 }

@@ -80,7 +80,7 @@ async fn start(socket: &Path, held: Held, time: Duration) -> Verdict {
                 let forgotten = spawn_blocking(move || {
                     blamed.iter().try_for_each(|rsc| {
                         let words = ["--cleanup", "--resource", rsc].map(str::to_owned);
-                        call("crm_resource", &words, &socket).map(drop)
+                        call("crm_resource", &words, &socket).map(drop).map_err(|e| e.to_string())
                     })
                 });
                 forgotten.await.map_or(why, |done| done.err().unwrap_or_default())

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{JOIN_ALPN, JoinRefusal, JoinRequest, JoinResponse, JoinString, check_addresses};
 use crate::error::{LinkError, Refusal};
-use crate::exchange::{Failure, exchange};
+use crate::exchange::{AskError, exchange};
 use crate::identity::Tenant;
 use crate::limits::{JOIN_TIMEOUT, MAX_JOIN_MESSAGE_BYTES, TenantQuota};
 use crate::pki::{CERT_FILE, CertInfo, Fingerprint, MemberDir, PkiError, write_member};
@@ -275,20 +275,20 @@ async fn ask_any(
             let asked = timeout(JOIN_TIMEOUT, asked).await;
             let failure = match asked.map(|answer| answer.map(|b| JoinResponse::decode(&b))) {
                 Ok(Ok(Some(response))) => return Ok((response, address.clone())),
-                Ok(Ok(None)) => Failure::Answer("it cannot be read"),
+                Ok(Ok(None)) => AskError::Answer("it cannot be read"),
                 Ok(Err(failure)) => failure,
-                Err(_) => Failure::Unreachable("no answer in time".into()),
+                Err(_) => AskError::Unreachable("no answer in time".into()),
             };
             let address = address.clone();
             match (verdict.get(), failure) {
                 (Some(Refusal::WrongCa), _) => refused = Some(JoinError::WrongCa { address }),
-                (Some(refusal), _) | (None, Failure::Refused(refusal)) => {
+                (Some(refusal), _) | (None, AskError::Refused(refusal)) => {
                     refused = Some(JoinError::Link { address, refusal });
                 }
-                (None, Failure::Answer(what)) => {
+                (None, AskError::Answer(what)) => {
                     return Err(JoinError::Answer { address, what });
                 }
-                (None, Failure::Unreachable(why)) => tried.push(format!("{address}: {why}")),
+                (None, AskError::Unreachable(why)) => tried.push(format!("{address}: {why}")),
             }
         }
     }

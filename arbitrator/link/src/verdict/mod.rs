@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::alpn::VERDICT_ALPN;
-use crate::exchange::{Asker, Protocol};
+use crate::exchange::{AskError, Asker, Protocol};
 use crate::identity::{Identity, Name, Role};
 use crate::limits::{MAX_VERDICT_MESSAGE_BYTES, VERDICT_TIMEOUT};
 use crate::pki::PkiError;
@@ -124,12 +124,12 @@ impl Arbiter {
         address: &str,
         ring: &str,
         renews: &impl Fn() -> bool,
-    ) -> Result<Verdict, String> {
+    ) -> Result<Verdict, AskError> {
         let question = || {
             let question = Question { ring: ring.to_owned(), renews: renews() };
             postcard::to_stdvec(&question).unwrap_or_default()
         };
         let answer = self.asker.ask(&VERDICT, &self.arbitrator, address, question).await?;
-        postcard::from_bytes(&answer).map_err(|_| "its answer cannot be read".to_owned())
+        postcard::from_bytes(&answer).map_err(|_| AskError::Answer("its answer cannot be read"))
     }
 }

@@ -43,6 +43,21 @@ pub enum AuthorityStep {
     Finish,
 }
 
+/// Why a member has not taken a step. The text completes a sentence that begins with its name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AuthorityError {
+    /// There is no connection to it.
+    #[error("is not connected")]
+    NotConnected,
+    /// It has not answered in time.
+    #[error("does not answer (all members must be upgraded)")]
+    NoAnswer,
+    /// It has refused, in its own words.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// As it travels between members.
 type Answer = Result<Vec<u8>, String>;
 /// Ties an answer to its question, so that nobody can replay an earlier one.
 type Nonce = [u8; 16];
@@ -71,15 +86,18 @@ pub(super) struct AuthorityMove {
 
 impl MemberHandle {
     /// Asks a member to take a step. Returns its signing request after an offer, else no bytes.
-    /// An error completes the sentence that begins with the member's name.
-    pub async fn authority_step(&self, to: &MemberName, step: AuthorityStep) -> Answer {
+    pub async fn authority_step(
+        &self,
+        to: &MemberName,
+        step: AuthorityStep,
+    ) -> Result<Vec<u8>, AuthorityError> {
         let (reply, answer) = oneshot::channel();
         let ask = AuthorityInput::Ask(to.clone(), step, reply);
         let _ = self.input.send(TaskInput::Authority(ask)).await;
         match timeout(ANSWER, answer).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err("is not connected".to_owned()),
-            Err(_) => Err("does not answer (all members must be upgraded)".to_owned()),
+            Ok(Ok(answer)) => answer.map_err(AuthorityError::Refused),
+            Ok(Err(_)) => Err(AuthorityError::NotConnected),
+            Err(_) => Err(AuthorityError::NoAnswer),
         }
     }
 

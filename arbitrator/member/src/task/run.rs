@@ -137,8 +137,7 @@ impl Task {
 async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let span = tracing::Span::current();
     let done = spawn_blocking(move || tierce_trace::contain(|| span.in_scope(work))).await.ok()?;
-    assert!(done.is_ok(), "{}", done.err().unwrap_or_default());
-    done.ok()
+    Some(done.unwrap_or_else(|panic| panic!("{panic}")))
 }
 
 #[cfg(test)]
@@ -155,6 +154,6 @@ mod tests {
         let broken = Box::pin(async {
             aside::<()>(|| panic!("two holders")).await;
         });
-        assert!(tierce_trace::contain_task(broken).await.unwrap_err().contains("two holders"));
+        assert!(tierce_trace::contain_task(broken).await.unwrap_err().0.contains("two holders"));
     }
 }

@@ -103,7 +103,7 @@ impl Command {
 }
 
 pub(super) fn run(ctx: &Ctx, socket: &Path, command: &Command) -> Result<Exit, Failure> {
-    let change = |what| edit(socket, what).map_err(|why| refused(&why));
+    let change = |what| edit(socket, what).map_err(|why| refused(&why.to_string()));
     let sure = |question: String| approve::ordinary(ctx, &plain(&question));
     let text = match command {
         Command::Devices => return devices(ctx, socket),
@@ -183,7 +183,7 @@ pub(super) fn run(ctx: &Ctx, socket: &Path, command: &Command) -> Result<Exit, F
 fn crm_resource(socket: &Path, id: &str, words: &[&str]) -> Result<String, Failure> {
     let words: Vec<String> =
         ["-r", id].iter().chain(words).map(|word| (*word).to_owned()).collect();
-    call("crm_resource", &words, socket).map_err(|why| refused(&why))
+    call("crm_resource", &words, socket).map_err(|why| refused(&why.to_string()))
 }
 
 fn devices(ctx: &Ctx, socket: &Path) -> Result<Exit, Failure> {

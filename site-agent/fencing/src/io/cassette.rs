@@ -56,12 +56,23 @@ pub(crate) enum Play {
     Octets(String),
 }
 
+/// Why a text is not a cassette.
+#[derive(Debug, thiserror::Error)]
+pub enum CassetteError {
+    /// It is not the JSON of a cassette.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// This release does not know its version.
+    #[error("version {0} of a cassette is not known")]
+    Version(u32),
+}
+
 impl Cassette {
-    /// Reads a cassette. The reason, where it is none.
-    pub fn read(text: &str) -> Result<Self, String> {
-        let cassette: Self = serde_json::from_str(text).map_err(|e| e.to_string())?;
+    /// Reads a cassette.
+    pub fn read(text: &str) -> Result<Self, CassetteError> {
+        let cassette: Self = serde_json::from_str(text)?;
         if cassette.version != VERSION {
-            return Err(format!("version {} of a cassette is not known", cassette.version));
+            return Err(CassetteError::Version(cassette.version));
         }
         Ok(cassette)
     }

@@ -10,7 +10,7 @@ pub(crate) mod process;
 
 use std::time::Instant;
 
-pub use cassette::{Cassette, Fault, Player, Recorder};
+pub use cassette::{Cassette, CassetteError, Fault, Player, Recorder};
 use process::{Call, End, Ran};
 
 /// Where orders go.

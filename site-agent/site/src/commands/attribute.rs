@@ -7,7 +7,7 @@ use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::history::Change;
 
 use super::pairs::{Place, part};
-use super::{Said, World, Wrong, lines, words};
+use super::{CommandError, Said, World, lines, words};
 
 /// Reads and changes options of the cluster and attributes of nodes.
 #[derive(Debug, Parser)]
@@ -58,14 +58,14 @@ enum Wanted {
     Delete,
 }
 
-pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Wrong> {
+pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
     let args: Attribute = words("crm_attribute", line)?;
     let name = match args.promotion.as_deref() {
         None => args.name,
         Some("") => {
             let unknown = || "say for which resource: this is not called by its agent";
             let resource =
-                world.resource.as_ref().ok_or_else(|| Wrong::Failed(unknown().into()))?;
+                world.resource.as_ref().ok_or_else(|| CommandError::Failed(unknown().into()))?;
             Some(format!("master-{resource}"))
         }
         Some(resource) => Some(format!("master-{resource}")),
@@ -82,7 +82,7 @@ pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Wr
         (None, false) => None,
         (Some(other), _) => {
             let why = format!("there is no lifetime {other:?}: it is reboot or forever");
-            return Err(Wrong::Failed(why));
+            return Err(CommandError::Failed(why));
         }
     };
     let of_node = args.node.is_some() || args.utilization || lasting.is_some();
@@ -108,7 +108,7 @@ pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Wr
         }
         Some(other) => {
             let why = format!("{other:?} has no attributes that this command knows");
-            return Err(Wrong::Failed(why));
+            return Err(CommandError::Failed(why));
         }
     };
     let section = match element {
@@ -138,8 +138,10 @@ pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Wr
     }
 }
 
-fn named(name: Option<String>) -> Result<String, Wrong> {
-    name.ok_or_else(|| Wrong::Failed("say its name: --name NAME; nothing was changed".to_owned()))
+fn named(name: Option<String>) -> Result<String, CommandError> {
+    name.ok_or_else(|| {
+        CommandError::Failed("say its name: --name NAME; nothing was changed".to_owned())
+    })
 }
 
 fn shown(
@@ -148,7 +150,7 @@ fn shown(
     pairs: &[(&str, &str)],
     default: Option<String>,
     quiet: bool,
-) -> Result<Said, Wrong> {
+) -> Result<Said, CommandError> {
     let line = |name: &str, value: &str| {
         if quiet { value.to_owned() } else { format!("scope={section}  name={name} value={value}") }
     };
@@ -158,7 +160,7 @@ fn shown(
     match (text.is_empty(), default) {
         (false, _) => Ok(Said::out(text)),
         (true, Some(default)) => Ok(Said::out(lines([line(name, &default)]))),
-        (true, None) => Err(Wrong::Missing(format!("there is no {name:?} in {section}"))),
+        (true, None) => Err(CommandError::Missing(format!("there is no {name:?} in {section}"))),
     }
 }
 
@@ -173,11 +175,13 @@ pub(super) fn counted(name: &str, value: &str, before: Option<&str>) -> String {
     add.map_or_else(|| value.to_owned(), |add| show_score(add_scores(before, add)))
 }
 
-fn known<'a>(doc: &'a Document, node: &str) -> Result<Element<'a>, Wrong> {
+fn known<'a>(doc: &'a Document, node: &str) -> Result<Element<'a>, CommandError> {
     let nodes = doc.root().child("configuration").and_then(|c| c.child("nodes"));
     let mut nodes = nodes.into_iter().flat_map(|n| n.children_named("node"));
     let found = nodes.find(|n| n.attr("uname") == Some(node));
-    found.ok_or_else(|| Wrong::Missing(format!("there is no node {node:?} (see crm_node -l)")))
+    found.ok_or_else(|| {
+        CommandError::Missing(format!("there is no node {node:?} (see crm_node -l)"))
+    })
 }
 
 // ---- attributes that end with a node's membership ----------------------------------------------
@@ -198,7 +202,7 @@ fn transient(
     node: &str,
     name: Option<String>,
     wanted: Wanted,
-) -> Result<Said, Wrong> {
+) -> Result<Said, CommandError> {
     let pairs = transients(&world.cib, node);
     if let Wanted::Query { default, quiet } = wanted {
         return shown("status", name.as_deref(), &pairs, default, quiet);
@@ -218,7 +222,7 @@ fn transient(
 }
 
 /// `crm_attribute --promotion`, under its older name.
-pub(super) fn crm_master(world: &World, mut line: Vec<String>) -> Result<Said, Wrong> {
+pub(super) fn crm_master(world: &World, mut line: Vec<String>) -> Result<Said, CommandError> {
     line.insert(0, "--promotion".to_owned());
     crm_attribute(world, line)
 }
@@ -265,7 +269,7 @@ struct Updater {
     quiet: bool,
 }
 
-pub(super) fn attrd_updater(world: &World, line: Vec<String>) -> Result<Said, Wrong> {
+pub(super) fn attrd_updater(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
     let args: Updater = words("attrd_updater", line)?;
     let node = args.node.unwrap_or_else(|| world.state.node.clone());
     if let Some(value) = args.update.or(args.update_both) {
@@ -282,7 +286,7 @@ pub(super) fn attrd_updater(world: &World, line: Vec<String>) -> Result<Said, Wr
     };
     let text = lines(nodes.iter().filter_map(value));
     if text.is_empty() {
-        return Err(Wrong::Missing(format!("there is no attribute {:?}", args.name)));
+        return Err(CommandError::Missing(format!("there is no attribute {:?}", args.name)));
     }
     Ok(Said::out(text))
 }

@@ -7,7 +7,7 @@ use tierce_cib::xml::{Document, Element, NodeId};
 
 use super::pairs::{Place, clean, part};
 use super::resource::{known, whole};
-use super::{Said, Wrong, changed};
+use super::{CommandError, Said, changed};
 use crate::concerns::is_down;
 
 /// What goes into maintenance.
@@ -39,7 +39,7 @@ pub enum Edit<'a> {
 }
 
 /// Makes the change at the node with this socket.
-pub fn edit(socket: &Path, edit: Edit<'_>) -> Result<(), String> {
+pub fn edit(socket: &Path, edit: Edit<'_>) -> Result<(), CommandError> {
     let made = changed(socket, |world| {
         let mut doc = world.cib.clone();
         apply(&mut doc, edit)?;
@@ -49,10 +49,10 @@ pub fn edit(socket: &Path, edit: Edit<'_>) -> Result<(), String> {
             Said::configuration(doc)
         })
     });
-    made.map(drop).map_err(|why| why.to_string())
+    made.map(drop)
 }
 
-fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), Wrong> {
+fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), CommandError> {
     match edit {
         Edit::Enable(id) => {
             let rsc = known(doc, id)?;
@@ -88,7 +88,7 @@ fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), Wrong> {
             } else if rsc.name() == "clone" {
                 let why =
                     format!("{id} is a clone and has no single node; use tierce cluster standby");
-                return Err(Wrong::Forbidden(why));
+                return Err(CommandError::Forbidden(why));
             }
             let rsc = rsc.id().unwrap_or(id).to_owned();
             // Pacemaker's tools use the same id.
@@ -128,9 +128,9 @@ fn properties(doc: &mut Document) -> Place {
     Place { holder, element: "cluster_property_set", set, only: None }
 }
 
-fn remove_node(doc: &mut Document, name: &str) -> Result<(), Wrong> {
+fn remove_node(doc: &mut Document, name: &str) -> Result<(), CommandError> {
     if node(doc, name).is_ok() && !is_down(doc, name) {
-        return Err(Wrong::Forbidden(format!(
+        return Err(CommandError::Forbidden(format!(
             "{name} may still run resources; stop it, or use tierce cluster down"
         )));
     }
@@ -176,13 +176,13 @@ fn meta(of: Element<'_>) -> Place {
     Place { holder: of.node_id(), element: "meta_attributes", set, only: None }
 }
 
-fn node<'a>(doc: &'a Document, name: &str) -> Result<Element<'a>, Wrong> {
+fn node<'a>(doc: &'a Document, name: &str) -> Result<Element<'a>, CommandError> {
     let found = configured(doc).find(|e| e.name() == "node" && e.attr("uname") == Some(name));
-    found.ok_or_else(|| Wrong::Missing(format!("there is no node {name:?}")))
+    found.ok_or_else(|| CommandError::Missing(format!("there is no node {name:?}")))
 }
 
 /// The group or clone that a resource belongs to, or else the resource.
-fn top<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, Wrong> {
+fn top<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, CommandError> {
     let mut rsc = known(doc, id)?;
     while let Some(parent) = rsc.parent().filter(|parent| parent.name() != "resources") {
         rsc = parent;
@@ -207,7 +207,7 @@ mod tests {
         </primitive></resources><constraints><rsc_location id='l' rsc='bmc' node='n1'/></constraints>
         </configuration><status><node_state uname='n2' expected='down'/></status></cib>";
 
-    fn after(edits: &[Edit<'_>]) -> Result<String, Wrong> {
+    fn after(edits: &[Edit<'_>]) -> Result<String, CommandError> {
         let mut doc = Document::parse(CIB).unwrap();
         edits.iter().try_for_each(|edit| apply(&mut doc, *edit))?;
         Ok(configured(&doc)

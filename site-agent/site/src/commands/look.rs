@@ -6,7 +6,7 @@ use tierce_cib::xml::Element;
 use tierce_cib::xpath::{Found, Query};
 use tierce_scheduler::simulate::{Request, monitor, run_document};
 
-use super::{Said, World, Wrong, lines, words};
+use super::{CommandError, Said, World, lines, words};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Format {
@@ -31,11 +31,12 @@ struct Monitor {
     output_as: Format,
 }
 
-pub(super) fn crm_mon(world: &World, line: Vec<String>) -> Result<Said, Wrong> {
+pub(super) fn crm_mon(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
     let args: Monitor = words("crm_mon", line)?;
-    let failed = |e: tierce_scheduler::Error| Wrong::Failed(e.to_string());
+    let failed = |e: tierce_scheduler::Error| CommandError::Failed(e.to_string());
     let now = Moment::from_epoch(world.now, 0);
-    let now = now.ok_or_else(|| Wrong::Failed("this node's clock is out of range".to_owned()))?;
+    let now =
+        now.ok_or_else(|| CommandError::Failed("this node's clock is out of range".to_owned()))?;
     let mut doc = world.cib.clone();
     if let Some(coordinator) = world.state.coordinator {
         let root = doc.root().node_id();
@@ -86,7 +87,7 @@ struct Nodes {
     name_for_id: Option<String>,
 }
 
-pub(super) fn crm_node(world: &World, line: Vec<String>) -> Result<Said, Wrong> {
+pub(super) fn crm_node(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
     let args: Nodes = words("crm_node", line)?;
     let state = &world.state;
     let nodes = world.cib.root().child("configuration").and_then(|c| c.child("nodes"));
@@ -95,7 +96,7 @@ pub(super) fn crm_node(world: &World, line: Vec<String>) -> Result<Said, Wrong> 
         let name = e.attr("uname").unwrap_or_default().to_owned();
         (e.id().unwrap_or_default().to_owned(), name)
     };
-    let missing = |what: String| Wrong::Missing(format!("there is no node {what}"));
+    let missing = |what: String| CommandError::Missing(format!("there is no node {what}"));
     Ok(Said::out(if args.name {
         format!("{}\n", state.node)
     } else if args.quorum {
@@ -134,16 +135,16 @@ struct Admin {
     local: bool,
 }
 
-pub(super) fn cibadmin(world: &World, line: Vec<String>) -> Result<Said, Wrong> {
+pub(super) fn cibadmin(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
     let args: Admin = words("cibadmin", line)?;
     let root = world.cib.root();
     if let Some(scope) = args.scope {
         let section = root.descendants().find(|e| e.name() == scope);
-        let none = || Wrong::Missing(format!("the CIB has no section {scope:?}"));
+        let none = || CommandError::Missing(format!("the CIB has no section {scope:?}"));
         return Ok(Said::out(format!("{}\n", section.ok_or_else(none)?.write())));
     }
     let Some(path) = args.xpath else { return Ok(Said::out(format!("{}\n", root.write()))) };
-    let query = Query::parse(&path).map_err(|e| Wrong::Failed(e.to_string()))?;
+    let query = Query::parse(&path).map_err(|e| CommandError::Failed(e.to_string()))?;
     let found: Vec<String> = { query.find(root) }
         .into_iter()
         .map(|found| match found {
@@ -152,7 +153,7 @@ pub(super) fn cibadmin(world: &World, line: Vec<String>) -> Result<Said, Wrong> 
         })
         .collect();
     Ok(Said::out(match &found[..] {
-        [] => return Err(Wrong::Missing(format!("the CIB has nothing at {path}"))),
+        [] => return Err(CommandError::Missing(format!("the CIB has nothing at {path}"))),
         [one] => format!("{one}\n"),
         many => format!("<xpath-query>\n{}\n</xpath-query>\n", many.join("\n")),
     }))
@@ -166,7 +167,7 @@ struct Daemon {
     version: bool,
 }
 
-pub(super) fn pacemakerd(_: &World, line: Vec<String>) -> Result<Said, Wrong> {
+pub(super) fn pacemakerd(_: &World, line: Vec<String>) -> Result<Said, CommandError> {
     let _: Daemon = words("pacemakerd", line)?;
     Ok(Said::out(format!("Pacemaker 2.1.5 (Tierce {})\n", env!("CARGO_PKG_VERSION"))))
 }

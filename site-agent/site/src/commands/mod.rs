@@ -48,7 +48,7 @@ pub const SOCKET: &str = "TIERCE_SITE_SOCKET";
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
     name: &'static str,
-    run: fn(&World, Vec<String>) -> Result<Said, Wrong>,
+    run: fn(&World, Vec<String>) -> Result<Said, CommandError>,
 }
 
 const ALL: [Command; 9] = [
@@ -117,9 +117,9 @@ fn lines<S: AsRef<str>>(all: impl IntoIterator<Item = S>) -> String {
     text
 }
 
-/// Why it does nothing. The codes are Pacemaker's, which agents tell apart.
+/// Why a command has done nothing. The codes are Pacemaker's, which agents tell apart.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Wrong {
+pub enum CommandError {
     /// The words are none that it knows.
     #[error(transparent)]
     Usage(#[from] clap::Error),
@@ -134,7 +134,7 @@ pub(crate) enum Wrong {
     Failed(String),
 }
 
-impl Wrong {
+impl CommandError {
     fn code(&self) -> u8 {
         match self {
             Self::Usage(e) if !e.use_stderr() => 0,
@@ -147,14 +147,15 @@ impl Wrong {
 }
 
 /// Reads a command's words.
-fn words<P: Parser>(name: &str, words: Vec<String>) -> Result<P, Wrong> {
+fn words<P: Parser>(name: &str, words: Vec<String>) -> Result<P, CommandError> {
     Ok(P::try_parse_from(std::iter::once(name.to_owned()).chain(words))?)
 }
 
 /// Runs one of the commands at the node with this socket; what it prints, or why it does nothing.
-pub fn call(name: &str, words: &[String], socket: &Path) -> Result<String, String> {
-    let command = Command::named(name).ok_or_else(|| format!("there is no command {name}"))?;
-    carried_out(command, words, socket).map_err(|why| why.to_string())
+pub fn call(name: &str, words: &[String], socket: &Path) -> Result<String, CommandError> {
+    let command = Command::named(name)
+        .ok_or_else(|| CommandError::Failed(format!("there is no command {name}")))?;
+    carried_out(command, words, socket)
 }
 
 /// Runs a command with the words that it was called with.
@@ -166,9 +167,9 @@ pub fn called(command: Command, words: impl Iterator<Item = String>) -> ExitCode
             print!("{text}");
             ExitCode::SUCCESS
         }
-        Err(Wrong::Usage(e)) => {
+        Err(CommandError::Usage(e)) => {
             let _ = e.print();
-            ExitCode::from(Wrong::Usage(e).code())
+            ExitCode::from(CommandError::Usage(e).code())
         }
         Err(why) => {
             eprintln!("{}: {why}", command.name);
@@ -177,13 +178,16 @@ pub fn called(command: Command, words: impl Iterator<Item = String>) -> ExitCode
     }
 }
 
-fn carried_out(command: Command, words: &[String], socket: &Path) -> Result<String, Wrong> {
+fn carried_out(command: Command, words: &[String], socket: &Path) -> Result<String, CommandError> {
     changed(socket, |world| (command.run)(world, words.to_vec()))
 }
 
 /// Others change the configuration, too: then a patch does not fit any more, and it begins again.
-fn changed(socket: &Path, run: impl Fn(&World) -> Result<Said, Wrong>) -> Result<String, Wrong> {
-    let failed = |e: ControlError| Wrong::Failed(e.to_string());
+fn changed(
+    socket: &Path,
+    run: impl Fn(&World) -> Result<Said, CommandError>,
+) -> Result<String, CommandError> {
+    let failed = |e: ControlError| CommandError::Failed(e.to_string());
     let mut refused = String::new();
     for _ in 0..ATTEMPTS {
         let world = World {
@@ -206,17 +210,17 @@ fn changed(socket: &Path, run: impl Fn(&World) -> Result<Said, Wrong>) -> Result
             break; // it was not for the others
         }
     }
-    Err(Wrong::Failed(refused))
+    Err(CommandError::Failed(refused))
 }
 
-fn read(text: String) -> Result<Document, Wrong> {
-    Document::parse(text).map_err(|e| Wrong::Failed(format!("the node's CIB: {e}")))
+fn read(text: String) -> Result<Document, CommandError> {
+    Document::parse(text).map_err(|e| CommandError::Failed(format!("the node's CIB: {e}")))
 }
 
-fn patch(old: &Document, mut new: Document) -> Result<String, Wrong> {
-    let version = Version::of(old.root()).map_err(|e| Wrong::Failed(e.to_string()))?;
+fn patch(old: &Document, mut new: Document) -> Result<String, CommandError> {
+    let version = Version::of(old.root()).map_err(|e| CommandError::Failed(e.to_string()))?;
     version.bumped(Part::Configuration).set(&mut new);
-    Ok(make(old, &new).map_err(|e| Wrong::Failed(e.to_string()))?.write())
+    Ok(make(old, &new).map_err(|e| CommandError::Failed(e.to_string()))?.write())
 }
 
 /// Makes the links in a folder; what is there under other names stays.

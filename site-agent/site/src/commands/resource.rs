@@ -7,7 +7,7 @@ use tierce_scheduler::history::Change;
 use tierce_scheduler::simulate::monitor;
 
 use super::pairs::Place;
-use super::{Said, World, Wrong, lines, words};
+use super::{CommandError, Said, World, lines, words};
 
 /// Shows where a resource runs, reads and changes its parameters, forgets its failures.
 #[derive(Debug, Parser)]
@@ -52,7 +52,7 @@ struct Arguments {
     quiet: bool,
 }
 
-pub(super) fn crm_resource(world: &World, line: Vec<String>) -> Result<Said, Wrong> {
+pub(super) fn crm_resource(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
     let args: Arguments = words("crm_resource", line)?;
     if args.list_raw {
         let ids = all(&world.cib).filter(|e| e.name() == "primitive").filter_map(Element::id);
@@ -62,7 +62,9 @@ pub(super) fn crm_resource(world: &World, line: Vec<String>) -> Result<Said, Wro
         return cleaned(world, args.resource.as_deref(), args.node.as_deref());
     }
     let Some(id) = args.resource else {
-        return Err(Wrong::Failed("say which: --resource ID; nothing was changed".to_owned()));
+        return Err(CommandError::Failed(
+            "say which: --resource ID; nothing was changed".to_owned(),
+        ));
     };
     if args.locate {
         return located(world, &id, args.quiet);
@@ -77,7 +79,7 @@ pub(super) fn crm_resource(world: &World, line: Vec<String>) -> Result<Said, Wro
     let place = Place { holder, element, set: format!("{id}-{element}"), only: None };
     if let Some(name) = args.get_parameter {
         let value = place.get(&doc, &name).map(|value| format!("{value}\n"));
-        let none = || Wrong::Missing(format!("{id} has no {name:?} among its {element}"));
+        let none = || CommandError::Missing(format!("{id} has no {name:?} among its {element}"));
         return value.map(Said::out).ok_or_else(none);
     }
     let changed = match (args.set_parameter, args.parameter_value, args.delete_parameter) {
@@ -103,16 +105,17 @@ pub(super) fn whole(element: Element<'_>) -> impl Iterator<Item = Element<'_>> {
     std::iter::once(element).chain(element.descendants())
 }
 
-pub(super) fn known<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, Wrong> {
-    let missing = || Wrong::Missing(format!("there is no resource {id:?}"));
+pub(super) fn known<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, CommandError> {
+    let missing = || CommandError::Missing(format!("there is no resource {id:?}"));
     all(doc).find(|e| e.id() == Some(id)).ok_or_else(missing)
 }
 
-fn located(world: &World, id: &str, quiet: bool) -> Result<Said, Wrong> {
+fn located(world: &World, id: &str, quiet: bool) -> Result<Said, CommandError> {
     known(&world.cib, id)?;
     let now = Moment::from_epoch(world.now, 0);
-    let now = now.ok_or_else(|| Wrong::Failed("this node's clock is out of range".to_owned()))?;
-    let shown = monitor(world.cib.clone(), now).map_err(|e| Wrong::Failed(e.to_string()))?;
+    let now =
+        now.ok_or_else(|| CommandError::Failed("this node's clock is out of range".to_owned()))?;
+    let shown = monitor(world.cib.clone(), now).map_err(|e| CommandError::Failed(e.to_string()))?;
     let of = |e: &Element<'_>| e.id() == Some(id) && e.name() != "node";
     let found = { shown.root().descendants() }.filter(of).flat_map(whole);
     let mut places = Vec::new();
@@ -133,7 +136,7 @@ fn located(world: &World, id: &str, quiet: bool) -> Result<Said, Wrong> {
 }
 
 /// Its history goes, so that the cluster asks its agent anew.
-fn cleaned(world: &World, id: Option<&str>, node: Option<&str>) -> Result<Said, Wrong> {
+fn cleaned(world: &World, id: Option<&str>, node: Option<&str>) -> Result<Said, CommandError> {
     let of = id.map(|id| known(&world.cib, id)).transpose()?;
     let within = |rsc: &str| {
         let base = rsc.rsplit_once(':').map_or(rsc, |(base, _)| base);

@@ -8,7 +8,7 @@ use tierce_cib::values::is_true;
 use tierce_cib::xml::Element;
 use tierce_scheduler::history::Change;
 
-use super::{Said, World, Wrong, lines, words};
+use super::{CommandError, Said, World, lines, words};
 
 /// Reads and changes what this site knows of a ticket.
 #[derive(Debug, Parser)]
@@ -63,7 +63,7 @@ struct Arguments {
     force: bool,
 }
 
-pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, Wrong> {
+pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
     let args: Arguments = words("crm_ticket", line)?;
     let status = world.cib.root().child("status").and_then(|s| s.child("tickets"));
     let all = || status.into_iter().flat_map(|t| t.children_named("ticket_state"));
@@ -81,17 +81,19 @@ pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, Wrong
         return Ok(Said::out(format!("Constraints XML:\n\n{}", lines(uses))));
     }
     let Some(ticket) = args.ticket else {
-        return Err(Wrong::Failed("say which: --ticket NAME; nothing was changed".to_owned()));
+        return Err(CommandError::Failed(
+            "say which: --ticket NAME; nothing was changed".to_owned(),
+        ));
     };
     let state = all().find(|t| t.id() == Some(&ticket));
-    let missing = || Wrong::Missing(format!("nothing is known here of a ticket {ticket:?}"));
+    let missing = || CommandError::Missing(format!("nothing is known here of a ticket {ticket:?}"));
     if args.query_xml {
         let state = state.ok_or_else(missing)?;
         return Ok(Said::out(format!("State XML:\n\n{}\n", state.write())));
     }
     if let Some(name) = args.get_attr {
         let value = state.and_then(|t| t.attr(&name)).map(str::to_owned).or(args.default);
-        let none = || Wrong::Missing(format!("the ticket {ticket:?} has no {name:?}"));
+        let none = || CommandError::Missing(format!("the ticket {ticket:?} has no {name:?}"));
         return Ok(Said::out(format!("{}\n", value.ok_or_else(none)?)));
     }
     let (attribute, value) = match (args.set_attr, args.delete_attr) {
@@ -103,7 +105,7 @@ pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, Wrong
     };
     let grants = attribute == "granted";
     if grants && !args.force {
-        return Err(Wrong::Forbidden(format!(
+        return Err(CommandError::Forbidden(format!(
             "no other site would know of it, and two could run the same; nothing was changed; \
              to move it: tierce tickets move {ticket} --to SITE (or --force, if no other site exists)"
         )));

@@ -96,7 +96,7 @@ async fn ask_all(
     for (at, answer) in asked.join_all().await {
         match answer {
             Ok(bytes) => answers[at] = bytes,
-            Err(why) => failed.push((members[at].clone(), why)),
+            Err(why) => failed.push((members[at].clone(), why.to_string())),
         }
     }
     if failed.is_empty() { Ok(answers) } else { Err(failed) }

@@ -19,7 +19,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use super::cib::attribute;
-use super::{call, ends};
+use super::{CallError, call, ends};
 use crate::runner::limits::{CLUSTER_ANSWER, CLUSTER_LOOK, MONITOR_TIMEOUT};
 use crate::runner::processes;
 
@@ -60,17 +60,17 @@ pub(super) async fn allow(data: &Path, ticket: &str, until: Instant) -> Result<(
         forget_failures(&ends).await;
     }
     let name = attribute(ticket);
-    call("attrd_updater", &["--name", &name, "--update", "yes"], until).await.map(drop)
+    call("attrd_updater", &["--name", &name, "--update", "yes"], until).await?;
+    Ok(())
 }
 
 /// Whether they may.
 pub(super) async fn is_allowed(ticket: &str, until: Instant) -> Result<bool, String> {
-    // Its exit code says whether there is one.
     let said = call("attrd_updater", &["--name", &attribute(ticket), "--query"], until).await;
     match said {
         Ok(said) => Ok(said.contains("value=\"yes\"")),
-        Err(why) if why.contains("does not exist") || why.contains("No such device") => Ok(false),
-        Err(why) => Err(why),
+        Err(CallError::NotFound(..)) => Ok(false),
+        Err(why) => Err(why.into()),
     }
 }
 
@@ -90,6 +90,7 @@ pub(super) async fn end(
     Patience { by, until }: Patience,
 ) -> Result<(), String> {
     let closed = call("attrd_updater", &["--name", &attribute(ticket), "--delete"], until).await;
+    let closed = closed.map_err(String::from);
     let force = by < until;
     let gently = if force { by + (until - by) / 2 } else { until };
     let mut left = noted(data, ticket);

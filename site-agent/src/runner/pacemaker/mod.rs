@@ -168,7 +168,8 @@ async fn revoke(held: &Held, until: Instant) -> Result<(), String> {
 }
 
 async fn ticket(name: &str, words: &[&str], until: Instant) -> Result<(), String> {
-    call("crm_ticket", &[&["--ticket", name], words].concat(), until).await.map(drop)
+    call("crm_ticket", &[&["--ticket", name], words].concat(), until).await?;
+    Ok(())
 }
 
 /// Waits until nothing runs under a ticket.
@@ -290,7 +291,7 @@ async fn cib(until: Instant) -> Result<Document, String> {
 
 /// What the cluster calls this node.
 async fn node(until: Instant) -> Result<String, String> {
-    call("crm_node", &["--name"], until).await.map(|name| name.trim().to_owned())
+    Ok(call("crm_node", &["--name"], until).await?.trim().to_owned())
 }
 
 pub(super) fn moment() -> Result<Moment, String> {
@@ -298,15 +299,40 @@ pub(super) fn moment() -> Result<Moment, String> {
     now.ok_or_else(|| "this node's clock is out of range".to_owned())
 }
 
-async fn call(program: &str, words: &[&str], until: Instant) -> Result<String, String> {
+/// Why one of Pacemaker's commands has failed.
+#[derive(Debug, thiserror::Error)]
+enum CallError {
+    #[error("{0} does not answer")]
+    Timeout(&'static str),
+    #[error("{0}: {1}; is Pacemaker installed here?")]
+    NotStarted(&'static str, std::io::Error),
+    /// What it was asked about does not exist.
+    #[error("{0}: {1}")]
+    NotFound(&'static str, String),
+    #[error("{0}: {1}")]
+    Failed(&'static str, String),
+}
+
+/// For the callers that only pass the reason on to a person.
+impl From<CallError> for String {
+    fn from(error: CallError) -> Self {
+        error.to_string()
+    }
+}
+
+async fn call(program: &'static str, words: &[&str], until: Instant) -> Result<String, CallError> {
     let mut command = Command::new(program);
     command.args(words).stdin(Stdio::null()).kill_on_drop(true);
     let until = until.min(Instant::now() + CLUSTER_ANSWER * 5);
     let out = timeout_at(until, command.output()).await;
-    let out = out.map_err(|_| format!("{program} does not answer"))?;
-    let out = out.map_err(|e| format!("{program}: {e}; is Pacemaker installed here?"))?;
+    let out = out.map_err(|_| CallError::Timeout(program))?;
+    let out = out.map_err(|e| CallError::NotStarted(program, e))?;
     if out.status.success() {
         return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
     }
-    Err(format!("{program}: {}", String::from_utf8_lossy(&out.stderr).trim()))
+    let said = String::from_utf8_lossy(&out.stderr).trim().to_owned();
+    if said.contains("does not exist") || said.contains("No such device") {
+        return Err(CallError::NotFound(program, said));
+    }
+    Err(CallError::Failed(program, said))
 }

@@ -2,18 +2,20 @@
 //!
 //! Only a site knows whether its service runs and can be reached. It writes its faults into
 //! attributes of the ledger (`agent::publish`), so that status is the same at every site. A healthy
-//! site writes no fault. These attributes decide nothing.
+//! site writes no fault. These attributes decide no takeover.
 
 use std::collections::BTreeMap;
 
 use tierce_executor::AgentName;
 use tierce_gate::vip::Vip;
+use tierce_ticket::entry::Mode;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::limits::ATTRIBUTE_VALUE_BYTES;
-use tierce_ticket::registry::Ticket;
+use tierce_ticket::registry::{Hold, Registry, Ticket};
 use tierce_wire::control::RouteView;
 use tierce_wire::finding::Cause;
 
+use crate::abilities::nothing_to_run;
 use crate::attributes::attribute;
 use crate::config::Config;
 use crate::format::{CURE, cure};
@@ -100,10 +102,40 @@ impl Fault {
     }
 }
 
-/// Whether a site has published neither a fault with the ticket nor a failed start.
-pub(crate) fn is_fit(ticket: &Ticket, site: &MemberName) -> bool {
-    let failed = StartReport::by(ticket, site).is_some_and(|told| told.result.is_err());
-    !failed && Fault::published(ticket, site).is_none()
+/// Whether the service is likely to work at a site: it has no fault, its last start has not
+/// failed, and it has something to run. `fault` is the newest that the caller knows of.
+pub(crate) fn is_fit(
+    registry: &Registry,
+    t: &Ticket,
+    site: &MemberName,
+    fault: Option<&Fault>,
+) -> bool {
+    fault.is_none() && !start_failed(t, site) && nothing_to_run(registry, t, site).is_none()
+}
+
+fn start_failed(t: &Ticket, site: &MemberName) -> bool {
+    StartReport::by(t, site).is_some_and(|told| told.result.is_err())
+}
+
+/// The sites to offer a ticket to after a failed start, the best first. A ticket that does not
+/// move by itself only goes back to `from`, which undoes an operator's move.
+///
+/// An unfit site may still succeed, so it comes last. A site with nothing to run is left out: its
+/// start would count as a success, and no site would try again.
+pub(crate) fn takers(
+    registry: &Registry,
+    t: &Ticket,
+    from: Option<&MemberName>,
+) -> Vec<MemberName> {
+    let sites = registry.site_names();
+    let mut takers: Vec<_> = from.into_iter().filter(|site| !start_failed(t, site)).collect();
+    if t.policy.mode == Mode::Auto && !matches!(t.hold, Some(Hold::Operator(_))) {
+        takers.extend(t.ranked_sites(&sites));
+    }
+    takers.retain(|site| nothing_to_run(registry, t, site).is_none());
+    let fit = |site| is_fit(registry, t, site, Fault::published(t, site).as_ref());
+    takers.sort_by_key(|site| (start_failed(t, site), !fit(site)));
+    takers.into_iter().cloned().collect()
 }
 
 /// Why no router can learn this route, if so.

@@ -11,14 +11,13 @@
 use std::time::{Duration, Instant};
 
 use tierce_ticket::command::{Command, Outcome};
-use tierce_ticket::entry::Mode;
 use tierce_ticket::ids::{MemberName, Term, TicketId, TicketName};
 use tierce_ticket::member::Member;
-use tierce_ticket::registry::{Hold, Holding};
+use tierce_ticket::registry::Holding;
 use tierce_ticket::time::Now;
 
 use super::Agent;
-use crate::health::{Fault, is_fit};
+use crate::health::{Fault, is_fit, takers};
 use crate::limits::{HAND_OVER_AGAIN, REACH_WAIT, RETRY_FIRST, RETRY_LONGEST};
 use crate::runner::{self, RunnerOrder};
 use crate::shared::{Blocked, Unreached, note};
@@ -55,7 +54,8 @@ impl Agent {
                 let t = m.registry()?.ticket(id)?;
                 let fault = Fault::published(t, &m.settings().name).filter(Fault::hides_service)?;
                 let (_, to) = taker(m, now, id, u.term, u.from.as_ref())?;
-                is_fit(t, &to).then_some((id, u, fault.why))
+                let fit = is_fit(m.registry()?, t, &to, Fault::published(t, &to).as_ref());
+                fit.then_some((id, u, fault.why))
             };
             late.into_iter().filter_map(failed).collect::<Vec<_>>()
         });
@@ -139,8 +139,7 @@ fn back_off(failures: u32) -> Duration {
     RETRY_FIRST.saturating_mul(2u32.saturating_pow(failures)).min(RETRY_LONGEST)
 }
 
-/// The site that should take a ticket from this one. A ticket that does not move by itself only
-/// goes back to `from`, which undoes an operator's move.
+/// The site that should take a ticket from this one. `from` is the site that it was moved from.
 fn taker(
     m: &Member,
     now: Now,
@@ -154,16 +153,8 @@ fn taker(
     if *held != term {
         return None;
     }
-    let failed =
-        |site: &MemberName| StartReport::by(t, site).is_some_and(|told| told.result.is_err());
-    let sites = registry.site_names();
-    let mut takers: Vec<&MemberName> = from.into_iter().filter(|site| !failed(site)).collect();
-    if t.policy.mode == Mode::Auto && !matches!(t.hold, Some(Hold::Operator(_))) {
-        takers.extend(t.ranked_sites(&sites));
-    }
-    takers.sort_by_key(|site| (failed(site), !is_fit(t, site)));
-    let to = takers.into_iter().find(|s| *s != me && m.eligibility(now, ticket, s).is_ok())?;
-    Some((t.name.clone(), to.clone()))
+    let eligible = |site: &MemberName| site != me && m.eligibility(now, ticket, site).is_ok();
+    Some((t.name.clone(), takers(registry, t, from).into_iter().find(eligible)?))
 }
 
 #[cfg(test)]

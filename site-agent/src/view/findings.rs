@@ -15,7 +15,7 @@ use super::Scene;
 use super::status::next_alone;
 use crate::abilities;
 use crate::format::{CURE, cure};
-use crate::health::{FAULT, Fault, STANDBY};
+use crate::health::{FAULT, Fault, STANDBY, is_fit};
 use crate::limits::{CERTIFICATE_ENDS, MAX_CONCERNS};
 use crate::runner::Concern;
 use crate::start_report::StartReport;
@@ -321,10 +321,9 @@ impl Scene {
 
     /// The best site that could take the ticket now and has no known fault.
     pub(super) fn fit_site(&self, t: &Ticket) -> Option<MemberName> {
-        self.eligible_sites(t).into_iter().find(|site| {
-            let failed = StartReport::by(t, site).is_some_and(|told| told.result.is_err());
-            !failed && self.fault(t, site).is_none() && self.nothing_to_run(t, site).is_none()
-        })
+        let registry = self.facts.registry.as_ref()?;
+        let fit = |site: &MemberName| is_fit(registry, t, site, self.fault(t, site).as_ref());
+        self.eligible_sites(t).into_iter().find(fit)
     }
 
     /// The sites that may be granted the ticket and do not hold it, most wanted first.

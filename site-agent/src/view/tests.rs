@@ -23,7 +23,7 @@ use tierce_wire::finding::Severity::{Critical, Degraded};
 use super::{Local, Scene};
 use crate::config::Config;
 use crate::facts::{Facts, PeerFacts, alive};
-use crate::health::{FAULT, Fault};
+use crate::health::{FAULT, Fault, takers};
 use crate::runner::TicketRun;
 
 const WEB: TicketId = TicketId(1);
@@ -383,6 +383,25 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
         let s = w.scene.status_view();
         assert_eq!((s.verdict.as_str(), s.next.as_str()), (verdict, next), "{}", s.summary);
         assert!(s.summary.contains(summary), "{}", s.summary);
+    }
+}
+
+#[test]
+fn a_site_without_resources_is_neither_recommended_nor_offered_a_failed_start() {
+    let mut w = World::with(|p| p.mode = Mode::Auto);
+    w.grant(w.paris);
+    let rome = name("rome");
+    for (at_rome, fit) in [("web", true), ("-", false)] {
+        for (site, list) in [("paris", "web"), ("rome", at_rome)] {
+            let (scope, name) = (Scope::Site(name(site)), "tierce.serves".parse().unwrap());
+            w.decide(vec![Op::SetAttribute { scope, name, value: Some(list.to_owned()) }]);
+        }
+        let registry = w.scene.facts.registry.as_ref().unwrap();
+        let web = registry.ticket(WEB).unwrap();
+        for from in [None, Some(&rome)] {
+            assert_eq!(takers(registry, web, from).contains(&rome), fit, "{at_rome} {from:?}");
+        }
+        assert_eq!(w.scene.fit_site(web).is_some(), fit, "{at_rome}");
     }
 }
 

@@ -523,6 +523,8 @@ impl GuardLink {
     /// Sends every ticket again, because the guard may have restarted.
     fn synchronise(&mut self, now: BootTime) {
         self.found(now);
+        // A new guard refuses an arming that comes before its stop command.
+        self.out.retain(|out| !matches!(out, Out::Arm(_)));
         let ids: Vec<Ticket> = self.wants.keys().copied().collect();
         for id in ids {
             self.out.push_back(Out::SetStop(id));

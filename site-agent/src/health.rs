@@ -2,19 +2,23 @@
 //!
 //! Only a site knows whether its service runs and can be reached. It writes its faults into
 //! attributes of the ledger (`agent::publish`), so that status is the same at every site. A healthy
-//! site writes no fault. These attributes decide nothing.
+//! site writes no fault. These attributes decide no takeover.
 
 use std::collections::BTreeMap;
 
 use tierce_executor::AgentName;
 use tierce_gate::vip::Vip;
+use tierce_ticket::entry::Mode;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::limits::ATTRIBUTE_VALUE_BYTES;
-use tierce_ticket::registry::Ticket;
+use tierce_ticket::registry::{Hold, Registry, Ticket};
 use tierce_wire::control::{ResourceState, RouteGrade, RouteView};
 use tierce_wire::finding::Cause;
 
+use crate::abilities::nothing_to_run;
+use crate::attributes::attribute;
 use crate::config::Config;
+use crate::format::{CURE, cure};
 use crate::runner::{Concern, RunPhase, TicketRun, executor_settings};
 use crate::start_report::StartReport;
 
@@ -24,8 +28,6 @@ pub(crate) const FAULT: &str = "tierce.fault";
 pub(crate) const CONCERN: &str = "tierce.concern.";
 /// Separates the two parts of a concern.
 const NEXT: &str = " => ";
-/// Separates the reason why a service does not run from the command that helps.
-pub(crate) const CURE: &str = "; next: ";
 /// The term of a fault at a site that does not hold the ticket.
 pub(crate) const STANDBY: Term = Term(0);
 
@@ -100,15 +102,40 @@ impl Fault {
     }
 }
 
-/// Whether a site has published neither a fault with the ticket nor a failed start.
-pub(crate) fn is_fit(ticket: &Ticket, site: &MemberName) -> bool {
-    let failed = StartReport::by(ticket, site).is_some_and(|told| told.result.is_err());
-    !failed && Fault::published(ticket, site).is_none()
+/// Whether the service is likely to work at a site: it has no fault, its last start has not
+/// failed, and it has something to run. `fault` is the newest that the caller knows of.
+pub(crate) fn is_fit(
+    registry: &Registry,
+    t: &Ticket,
+    site: &MemberName,
+    fault: Option<&Fault>,
+) -> bool {
+    fault.is_none() && !start_failed(t, site) && nothing_to_run(registry, t, site).is_none()
 }
 
-/// Splits a reason from its cure, if it has one.
-pub(crate) fn cure(why: &str) -> (&str, Option<&str>) {
-    why.split_once(CURE).map_or((why, None), |(why, next)| (why, Some(next)))
+fn start_failed(t: &Ticket, site: &MemberName) -> bool {
+    StartReport::by(t, site).is_some_and(|told| told.result.is_err())
+}
+
+/// The sites to offer a ticket to after a failed start, the best first. A ticket that does not
+/// move by itself only goes back to `from`, which undoes an operator's move.
+///
+/// An unfit site may still succeed, so it comes last. A site with nothing to run is left out: its
+/// start would count as a success, and no site would try again.
+pub(crate) fn takers(
+    registry: &Registry,
+    t: &Ticket,
+    from: Option<&MemberName>,
+) -> Vec<MemberName> {
+    let sites = registry.site_names();
+    let mut takers: Vec<_> = from.into_iter().filter(|site| !start_failed(t, site)).collect();
+    if t.policy.mode == Mode::Auto && !matches!(t.hold, Some(Hold::Operator(_))) {
+        takers.extend(t.ranked_sites(&sites));
+    }
+    takers.retain(|site| nothing_to_run(registry, t, site).is_none());
+    let fit = |site| is_fit(registry, t, site, Fault::published(t, site).as_ref());
+    takers.sort_by_key(|site| (start_failed(t, site), !fit(site)));
+    takers.into_iter().cloned().collect()
 }
 
 /// Why no router can learn this route, if so.
@@ -141,12 +168,6 @@ impl Concern {
 
 fn shortened(text: &str, bytes: usize) -> &str {
     &text[..text.floor_char_boundary(bytes)]
-}
-
-/// The value of a ticket's attribute at a site.
-pub(crate) fn attribute<'a>(ticket: &'a Ticket, site: &MemberName, name: &str) -> Option<&'a str> {
-    let found = ticket.attributes.iter().find(|((s, n), _)| s == site && n.as_str() == name);
-    found.map(|(_, value)| value.as_str())
 }
 
 /// What a ticket needs on this machine and does not find, in a sentence each.

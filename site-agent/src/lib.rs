@@ -17,6 +17,7 @@
 //! | `control` | the control socket |
 //! | `history` | decisions, kept for questions |
 //! | `health` | what is wrong at this site, in the form in which the other sites read it |
+//! | `authority` | joins and revocations |
 //! | `start_report` | how a site tells the others that what was granted runs |
 //! | `metrics` | Prometheus and health |
 //! | [`report`] | what this machine can tell of what happened |
@@ -24,10 +25,13 @@
 
 mod abilities;
 mod agent;
+mod attributes;
+mod authority;
 mod cli;
 pub mod config;
 mod control;
 mod facts;
+mod format;
 mod health;
 mod heap;
 mod history;

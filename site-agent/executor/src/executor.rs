@@ -151,7 +151,7 @@ impl Executor {
         if !outcome.is_ok() {
             return Err(refuse(outcome.to_string()));
         }
-        Metadata::parse(&outcome.stdout).map_err(refuse)
+        Metadata::parse(&outcome.stdout).map_err(|e| refuse(e.to_string()))
     }
 
     /// The same, cached for as long as the agent's file is unchanged. `None` if it gives none.

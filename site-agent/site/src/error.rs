@@ -1,4 +1,4 @@
-//! Why a node does not run.
+//! Why a node does not run, or does not answer.
 
 use std::path::PathBuf;
 
@@ -39,7 +39,26 @@ pub enum SiteError {
         /// What the system said.
         source: std::io::Error,
     },
+    /// These resources may still run. Each entry names one, with the result of its stop.
+    #[error("not stopped: {}", .0.join(", "))]
+    NotStopped(Vec<String>),
     /// It has ended.
     #[error("this node of the site has ended; see its log")]
     Ended,
+}
+
+/// Why there is no answer.
+#[derive(Debug, Error)]
+pub enum ControlError {
+    /// Nobody answers.
+    #[error("no node of a site answers at {path}: {why}; nothing was changed; is it running?")]
+    Nobody {
+        /// The socket.
+        path: String,
+        /// What the system said.
+        why: String,
+    },
+    /// It answers, and has not done it.
+    #[error("{0}")]
+    Refused(String),
 }

@@ -15,7 +15,8 @@ pub use tierce_ring::Timing;
 use tierce_ring::{NodeId, TieBreaker};
 use tierce_store::secret;
 
-use crate::control::USUAL_SOCKET;
+/// Where the socket is if nobody says.
+pub const USUAL_SOCKET: &str = "/run/tierce/site.sock";
 
 /// See the module.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -137,6 +138,9 @@ pub enum SettingsError {
          use 127.0.0.1:PORT"
     )]
     Open(SocketAddr),
+    /// No ring can work with it.
+    #[error(transparent)]
+    Ring(#[from] tierce_membership::MembershipError),
 }
 
 impl File {
@@ -169,17 +173,17 @@ impl File {
     }
 
     /// Whether a ring can work with this file. Returns the keys that are not on this machine.
-    pub fn check_ring(&self) -> Result<Vec<PathBuf>, String> {
+    pub fn check_ring(&self) -> Result<Vec<PathBuf>, SettingsError> {
         let (keys, absent): (Vec<_>, Vec<_>) =
             self.keys.iter().cloned().partition(|key| key.exists());
-        let mut settings = Self { keys, ..self.clone() }.membership().map_err(|e| e.to_string())?;
+        let mut settings = Self { keys, ..self.clone() }.membership()?;
         settings.keys.extend(absent.iter().filter_map(|_| SiteKey::new(&[1; 32]).ok()));
-        settings.check().map_err(|e| e.to_string())?;
+        settings.check()?;
         Ok(absent)
     }
 
     /// Whether a ring can work with these nodes and votes, whatever its keys are.
-    pub fn check_without_keys(&self) -> Result<(), String> {
+    pub fn check_without_keys(&self) -> Result<(), SettingsError> {
         let keys = self.keys.iter().map(|_| PathBuf::new()).collect();
         Self { keys, ..self.clone() }.check_ring().map(drop)
     }

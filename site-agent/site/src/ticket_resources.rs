@@ -17,9 +17,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::actions::{self, Agents};
 use crate::control::{Question, question};
+use crate::error::SiteError;
 use crate::limits::{GONE_LOOK, TELL_NODE};
 use crate::settings::File;
-use crate::task::Place;
 
 /// The folder of notes, and that of locks.
 fn places(folder: &Path) -> (PathBuf, PathBuf) {
@@ -110,14 +110,14 @@ pub(crate) async fn run(
     folder: &Path,
     agents: &Agents,
     operation: &Operation,
-    place: &Place,
+    is_void: impl Fn() -> bool,
 ) -> Option<Ending> {
     let record = &operation.record;
     let watched = record.task != "monitor" && noted(folder, &record.rsc);
     let patience = Duration::from_millis(operation.timeout);
     let _turn = if watched { alone(folder, &record.rsc, patience).await } else { None };
     // Behind the wait: a stop that has come since has had its turn already, or waits for this one.
-    if place.is_void() {
+    if is_void() {
         return None;
     }
     Some(if watched {
@@ -147,8 +147,8 @@ async fn until_gone(folder: &Path, agents: &Agents, operation: &Operation) -> En
 
 /// Stops everything that runs under a ticket on this node, without the node's process; an action of
 /// it that is under way has so long to end. The error says what may still run.
-pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), String> {
-    let agents = Agents::new(file, patience).map_err(|e| e.to_string())?;
+pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), SiteError> {
+    let agents = Agents::new(file, patience)?;
     let (mut stopped, mut remains) = (Vec::new(), Vec::new());
     let under = |operation: &Operation| operation.tickets.iter().any(|t| t == ticket);
     let until = tokio::time::Instant::now() + patience;
@@ -172,7 +172,7 @@ pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Resul
         // A frozen node reads it when it wakes. A dead one probes everything at its start.
         let _ = timeout(TELL_NODE, question(&file.control, &Question::Stopped(stopped))).await;
     }
-    if remains.is_empty() { Ok(()) } else { Err(format!("not stopped: {}", remains.join(", "))) }
+    if remains.is_empty() { Ok(()) } else { Err(SiteError::NotStopped(remains)) }
 }
 
 #[cfg(test)]

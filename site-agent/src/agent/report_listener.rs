@@ -28,7 +28,7 @@ impl ReportListener {
                 let told = config.clone();
                 let teller = std::sync::Arc::new(move |_: &_| report::packed(&told));
                 let link = Link::stand_by(listen, &pki, teller).map_err(std::io::Error::other)?;
-                super::start::serve_newcomers(&link, &config);
+                crate::authority::serve_newcomers(&link, &config);
                 tokio::select! {
                     _ = ended => {}
                     () = certificate::keep(&link, &config) => {}

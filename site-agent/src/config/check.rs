@@ -253,7 +253,7 @@ impl Checker {
         let ring = c.node_settings().filter(|_| self.found.iter().all(|f| f.level != Level::Error));
         if let Some(Err(why)) = ring.map(|ring| ring.check_without_keys()) {
             let place = format!("[[member]] {}, nodes", c.site);
-            self.error(&place, why, "correct the nodes or [cluster]");
+            self.error(&place, why.to_string(), "correct the nodes or [cluster]");
         }
     }
 

@@ -21,6 +21,7 @@ mod keys;
 mod names;
 mod nodes;
 mod place;
+pub(crate) mod speakers;
 mod tickets;
 pub mod types;
 

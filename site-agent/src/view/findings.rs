@@ -15,7 +15,8 @@ use tierce_wire::finding::{Cause, Finding, Severity};
 use super::Scene;
 use super::status::next_alone;
 use crate::abilities;
-use crate::health::{CURE, FAULT, Fault, STANDBY, cure};
+use crate::format::{CURE, cure};
+use crate::health::{FAULT, Fault, STANDBY, is_fit};
 use crate::limits::{CERTIFICATE_ENDS, MAX_CONCERNS};
 use crate::runner::{Concern, RunPhase};
 use crate::start_report::StartReport;
@@ -137,7 +138,7 @@ impl Scene {
             (None, true) => Cause::NoHolder,
             (None, false) => Cause::NotGranted,
         };
-        let since = super::format::utc(t.since_ms / 1_000 * 1_000);
+        let since = crate::format::utc(t.since_ms / 1_000 * 1_000);
         let text = format!("no site has run {name} since {since}: {}", line.because);
         Some(of(t, Critical, cause, text, line.next))
     }
@@ -323,10 +324,9 @@ impl Scene {
 
     /// The best site that could take the ticket now and has no known fault.
     pub(super) fn fit_site(&self, t: &Ticket) -> Option<MemberName> {
-        self.eligible_sites(t).into_iter().find(|site| {
-            let failed = StartReport::by(t, site).is_some_and(|told| told.result.is_err());
-            !failed && self.fault(t, site).is_none() && self.nothing_to_run(t, site).is_none()
-        })
+        let registry = self.facts.registry.as_ref()?;
+        let fit = |site: &MemberName| is_fit(registry, t, site, self.fault(t, site).as_ref());
+        self.eligible_sites(t).into_iter().find(fit)
     }
 
     /// The sites that may be granted the ticket and do not hold it, most wanted first.

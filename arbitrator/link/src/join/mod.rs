@@ -11,19 +11,17 @@
 //!
 //! An [`Invitation`] also brings the configuration, and lets a node join its own site.
 //!
-//! Reading order: `string`, `invitation`, `message` (what travels), `client`, `server`.
+//! Reading order: `setup`, `message` (what travels), `client`, `server`.
 
 mod client;
-mod invitation;
 mod message;
 pub(crate) mod server;
-mod string;
+mod setup;
 
 pub use client::{JoinError, PendingKey, fetch_crl, fetch_setup, join, renew};
-pub use invitation::Invitation;
-pub use message::{JoinRefusal, JoinRequest, JoinResponse};
-pub(crate) use string::check_addresses;
-pub use string::{JoinString, JoinStringError, Secret};
+pub use setup::Invitation;
+pub use message::{JoinRequest, JoinResponse};
 
-/// The application protocol of joins and renewals.
-pub const JOIN_ALPN: &[u8] = b"tierce-join/1";
+pub use crate::alpn::JOIN_ALPN;
+pub(crate) use crate::pki::invitation::check_addresses;
+pub use crate::pki::invitation::{JoinRefusal, JoinString, JoinStringError, Secret};

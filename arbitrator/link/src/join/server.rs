@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::invitation;
+use super::setup;
 use super::{JoinRefusal, JoinRequest, JoinResponse};
 use crate::counters::Counters;
 use crate::error::Refusal;
@@ -131,7 +131,7 @@ fn decide(offers: &Offers, shown: Option<&CertInfo>, bytes: &[u8]) -> Option<Joi
     let granted = match (JoinRequest::decode(bytes), shown) {
         (None, _) => Err(JoinRefusal::BadRequest),
         (Some(JoinRequest::Setup(id)), _) => {
-            let taken = invitation::take(offers.invitations.as_ref()?, &id)?;
+            let taken = setup::take(offers.invitations.as_ref()?, &id)?;
             return Some(taken.map_or_else(JoinResponse::Refused, JoinResponse::Setup));
         }
         (Some(JoinRequest::Join { identity, secret, csr }), _) => {

@@ -14,7 +14,7 @@ use tierce_wire::control::{ErrorView, Reply};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::{Answer, Client};
-use crate::agent::serve_joins;
+use crate::authority::serve_joins;
 use crate::config::Config;
 use crate::control::answer::{code, error};
 use crate::shared::Shared;
@@ -96,7 +96,7 @@ async fn ask_all(
     for (at, answer) in asked.join_all().await {
         match answer {
             Ok(bytes) => answers[at] = bytes,
-            Err(why) => failed.push((members[at].clone(), why)),
+            Err(why) => failed.push((members[at].clone(), why.to_string())),
         }
     }
     if failed.is_empty() { Ok(answers) } else { Err(failed) }

@@ -14,8 +14,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use data_encoding::HEXLOWER;
 
-use super::message::JoinRefusal;
-use super::string::{JoinString, JoinStringError, PREFIX, Secret, check_addresses};
+use crate::pki::invitation::{JoinRefusal, JoinString, JoinStringError, PREFIX, Secret, check_addresses};
 use crate::error::at;
 use crate::files;
 use crate::identity::Identity;

@@ -47,7 +47,7 @@ pub enum TenantVerb {
         /// Data directory of the arbitrator.
         #[arg(long, value_name = "DIR", default_value = crate::PACKAGE_DATA)]
         data: PathBuf,
-        /// Join string from `tierce pki invite` at the tenant's authority. Write - and paste it:
+        /// Join string from `tierce invite` at the tenant's authority. Write - and paste it:
         /// the process list shows a string that stands here to every user of this machine.
         #[arg(long, value_name = "STRING", required_unless_present_any = ["join_file", "member_dir"])]
         join: Option<String>,

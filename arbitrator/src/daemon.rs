@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::hardening::{
-    AsOwner, OwnStatus, Places, Step, Target, become_user, default_user, deny_calls,
+    AsOwner, OwnStatus, Places, HardeningStep, Target, become_user, default_user, deny_calls,
     no_new_privileges, restrict_files,
 };
 use crate::layout::{DataDir, Held, Holder, Lock, make_dir};
@@ -82,7 +82,7 @@ struct Ground {
     /// Where how far stores have come is noted.
     marks: Option<PathBuf>,
     status: OwnStatus,
-    steps: Vec<Step>,
+    steps: Vec<HardeningStep>,
 }
 
 impl Ground {
@@ -268,7 +268,7 @@ fn run(args: &RunArgs, ground: Ground) -> Result<ExitCode, Trouble> {
         let _trace = start_trace(&trace, memory)?;
         steps.push(deny_calls());
         steps.push(status.capabilities());
-        steps.iter().for_each(Step::log);
+        steps.iter().for_each(HardeningStep::log);
         let local = |what: &'static str| Trouble::io(what, &control_path);
         let control = UnixListener::from_std(control).map_err(local("listening at"))?;
         let metrics = metrics.map(TcpListener::from_std).transpose();

@@ -22,7 +22,7 @@ pub(crate) struct Scene<'a> {
     pub(crate) tenants: &'a [Seen],
     pub(crate) link: CountersSnapshot,
     pub(crate) resident_bytes: Option<u64>,
-    pub(crate) hardening: &'a [crate::hardening::Step],
+    pub(crate) hardening: &'a [crate::hardening::HardeningStep],
 }
 
 /// The text that Prometheus reads.

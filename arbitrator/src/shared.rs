@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use tokio::sync::Notify;
 
-use crate::hardening::{OwnStatus, Step};
+use crate::hardening::{OwnStatus, HardeningStep};
 use crate::limits::BEAT;
 use crate::stats::StatsCache;
 use crate::tenants::Tenants;
@@ -17,7 +17,7 @@ use crate::{maintenance, notify};
 pub(crate) struct Shared {
     pub(crate) tenants: Arc<Tenants>,
     pub(crate) stats: StatsCache,
-    pub(crate) hardening: Vec<Step>,
+    pub(crate) hardening: Vec<HardeningStep>,
     pub(crate) status: OwnStatus,
     pub(crate) beat: Beat,
     pub(crate) stop: Notify,

@@ -258,23 +258,23 @@ impl Trouble {
             ),
             Self::Certificate { .. } => (
                 "the tenant is not served",
-                "tierce pki list --dir DIR, with the tenant's `pki` folder".to_owned(),
-                "invite an arbitrator with that tenant's own authority (tierce pki invite)",
+                "tierce pki --dir DIR, with the tenant's `pki` folder".to_owned(),
+                "invite an arbitrator with that tenant's own authority (tierce invite)",
             ),
             Self::CertificateEnded { .. } => (
                 "no peer would accept it: the tenant is not served; its store is kept",
-                "date; tierce pki list --dir DIR, with the tenant's `pki` folder".to_owned(),
+                "date; tierce pki --dir DIR, with the tenant's `pki` folder".to_owned(),
                 "check the wall clock, then put a new certificate in place (tierce pki rotate)",
             ),
             Self::Pki(_) => (
                 "the tenant is not served; others go on",
-                "tierce pki list --dir DIR, with the tenant's `pki` folder".to_owned(),
+                "tierce pki --dir DIR, with the tenant's `pki` folder".to_owned(),
                 "restore the folder, or join anew",
             ),
             Self::JoinString(_) | Self::JoinExpired { .. } | Self::Join(_) => (
                 "the tenant was not added",
-                "tierce pki list --ca DIR, at the authority".to_owned(),
-                "ask for a new join string (tierce pki invite)",
+                "tierce pki --ca DIR, at the authority".to_owned(),
+                "ask for a new join string (tierce invite)",
             ),
             Self::Exists(_) => (
                 "nothing was changed",

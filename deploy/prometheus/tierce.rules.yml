@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: "{{ or $labels.site $labels.instance }} reaches no majority of {{ $labels.tenant }}"
           effect: "It decides nothing, and what it holds stops with the lease."
-          next: "tierce sites list"
+          next: "tierce sites"
 
       # The next three follow the findings of tierce status: docs/status.md.
       - alert: TierceServiceDown
@@ -61,7 +61,7 @@ groups:
         annotations:
           summary: "{{ $value }} sites say that they hold ticket {{ $labels.ticket }} of {{ $labels.tenant }}"
           effect: "This must never be: data may diverge. Stop the service at the site that should not have it."
-          next: "tierce tickets show {{ $labels.ticket }}; tierce trace show"
+          next: "tierce tickets show {{ $labels.ticket }}; tierce trace"
 
       - alert: TierceLeaseShort
         expr: |
@@ -72,7 +72,7 @@ groups:
         annotations:
           summary: "Leases of {{ $labels.site }} are renewed late: {{ $value | humanizeDuration }} left on average"
           effect: "The next fault on the way to the voters stops what runs there."
-          next: "tierce status; tierce advise lease"
+          next: "tierce status; tierce config advise"
 
       - alert: TierceRenewalsFail
         expr: |
@@ -84,7 +84,7 @@ groups:
         annotations:
           summary: "{{ $labels.member }} answers less than 80 % of the renewals of {{ $labels.site }}"
           effect: "Nothing yet, while a majority answers; the loss of another member is felt."
-          next: "tierce sites show {{ $labels.member }}"
+          next: "tierce sites --name {{ $labels.member }}"
 
       - alert: TierceNoGuard
         expr: tierce_guard_up == 0
@@ -104,7 +104,7 @@ groups:
         annotations:
           summary: "Name server {{ $labels.server }} does not send clients of ticket {{ $labels.ticket }} to {{ $labels.site }}"
           effect: "Those who ask it go to a site where the service does not run."
-          next: "tierce dns show {{ $labels.ticket }}"
+          next: "tierce dns {{ $labels.ticket }}"
 
       # Members live 90 days and renew themselves in the last 30.
       - alert: TierceCertificateEnds
@@ -125,7 +125,7 @@ groups:
         annotations:
           summary: "No switch-over of ticket {{ $labels.ticket }} of {{ $labels.tenant }} was tried within 90 days"
           effect: "Whether the other site can run it is a guess."
-          next: "tierce drill check --ticket {{ $labels.ticket }}"
+          next: "tierce drill run switch-over --check --ticket {{ $labels.ticket }}"
 
   - name: tierce-arbitrator
     rules:
@@ -157,7 +157,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no quorum within its site"
           effect: "Nothing runs there; without any part with quorum the site gives its tickets up."
-          next: "tierce membership"
+          next: "tierce nodes"
 
       - alert: TierceNodeNotFenced
         expr: max without (instance) (ha_cluster_pacemaker_nodes{status="unclean"}) == 1
@@ -166,7 +166,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} is lost, and nothing proves that it has stopped"
           effect: "What ran there is not started elsewhere before it is fenced."
-          next: "tierce cluster status; then the node's fence device, by hand"
+          next: "tierce cluster; then the node's fence device, by hand"
 
       - alert: TierceResourceFailed
         expr: max without (instance) (ha_cluster_pacemaker_resources{status=~"failed|blocked"}) == 1
@@ -175,7 +175,7 @@ groups:
         annotations:
           summary: "Resource {{ $labels.resource }} is {{ $labels.status }}{{ with $labels.node }} on {{ . }}{{ end }}"
           effect: "It is down, or stays where it is whatever happens."
-          next: "tierce cluster status"
+          next: "tierce cluster"
 
       - alert: TierceNetworkDown
         expr: ha_cluster_corosync_ring_errors > 0
@@ -184,4 +184,4 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not reach all nodes over {{ $value }} of its networks"
           effect: "The loss of another network splits the site."
-          next: "tierce membership"
+          next: "tierce nodes"

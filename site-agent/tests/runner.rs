@@ -7,7 +7,7 @@ pub(crate) mod rig;
 
 use std::time::{Duration, Instant};
 
-use rig::{Place, Site, WEB, dummies, runtime, until};
+use rig::{RunnerPlace, Site, WEB, dummies, runtime, until};
 use tierce_agent::runner::{RunPhase, RunnerEvent, RunnerOrder};
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{SessionId, Term, TicketId};
@@ -16,12 +16,12 @@ use tierce_wire::control::ResourceState;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-fn running(place: &Place) -> Vec<&'static str> {
+fn running(place: &RunnerPlace) -> Vec<&'static str> {
     NAMES.into_iter().filter(|n| place.path(&format!("{n}.state")).exists()).collect()
 }
 
 /// An agent that runs the ticket under term 7. It is killed when this is dropped.
-fn running_agent(place: &Place) -> tokio::runtime::Runtime {
+fn running_agent(place: &RunnerPlace) -> tokio::runtime::Runtime {
     let agent = runtime();
     agent.block_on(async {
         let mut site = place.start();
@@ -34,7 +34,7 @@ fn running_agent(place: &Place) -> tokio::runtime::Runtime {
 
 #[test]
 fn resources_start_in_order_behind_the_guard_and_stop_in_reverse() {
-    let place = Place::new("record", &dummies(&NAMES));
+    let place = RunnerPlace::new("record", &dummies(&NAMES));
     runtime().block_on(async {
         let mut site = place.start();
         site.keep_lease();
@@ -60,7 +60,7 @@ fn resources_start_in_order_behind_the_guard_and_stop_in_reverse() {
 
 #[test]
 fn a_killed_agent_leaves_the_stop_to_the_guard_in_time() {
-    let place = Place::new("record", &dummies(&["a", "b"]));
+    let place = RunnerPlace::new("record", &dummies(&["a", "b"]));
     let first = runtime();
     let deadline = first.block_on(async {
         let mut site = place.start();
@@ -85,7 +85,7 @@ fn a_killed_agent_leaves_the_stop_to_the_guard_in_time() {
 /// The services run as the file said when the agent began, and are stopped like that.
 #[test]
 fn a_killed_agents_service_is_stopped_though_its_file_is_broken() {
-    let place = Place::new("record", &dummies(&["a", "b"]));
+    let place = RunnerPlace::new("record", &dummies(&["a", "b"]));
     let right = place.text("agent.toml");
     let first = running_agent(&place);
     std::fs::write(place.path("agent.toml"), "site = \"").unwrap();
@@ -96,7 +96,7 @@ fn a_killed_agents_service_is_stopped_though_its_file_is_broken() {
 
 #[test]
 fn a_restarted_agent_stops_what_its_file_does_not_have_any_more() {
-    let place = Place::new("record", &dummies(&["a", "b"]));
+    let place = RunnerPlace::new("record", &dummies(&["a", "b"]));
     let first = running_agent(&place);
     drop(first);
     place.write(&dummies(&["b", "c"])); // a is gone, as if it had another name now
@@ -113,7 +113,7 @@ fn a_restarted_agent_stops_what_its_file_does_not_have_any_more() {
 fn what_will_not_stop_is_reported_and_the_guard_takes_the_last_resort() {
     let ticket = "[[ticket]]\nname = \"web\"\n[[ticket.resource]]\nid = \"stubborn\"\n\
                   agent = \"lsb:stubborn\"\nmonitor-interval = \"0s\"\n";
-    let mut place = Place::new("record", ticket);
+    let mut place = RunnerPlace::new("record", ticket);
     let body = "case $1 in start) touch DIR/runs;; stop) sleep 60;; \
                 status) test -e DIR/runs || exit 3;; esac";
     place.script("stubborn", body);
@@ -153,7 +153,7 @@ fn a_restarted_agent_renews_only_what_it_was_ordered_to_run() {
         + &dummies(&["b"])
             .replace("name = \"web\"", "name = \"db\"")
             .replace("b.state", "db.state");
-    let place = Place::new("record", &two);
+    let place = RunnerPlace::new("record", &two);
     let db = TicketId(5);
     let run_db = |site: &Site, term| {
         let name = "db".to_owned();
@@ -188,7 +188,7 @@ fn a_restarted_agent_renews_only_what_it_was_ordered_to_run() {
 fn the_last_resort_kill_reaches_daemons_that_no_stop_ends() {
     let ticket = "[[ticket]]\nname = \"web\"\n[[ticket.resource]]\nid = \"daemon\"\n\
                   agent = \"lsb:daemon\"\nmonitor-interval = \"0s\"\n";
-    let mut place = Place::new("kill", ticket);
+    let mut place = RunnerPlace::new("kill", ticket);
     // As with nginx, the daemon's environment does not show its ticket.
     let body = "case $1 in start) env -i setsid sleep 1000 </dev/null >/dev/null 2>&1 & \
                 echo $! >DIR/pid;; stop) exit 1;; \
@@ -218,7 +218,7 @@ fn the_last_resort_kill_reaches_daemons_that_no_stop_ends() {
 
 #[test]
 fn a_restarted_agent_adopts_what_runs_and_stops_what_nobody_orders() {
-    let place = Place::new("record", &dummies(&["a", "b"]));
+    let place = RunnerPlace::new("record", &dummies(&["a", "b"]));
     let first = running_agent(&place);
     drop(first);
     let born = || std::fs::metadata(place.path("a.state")).unwrap().modified().unwrap();
@@ -256,7 +256,7 @@ fn a_stop_during_a_start_cancels_it() {
                   agent = \"ocf:heartbeat:Delay\"\n\
                   params = { startdelay = \"30\", stopdelay = \"0\", mondelay = \"0\" }\n\
                   start-timeout = \"60s\"\n";
-    let place = Place::new("record", ticket);
+    let place = RunnerPlace::new("record", ticket);
     runtime().block_on(async {
         let mut site = place.start();
         site.keep_lease();
@@ -279,7 +279,7 @@ fn a_stop_during_a_start_cancels_it() {
 #[test]
 fn a_failed_monitor_restarts_and_the_last_failure_gives_the_ticket_up() {
     let tickets = dummies(&["a"]).replace("monitor-interval", "restarts = 1\nmonitor-interval");
-    let place = Place::new("record", &tickets);
+    let place = RunnerPlace::new("record", &tickets);
     runtime().block_on(async {
         let mut site = place.start();
         site.keep_lease();
@@ -305,7 +305,7 @@ fn a_failed_monitor_restarts_and_the_last_failure_gives_the_ticket_up() {
 
 #[test]
 fn lower_terms_and_repeated_orders_change_nothing() {
-    let place = Place::new("record", &dummies(&["a"]));
+    let place = RunnerPlace::new("record", &dummies(&["a"]));
     runtime().block_on(async {
         let mut site = place.start();
         site.keep_lease();
@@ -345,7 +345,7 @@ fn know(site: &Site) {
 fn a_hanging_handler_is_a_refusal_with_its_reason_and_leaves_nothing_behind() {
     let ticket = "[[ticket]]\nname = \"web\"\n[[ticket.gate]]\nhandler = [\"DIR/hang\"]\n\
                   timeout = \"300ms\"\ninterval = \"400ms\"\n";
-    let mut place = Place::new("off", ticket);
+    let mut place = RunnerPlace::new("off", ticket);
     place.script("hang", "[ -e DIR/calm ] && exit 0\necho $$ >DIR/pid\nsleep 1000 & sleep 1000");
     runtime().block_on(async {
         let mut site = place.start();
@@ -365,7 +365,7 @@ fn a_hanging_handler_is_a_refusal_with_its_reason_and_leaves_nothing_behind() {
 fn handlers_see_the_names_of_booth_and_ours_and_lag_is_read() {
     let ticket = "[[ticket]]\nname = \"web\"\nlag-command = [\"/bin/echo\", \"250ms\"]\n\
                   [[ticket.gate]]\nhandler = [\"DIR/ask\", \"word\"]\ninterval = \"200ms\"\n";
-    let mut place = Place::new("off", ticket);
+    let mut place = RunnerPlace::new("off", ticket);
     place.script("ask", "env >DIR/env.new; echo \"ARG=$1\" >>DIR/env.new; mv DIR/env.new DIR/env");
     runtime().block_on(async {
         let mut site = place.start();
@@ -404,7 +404,7 @@ fn handlers_see_the_names_of_booth_and_ours_and_lag_is_read() {
 
 #[test]
 fn a_lost_guard_is_told_started_again_and_knows_every_ticket() {
-    let place = Place::new("record", &dummies(&["a"]));
+    let place = RunnerPlace::new("record", &dummies(&["a"]));
     runtime().block_on(async {
         let mut site = place.start();
         site.keep_lease();
@@ -436,7 +436,7 @@ fn a_lost_guard_is_told_started_again_and_knows_every_ticket() {
 
 #[test]
 fn without_a_guard_nothing_is_started_and_off_says_so() {
-    let place = Place::new("record", &dummies(&["a"]));
+    let place = RunnerPlace::new("record", &dummies(&["a"]));
     let text = place.text("agent.toml").replace("tierce-guard\"", "no-such-guard\"");
     std::fs::write(place.path("agent.toml"), text).unwrap();
     runtime().block_on(async {
@@ -450,7 +450,7 @@ fn without_a_guard_nothing_is_started_and_off_says_so() {
         assert!(run.protection.iter().any(|l| l.starts_with("no L2 guard: ")), "{run:?}");
         assert_eq!(running(&place), [""; 0]);
     });
-    let place = Place::new("off", &dummies(&["a"]));
+    let place = RunnerPlace::new("off", &dummies(&["a"]));
     runtime().block_on(async {
         let mut site = place.start();
         site.run(7);
@@ -464,7 +464,7 @@ fn without_a_guard_nothing_is_started_and_off_says_so() {
 fn freeze_in_the_file_does_not_overrule_the_ledger_and_fence_needs_a_guard() {
     let freeze =
         dummies(&["a"]).replace("name = \"web\"", "name = \"web\"\nloss-policy = \"freeze\"");
-    let place = Place::new("record", &freeze);
+    let place = RunnerPlace::new("record", &freeze);
     runtime().block_on(async {
         let mut site = place.start();
         site.run(7);
@@ -478,7 +478,7 @@ fn freeze_in_the_file_does_not_overrule_the_ledger_and_fence_needs_a_guard() {
     });
     let fence =
         dummies(&["a"]).replace("name = \"web\"", "name = \"web\"\nloss-policy = \"fence\"");
-    let place = Place::new("off", &fence);
+    let place = RunnerPlace::new("off", &fence);
     runtime().block_on(async {
         let mut site = place.start();
         site.run(7);
@@ -496,7 +496,7 @@ fn many_tickets_with_nothing_to_run_are_cheap_and_the_runner_stays_alive() {
         let line = text.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap();
         line.split_whitespace().next().unwrap().parse::<u64>().unwrap()
     };
-    let place = Place::new("off", "");
+    let place = RunnerPlace::new("off", "");
     runtime().block_on(async {
         let mut site = place.start();
         let name = |id: u32| format!("ticket-{id}");

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::runner::rig::{self, Place, is_root, runtime, until};
+use crate::runner::rig::{self, RunnerPlace, is_root, runtime, until};
 use tierce_agent::runner::{RunPhase, RunnerEvent, TicketRun};
 use tierce_bgp::{Asn, Collector, CollectorConfig, IpNet};
 use tierce_dns::{Authority, FencedUpdate, Name, Nonce, RecordType, SiteName, query};
@@ -41,7 +41,7 @@ fn the_address_opens_with_the_ticket_and_the_kernel_shuts_it_when_the_agent_is_f
         return;
     }
     own_network();
-    let place = Place::new("off", ADDRESS); // so that the kernel is the only one left
+    let place = RunnerPlace::new("off", ADDRESS); // so that the kernel is the only one left
     runtime().block_on(async {
         let mut site = place.start();
         site.run(7);
@@ -79,7 +79,7 @@ fn renewals_keep_the_address_open_and_the_guard_stops_it_when_the_agent_is_gone(
         return;
     }
     own_network();
-    let place = Place::new("record", ADDRESS);
+    let place = RunnerPlace::new("record", ADDRESS);
     let first = runtime();
     first.block_on(async {
         let mut site = place.start();
@@ -105,7 +105,7 @@ fn an_address_that_left_the_file_is_not_guarded_any_more() {
         return;
     }
     own_network();
-    let place = Place::new("off", ADDRESS);
+    let place = RunnerPlace::new("off", ADDRESS);
     let guarded = || output(&["nft", "list", "table", "inet", "tierce"]).contains("192.0.2.10");
     let first = runtime();
     first.block_on(async {
@@ -133,7 +133,7 @@ fn a_required_gate_without_permission_refuses_and_a_preferred_one_says_so() {
     // Without CAP_NET_ADMIN in this namespace: the capability leaves this thread only.
     drop_net_admin();
     let gate_only = ADDRESS.replace("interface = \"lo\"\n", "");
-    let place = Place::new("off", &gate_only);
+    let place = RunnerPlace::new("off", &gate_only);
     runtime().block_on(async {
         let mut site = place.start();
         site.run(7);
@@ -141,7 +141,7 @@ fn a_required_gate_without_permission_refuses_and_a_preferred_one_says_so() {
         let RunnerEvent::StartFailed { why, .. } = event else { unreachable!("asked for") };
         assert!(why.contains("required") && why.contains("CAP_NET_ADMIN"), "{why}");
     });
-    let place = Place::new("off", &gate_only.replace("required", "preferred"));
+    let place = RunnerPlace::new("off", &gate_only.replace("required", "preferred"));
     runtime().block_on(async {
         let mut site = place.start();
         site.run(7);
@@ -203,7 +203,7 @@ fn route_and_names_follow_the_ticket_and_a_name_is_never_emptied() {
         let collector = Collector::bind(config).await.unwrap().spawn();
         let server = authority.local_addr();
         tokio::spawn(authority.serve(std::future::pending()));
-        let place = Place::new("off", &dns_and_bgp(server, collector.local_addr()));
+        let place = RunnerPlace::new("off", &dns_and_bgp(server, collector.local_addr()));
         let prefix: IpNet = "192.0.2.10/32".parse().unwrap();
 
         let mut site = place.start();
@@ -250,7 +250,7 @@ fn a_name_server_that_is_away_does_not_keep_the_service_down_and_is_tried_again(
         let server = first.local_addr();
         drop(first);
         let ticket = dns_and_bgp(server, "127.0.0.1:9".parse().unwrap());
-        let place = Place::new("off", ticket.split("[ticket.bgp]").next().unwrap());
+        let place = RunnerPlace::new("off", ticket.split("[ticket.bgp]").next().unwrap());
         let mut site = place.start();
         site.run(7);
         site.started(7).await;
@@ -269,7 +269,7 @@ fn a_name_server_that_is_away_does_not_keep_the_service_down_and_is_tried_again(
 }
 
 /// BIRD with the lines that it is said to need, and one neighbour.
-fn bird(place: &Place, needed: &str, edge: SocketAddr) -> std::process::Child {
+fn bird(place: &RunnerPlace, needed: &str, edge: SocketAddr) -> std::process::Child {
     let config = format!(
         "router id 10.0.0.1;\nprotocol device {{}}\n{needed}\n\
          protocol bgp edge {{\n local 127.0.0.2 as 65001; neighbor 127.0.0.1 port {} as 65000;\n \
@@ -293,7 +293,7 @@ fn a_route_goes_out_through_the_sites_own_daemon_and_is_told_again_to_one_that_w
     own_network();
     let router = "[ticket.router]\ndaemon = \"bird\"\nprefix = \"192.0.2.10/32\"\n\
                   socket = \"DIR/bird.ctl\"\nbase-term = 5\n";
-    let place = Place::new("off", &format!("[[ticket]]\nname = \"web\"\n{router}"));
+    let place = RunnerPlace::new("off", &format!("[[ticket]]\nname = \"web\"\n{router}"));
     let route = place.config().tickets[0].routes().remove(0);
     let needed = tierce_agent::routes::needed_config(&route).unwrap().unwrap();
     runtime().block_on(async {
@@ -359,7 +359,7 @@ fn a_change_of_routers_ends_the_old_session_and_a_standbys_route_with_it() {
             )
         };
         let prefix: IpNet = "192.0.2.10/32".parse().unwrap();
-        let place = Place::new("off", &ticket(first.local_addr()));
+        let place = RunnerPlace::new("off", &ticket(first.local_addr()));
         let site = place.start();
         until("the standby's route", || first.best(&prefix).is_some()).await;
 

@@ -180,13 +180,13 @@ impl Refusal {
     pub fn hint(self) -> &'static str {
         match self {
             Self::UnknownTenant => "add the tenant on that member, or correct the address",
-            Self::WrongCa => "join this member to the tenant's own authority (tierce pki join)",
+            Self::WrongCa => "join this member to the tenant's own authority (tierce join)",
             Self::Expired => "check the wall clocks, then rotate the certificate",
             Self::Revoked => "invite the member anew if it is to come back",
             Self::BadCertificate => "issue the certificate again (tierce pki rotate)",
             Self::NameMismatch => "correct the name or the address of the peer",
             Self::TenantMismatch => "check which tenant's folder this member uses",
-            Self::NoCertificate => "join the member first (tierce pki join)",
+            Self::NoCertificate => "join the member first (tierce join)",
             Self::NoCommonVersion => "upgrade the older member; neighbouring versions talk",
             Self::TooManyConnections => "raise the quota, or find who dials so often",
             Self::TooManyHandshakes => "find who dials so often; members retry by themselves",
@@ -395,7 +395,7 @@ pub enum PkiError {
         taken: Identity,
     },
     /// Nothing matches what is to be revoked.
-    #[error("no certificate of this authority matches `{0}`; nothing was revoked; see pki list")]
+    #[error("no certificate of this authority matches `{0}`; nothing was revoked; see tierce pki")]
     NothingToRevoke(String),
     /// An invitation that cannot be written.
     #[error("invitation refused: {0}; none was made")]

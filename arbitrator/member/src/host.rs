@@ -116,7 +116,7 @@ pub enum HostError {
     Name(String),
     /// The certificate is another member's.
     #[error(
-        "the certificate in {dir} is {found}; this member is {expected}; give it its own certificate (tierce pki join)"
+        "the certificate in {dir} is {found}; this member is {expected}; give it its own certificate (tierce join)"
     )]
     Certificate {
         /// Directory.

@@ -11,7 +11,7 @@ use landlock::{
     path_beneath_rules,
 };
 
-use super::Step;
+use super::HardeningStep;
 
 /// Read only; what is missing on a system is left out.
 const READ: &[&str] = &[
@@ -34,7 +34,7 @@ const READ: &[&str] = &[
 pub(crate) struct Places(pub(crate) Vec<PathBuf>);
 
 /// Restricts this thread and all that it starts.
-pub(crate) fn restrict_files(places: &Places) -> Step {
+pub(crate) fn restrict_files(places: &Places) -> HardeningStep {
     const NAME: &str = "landlock";
     // The newest rights that this code was written for; an older kernel enforces what it knows.
     let abi = ABI::V5;
@@ -51,13 +51,13 @@ pub(crate) fn restrict_files(places: &Places) -> Step {
     let reach = reach.join(", ");
     match restricted.map(|status| status.ruleset) {
         Ok(RulesetStatus::FullyEnforced) => {
-            Step::applied(NAME, format!("writes only below {reach}; opens no TCP socket"))
+            HardeningStep::applied(NAME, format!("writes only below {reach}; opens no TCP socket"))
         }
-        Ok(RulesetStatus::PartiallyEnforced) => Step::applied(
+        Ok(RulesetStatus::PartiallyEnforced) => HardeningStep::applied(
             NAME,
             format!("writes only below {reach}, as far as this kernel knows how"),
         ),
-        Ok(RulesetStatus::NotEnforced) => Step::missing(NAME, "this kernel does not have it"),
-        Err(e) => Step::missing(NAME, e.to_string()),
+        Ok(RulesetStatus::NotEnforced) => HardeningStep::missing(NAME, "this kernel does not have it"),
+        Err(e) => HardeningStep::missing(NAME, e.to_string()),
     }
 }

@@ -27,7 +27,7 @@ pub(crate) use user::{Target, become_user, default_user, no_new_privileges};
 
 /// One step and what came of it.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Step {
+pub(crate) struct HardeningStep {
     /// Which step.
     pub(crate) step: &'static str,
     /// Whether it holds in full.
@@ -36,7 +36,7 @@ pub(crate) struct Step {
     pub(crate) detail: String,
 }
 
-impl Step {
+impl HardeningStep {
     pub(crate) fn applied(step: &'static str, detail: impl Into<String>) -> Self {
         Self { step, applied: true, detail: detail.into() }
     }
@@ -78,11 +78,11 @@ impl OwnStatus {
     }
 
     /// Whether the process is without capabilities.
-    pub(crate) fn capabilities(&self) -> Step {
+    pub(crate) fn capabilities(&self) -> HardeningStep {
         match self.field("CapEff").and_then(|hex| u64::from_str_radix(&hex, 16).ok()) {
-            Some(0) => Step::applied("capabilities", "none"),
-            Some(set) => Step::missing("capabilities", format!("effective set {set:#x}")),
-            None => Step::missing("capabilities", "the kernel does not say"),
+            Some(0) => HardeningStep::applied("capabilities", "none"),
+            Some(set) => HardeningStep::missing("capabilities", format!("effective set {set:#x}")),
+            None => HardeningStep::missing("capabilities", "the kernel does not say"),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch, apply_filter_all_threads};
 
-use super::Step;
+use super::HardeningStep;
 
 const DENIED: &[libc::c_long] = &[
     // programs
@@ -66,11 +66,11 @@ const DENIED: &[libc::c_long] = &[
 ];
 
 /// Denies them in all threads. Needs `no_new_privs`.
-pub(crate) fn deny_calls() -> Step {
+pub(crate) fn deny_calls() -> HardeningStep {
     const NAME: &str = "seccomp";
     match program().and_then(|p| apply_filter_all_threads(&p).map_err(|e| e.to_string())) {
-        Ok(()) => Step::applied(NAME, format!("{} system calls answer EPERM", DENIED.len())),
-        Err(why) => Step::missing(NAME, why),
+        Ok(()) => HardeningStep::applied(NAME, format!("{} system calls answer EPERM", DENIED.len())),
+        Err(why) => HardeningStep::missing(NAME, why),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use nix::unistd::{Gid, Uid, User, geteuid, setgroups, setresgid, setresuid};
 
-use super::Step;
+use super::HardeningStep;
 use crate::trouble::Trouble;
 
 /// The user that a daemon started by root becomes unless told otherwise.
@@ -34,12 +34,12 @@ pub(crate) fn default_user(asked: Option<&str>) -> Result<Option<Target>, Troubl
 }
 
 /// Becomes that user, in all threads and with no way back.
-pub(crate) fn become_user(target: Option<&Target>) -> Result<Step, Trouble> {
+pub(crate) fn become_user(target: Option<&Target>) -> Result<HardeningStep, Trouble> {
     let Some(target) = target else {
         return Ok(if geteuid().is_root() {
-            Step::missing("user", "runs as root: no user to change to (useradd --system tierce)")
+            HardeningStep::missing("user", "runs as root: no user to change to (useradd --system tierce)")
         } else {
-            Step::applied("user", format!("runs unprivileged as uid {}", geteuid()))
+            HardeningStep::applied("user", format!("runs unprivileged as uid {}", geteuid()))
         });
     };
     let refused = |e: nix::Error| Trouble::User { user: target.name.clone(), why: e.to_string() };
@@ -50,13 +50,13 @@ pub(crate) fn become_user(target: Option<&Target>) -> Result<Step, Trouble> {
         let why = "the change could be undone".to_owned();
         return Err(Trouble::User { user: target.name.clone(), why });
     }
-    Ok(Step::applied("user", format!("dropped to {} (uid {})", target.name, target.uid)))
+    Ok(HardeningStep::applied("user", format!("dropped to {} (uid {})", target.name, target.uid)))
 }
 
 /// No program that this process could start gains privileges.
-pub(crate) fn no_new_privileges() -> Step {
+pub(crate) fn no_new_privileges() -> HardeningStep {
     match nix::sys::prctl::set_no_new_privs() {
-        Ok(()) => Step::applied("no-new-privileges", "set"),
-        Err(e) => Step::missing("no-new-privileges", e.to_string()),
+        Ok(()) => HardeningStep::applied("no-new-privileges", "set"),
+        Err(e) => HardeningStep::missing("no-new-privileges", e.to_string()),
     }
 }

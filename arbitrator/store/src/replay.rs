@@ -10,7 +10,7 @@ use crate::disk::damaged;
 use crate::error::StoreError;
 use crate::ids::{SegmentNo, Seq, StoreUuid};
 use crate::record::{OwnedRecord, Stored};
-use crate::segment::{Reader, Step, path_of};
+use crate::segment::{Reader, ScanStep, path_of};
 
 /// A record with its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,10 +58,10 @@ impl Replay {
                 continue;
             };
             match reader.step()? {
-                Step::Batch(records) => {
+                ScanStep::Batch(records) => {
                     self.ready.extend(records.into_iter().map(Retained::from));
                 }
-                Step::End(tail) => {
+                ScanStep::End(tail) => {
                     let (number, next) = (*number, reader.next_seq());
                     let path = path_of(&self.dir, number);
                     if tail.torn > 0 {

@@ -179,7 +179,7 @@ pub(crate) struct Tail {
 
 /// What comes next in a segment.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum ScanStep {
     Batch(Vec<Stored>),
     End(Tail),
 }
@@ -239,7 +239,7 @@ impl Reader {
     }
 
     /// The next batch, or the end.
-    pub(crate) fn step(&mut self) -> Result<Step, StoreError> {
+    pub(crate) fn step(&mut self) -> Result<ScanStep, StoreError> {
         self.end = self.position * SECTOR_BYTES as u64;
         let mut decoder = BatchDecoder::new(self.next);
         let mut data = [0; SECTOR_BYTES];
@@ -247,8 +247,8 @@ impl Reader {
             match self.sector(&mut data)? {
                 Found::Data(tag) if tag == self.next.0 => {}
                 Found::Data(tag) => return Err(self.gap(tag)),
-                Found::Zero => return self.tail(1).map(Step::End),
-                Found::EndOfFile => return self.tail(0).map(Step::End),
+                Found::Zero => return self.tail(1).map(ScanStep::End),
+                Found::EndOfFile => return self.tail(0).map(ScanStep::End),
                 Found::Bad => return Err(self.bad()),
             }
             let sealed = &data[..crate::limits::SECTOR_DATA_BYTES];
@@ -259,7 +259,7 @@ impl Reader {
         self.expect_zeros_to_block_end()?;
         let records = decoder.into_records();
         self.next = self.next.plus(records.len() as u64);
-        Ok(Step::Batch(records))
+        Ok(ScanStep::Batch(records))
     }
 
     /// Everything from here on must be zero or belong to the one batch that was in flight.

@@ -25,7 +25,7 @@ use crate::limits;
 use crate::pulse::{Floor, Pulse};
 use crate::record::{OwnedRecord, RecordRef, encode_batch};
 use crate::replay::Replay;
-use crate::segment::{self, Fresh, Header, Reader, Step};
+use crate::segment::{self, Fresh, Header, Reader, ScanStep};
 
 const CREATING: &str = "creating";
 
@@ -292,11 +292,11 @@ fn recover_live(dir: &Path, control: &Control, acknowledged: Seq) -> Result<Reco
     let mut checkpoint_records = 0;
     let tail = loop {
         match reader.step()? {
-            Step::Batch(batch) => {
+            ScanStep::Batch(batch) => {
                 checkpoint_records += batch.iter().filter(|stored| stored.checkpoint).count();
                 records.extend(batch.into_iter().map(|stored| stored.record));
             }
-            Step::End(tail) => break tail,
+            ScanStep::End(tail) => break tail,
         }
     };
     let (_, file, size) = segment::open(dir, control.live, &control.store)?;

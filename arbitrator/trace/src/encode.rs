@@ -241,7 +241,7 @@ fn unzigzag(v: u64) -> i64 {
 
 /// Decodes a payload into its kind and fields. It never fails, but stops at invalid bytes.
 pub(crate) fn decode(payload: &[u8]) -> (String, Vec<(String, Value)>) {
-    let mut input = Input(payload);
+    let mut input = ByteReader(payload);
     let kind = input.short().map(text).unwrap_or_default();
     let mut fields = Vec::new();
     while let Some(field) = input.field() {
@@ -254,9 +254,9 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-struct Input<'a>(&'a [u8]);
+struct ByteReader<'a>(&'a [u8]);
 
-impl<'a> Input<'a> {
+impl<'a> ByteReader<'a> {
     fn take(&mut self, n: usize) -> Option<&'a [u8]> {
         let (head, tail) = self.0.split_at_checked(n)?;
         self.0 = tail;

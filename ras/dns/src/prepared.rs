@@ -66,7 +66,7 @@ struct Ready {
 }
 
 /// What one attempt came to.
-enum Step {
+enum UpdateStep {
     Written(Option<FenceRecord>),
     FoundInPlace,
     RaceLost,
@@ -134,20 +134,20 @@ impl Prepared {
             let step = self.attempt(&fence, until).await;
             tracing::debug!(name = %self.names.name, %term, attempts, in_doubt, "dns update");
             match step {
-                Ok(Step::Written(prior)) => return applied(prior, false),
-                Ok(Step::FoundInPlace) => return applied(None, true),
-                Ok(Step::RaceLost) => {}
-                Ok(Step::AnswerLost) => in_doubt = true,
+                Ok(UpdateStep::Written(prior)) => return applied(prior, false),
+                Ok(UpdateStep::FoundInPlace) => return applied(None, true),
+                Ok(UpdateStep::RaceLost) => {}
+                Ok(UpdateStep::AnswerLost) => in_doubt = true,
                 // Another writer's fence record settles it, whatever happened to our message.
                 Err(error) if !in_doubt || is_verdict(&error) => return Err(error),
                 // The server vanished before it answered our message. Only its zone can show what
                 // happened, so we wait for it to return. While it starts, it may refuse everything.
-                Ok(Step::ReadLost) | Err(_) if in_doubt => {
+                Ok(UpdateStep::ReadLost) | Err(_) if in_doubt => {
                     sleep_until(until.min(Instant::now() + pause)).await;
                     pause = (pause * 2).min(READ_BACK_PAUSE_MAX);
                 }
-                Ok(Step::ReadLost) if Instant::now() < until => {}
-                Ok(Step::ReadLost) | Err(_) => return Err(DnsError::NoAnswer { server }),
+                Ok(UpdateStep::ReadLost) if Instant::now() < until => {}
+                Ok(UpdateStep::ReadLost) | Err(_) => return Err(DnsError::NoAnswer { server }),
             }
             if Instant::now() >= until {
                 break;
@@ -160,7 +160,7 @@ impl Prepared {
         }
     }
 
-    async fn attempt(&mut self, fence: &FenceRecord, until: Instant) -> Result<Step, DnsError> {
+    async fn attempt(&mut self, fence: &FenceRecord, until: Instant) -> Result<UpdateStep, DnsError> {
         let mut stream = self.take_stream(until).await?;
         let writable = |ready: &Ready| {
             let found = ready.found.as_ref().map(|found| &found.record);
@@ -175,7 +175,7 @@ impl Prepared {
                         let (term, site) = (record.term, record.site.clone());
                         match decide(Some(record), fence) {
                             Decision::Write => {}
-                            Decision::AlreadyMine => return Ok(Step::FoundInPlace),
+                            Decision::AlreadyMine => return Ok(UpdateStep::FoundInPlace),
                             Decision::Superseded => {
                                 return Err(DnsError::Superseded { term, site });
                             }
@@ -184,7 +184,7 @@ impl Prepared {
                     }
                     self.make_ready(found)
                 }
-                Err(Failed::Lost) => return Ok(Step::ReadLost),
+                Err(Failed::Lost) => return Ok(UpdateStep::ReadLost),
                 Err(Failed::Answer(error)) => return Err(error),
             },
         };
@@ -194,16 +194,16 @@ impl Prepared {
             Ok(answer) => match answer.response_code {
                 ResponseCode::NoError => {
                     self.stream = Some(stream);
-                    Ok(Step::Written(found.map(|found| found.record)))
+                    Ok(UpdateStep::Written(found.map(|found| found.record)))
                 }
                 ResponseCode::NXRRSet | ResponseCode::YXRRSet => {
                     self.stream = Some(stream);
-                    Ok(Step::RaceLost)
+                    Ok(UpdateStep::RaceLost)
                 }
                 code => Err(refusal::explain(&mut stream, &self.names, code, until).await),
             },
             Err(failed) => match refusal::after_update(failed) {
-                refusal::After::Doubt => Ok(Step::AnswerLost),
+                refusal::After::Doubt => Ok(UpdateStep::AnswerLost),
                 refusal::After::Refused(code) => {
                     Err(refusal::explain(&mut stream, &self.names, code, until).await)
                 }

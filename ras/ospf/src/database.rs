@@ -83,7 +83,7 @@ struct Instance {
 
 /// What an entry needs next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum FloodStep {
     Originate,
     Flush,
 }
@@ -304,17 +304,17 @@ impl Database {
 
 impl Entry {
     /// The next step, and the earliest time for it.
-    fn next(&self, change_interval: Duration) -> Option<(Option<Instant>, Step)> {
+    fn next(&self, change_interval: Duration) -> Option<(Option<Instant>, FloodStep)> {
         let arrival = self.flooded.map(|at| at + ARRIVAL_GAP);
         let change = self.originated.map(|at| at + change_interval).max(arrival);
         // After the last sequence number, the LSA is flushed and starts again (section 12.1.6).
-        let renew = if self.sequence == Some(LAST) { Step::Flush } else { Step::Originate };
+        let renew = if self.sequence == Some(LAST) { FloodStep::Flush } else { FloodStep::Originate };
         match (&self.wanted, &self.instance) {
             (None, None) => None,
             (None, Some(instance)) if instance.flushed => None,
-            (Some(_), Some(instance)) if instance.flushed && renew == Step::Flush => None,
-            (None, Some(_)) => Some((arrival, Step::Flush)),
-            (Some(_), None) => Some((change, Step::Originate)),
+            (Some(_), Some(instance)) if instance.flushed && renew == FloodStep::Flush => None,
+            (None, Some(_)) => Some((arrival, FloodStep::Flush)),
+            (Some(_), None) => Some((change, FloodStep::Originate)),
             (Some(wanted), Some(instance)) if instance.says(wanted) => {
                 Some((Some(instance.since + REFRESH), renew))
             }
@@ -326,14 +326,14 @@ impl Entry {
         &mut self,
         now: Instant,
         key: LsaKey,
-        step: Step,
+        step: FloodStep,
         first: i32,
         neighbours: &BTreeSet<Ipv4Addr>,
     ) -> Option<&Instance> {
         self.flooded = Some(now);
         match (step, &self.wanted) {
-            (Step::Flush, _) => self.instance.as_mut()?.flushed = true,
-            (Step::Originate, wanted) => {
+            (FloodStep::Flush, _) => self.instance.as_mut()?.flushed = true,
+            (FloodStep::Originate, wanted) => {
                 let wanted = wanted.as_ref()?;
                 if self.instance.as_ref().is_some_and(|instance| instance.says(wanted)) {
                     // It was uncontested for a whole refresh period, so nobody else uses our id any

@@ -71,7 +71,7 @@ pub(crate) struct VipAgent {
 
 /// An interface with a network on it.
 #[derive(Debug)]
-struct Place {
+struct VipPlace {
     nic: String,
     address: IpAddr,
     prefix: u8,
@@ -187,8 +187,8 @@ impl VipAgent {
 
     /// The interfaces that have the address now. Loopback counts only if it was asked for, because
     /// nodes behind a load balancer always have the address there.
-    fn places(&self) -> Result<Vec<Place>> {
-        let here = |place: &Place| match &self.nic {
+    fn places(&self) -> Result<Vec<VipPlace>> {
+        let here = |place: &VipPlace| match &self.nic {
             Some(nic) => place.nic == *nic,
             None => !place.flags.contains(InterfaceFlags::IFF_LOOPBACK),
         };
@@ -197,7 +197,7 @@ impl VipAgent {
 
     /// Where it is to stand.
     fn target(&self) -> Result<(String, u8)> {
-        let same = |place: &Place| {
+        let same = |place: &VipPlace| {
             place.address != self.address
                 && self.nic.as_ref().is_none_or(|nic| *nic == place.nic)
                 && network(place.address, place.prefix) == network(self.address, place.prefix)
@@ -218,14 +218,14 @@ impl VipAgent {
 }
 
 /// All addresses of this node with their networks.
-fn networks() -> Result<Vec<Place>> {
+fn networks() -> Result<Vec<VipPlace>> {
     let all = getifaddrs().map_err(|errno| {
         Failure::error(format!(
             "the addresses of this node cannot be read: {errno}; nothing was done"
         ))
     })?;
     let place = |entry: nix::ifaddrs::InterfaceAddress| {
-        Some(Place {
+        Some(VipPlace {
             address: ip(entry.address.as_ref()?)?,
             prefix: ones(ip(entry.netmask.as_ref()?)?),
             nic: entry.interface_name,

@@ -59,38 +59,38 @@ fn md5(text: &str) -> String {
 }
 
 /// What is still to be written: a node, or the end of an element.
-enum Step<'a> {
+enum WalkStep<'a> {
     Node(Node<'a>),
     End(Element<'a>),
 }
 
 fn write(out: &mut String, element: Element<'_>, keep: &dyn Fn(&str) -> bool) {
-    let mut steps = vec![Step::Node(Node::Element(element))];
+    let mut steps = vec![WalkStep::Node(Node::Element(element))];
     while let Some(step) = steps.pop() {
         match step {
-            Step::End(element) => {
+            WalkStep::End(element) => {
                 out.push_str("</");
                 out.push_str(element.name());
                 out.push('>');
             }
-            Step::Node(Node::Comment(_, text)) => {
+            WalkStep::Node(Node::Comment(_, text)) => {
                 out.push_str("<!--");
                 out.push_str(text);
                 out.push_str("-->");
             }
-            Step::Node(Node::Element(element)) => {
+            WalkStep::Node(Node::Element(element)) => {
                 out.push('<');
                 out.push_str(element.name());
                 for (name, value) in element.attrs().filter(|(name, _)| keep(name)) {
                     attribute(out, name, value);
                 }
                 let first = steps.len();
-                steps.extend(element.nodes().map(Step::Node));
+                steps.extend(element.nodes().map(WalkStep::Node));
                 if steps.len() == first {
                     out.push_str("/>");
                 } else {
                     out.push('>');
-                    steps.push(Step::End(element));
+                    steps.push(WalkStep::End(element));
                     steps[first..].reverse();
                 }
             }

@@ -103,22 +103,22 @@ impl Action {
     }
 }
 
-type Step<'a> = (&'a str, Action, Side);
+type OrderedAction<'a> = (&'a str, Action, Side);
 
 /// The graph of what waits for what. An ordering's edge has the index of its constraint.
 #[derive(Default)]
 struct Waits<'a> {
     graph: DiGraph<(), Option<usize>>,
-    steps: HashMap<Step<'a>, NodeIndex>,
+    steps: HashMap<OrderedAction<'a>, NodeIndex>,
 }
 
 impl<'a> Waits<'a> {
-    fn step(&mut self, step: Step<'a>) -> NodeIndex {
+    fn step(&mut self, step: OrderedAction<'a>) -> NodeIndex {
         let graph = &mut self.graph;
         *self.steps.entry(step).or_insert_with(|| graph.add_node(()))
     }
 
-    fn edge(&mut self, first: Step<'a>, then: Step<'a>) {
+    fn edge(&mut self, first: OrderedAction<'a>, then: OrderedAction<'a>) {
         let (first, then) = (self.step(first), self.step(then));
         self.graph.add_edge(first, then, None);
     }

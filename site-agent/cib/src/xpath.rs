@@ -39,12 +39,12 @@ pub struct Query {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Path {
     absolute: bool,
-    steps: Vec<Step>,
+    steps: Vec<LocationStep>,
     attribute: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Step {
+struct LocationStep {
     /// After `//`: at any depth.
     deep: bool,
     /// None is `*`.
@@ -129,7 +129,7 @@ impl Path {
     }
 }
 
-impl Step {
+impl LocationStep {
     /// What the step leads to from an element; `first` from above the root.
     fn from<'a>(
         &self,
@@ -222,7 +222,7 @@ impl Reader<'_> {
         loop {
             if self.eat("@") {
                 if deep {
-                    steps.push(Step { deep, name: None, tests: Vec::new() });
+                    steps.push(LocationStep { deep, name: None, tests: Vec::new() });
                 }
                 attribute = Some(self.name()?);
                 break;
@@ -235,7 +235,7 @@ impl Reader<'_> {
                     return Err(self.error("] is expected"));
                 }
             }
-            steps.push(Step { deep, name, tests });
+            steps.push(LocationStep { deep, name, tests });
             deep = self.eat("//");
             if !deep && !self.eat("/") {
                 break;

@@ -57,7 +57,7 @@ pub(crate) fn grave(ctx: &Ctx, what: &str, name: &str) -> Result<(), Failure> {
             codes::UNSAFE,
             format!("{what}: nobody is there to type the name {name}"),
             "nothing was changed",
-            "tierce sites list",
+            "tierce sites",
             "run it on a terminal; a script that is sure says --yes",
         ));
     }

@@ -179,7 +179,7 @@ fn occupied(dir: &Path) -> Failure {
         codes::NOT_NOW,
         format!("{at} has a member's key already"),
         "nothing was changed",
-        format!("tierce pki list --dir {at}"),
+        format!("tierce pki --dir {at}"),
         "choose another folder; --force replaces the key and its certificate",
     )
 }
@@ -230,7 +230,7 @@ pub(crate) fn invite(
     } else {
         eprintln!("invitation of {}; it works once, until {expires}:", string.identity);
         ctx.out.line(&string.to_string())?;
-        eprintln!("next, at the new member: tierce pki join - --dir DIR, and paste it");
+        eprintln!("next, at the new member: tierce join - --dir DIR, and paste it");
     }
     Ok(Exit::Ok)
 }
@@ -332,7 +332,7 @@ fn revoke(
     let (what, text) = match (serial, member) {
         (Some(serial), _) => {
             let parsed = serial.parse::<Serial>().map_err(|e| {
-                Failure::sentence(codes::USAGE, &e.to_string(), "tierce pki list --ca DIR")
+                Failure::sentence(codes::USAGE, &e.to_string(), "tierce pki --ca DIR")
             })?;
             (Revoke::Serial(parsed), format!("certificate {serial}"))
         }
@@ -344,7 +344,7 @@ fn revoke(
                 codes::USAGE,
                 "it is not said which certificate",
                 "nothing was taken back",
-                "tierce pki list --ca DIR",
+                "tierce pki --ca DIR",
                 "--serial with its number, or --name for all of a member",
             ));
         }
@@ -451,7 +451,7 @@ pub(crate) fn failed(e: &PkiError) -> Failure {
         }
         _ => codes::ERROR,
     };
-    Failure::sentence(code, &e.to_string(), "tierce pki list; ls -l the folder")
+    Failure::sentence(code, &e.to_string(), "tierce pki; ls -l the folder")
 }
 
 pub(crate) fn joining(e: &JoinError) -> Failure {
@@ -465,7 +465,7 @@ pub(crate) fn joining(e: &JoinError) -> Failure {
         JoinError::Refused(JoinRefusal::UnknownSecret) => codes::NO_SUCH,
         _ => codes::ERROR,
     };
-    let inspect = "tierce pki list --ca DIR, at the authority";
+    let inspect = "tierce pki --ca DIR, at the authority";
     let text = e.to_string();
     match (e, text.split_once("; ")) {
         // Nobody but this side can say what a refusal changed here.

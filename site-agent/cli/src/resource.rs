@@ -236,7 +236,7 @@ fn of_the_site(socket: &Path) -> Result<Document, Failure> {
             codes::NOT_CONNECTED,
             e.to_string(),
             "nothing was run",
-            "tierce cluster status",
+            "tierce cluster",
             safer,
         )
     })?;
@@ -255,7 +255,7 @@ fn described(doc: &Document, id: &str) -> Result<ResourceSpec, Failure> {
             codes::NO_SUCH,
             what,
             "nothing was run",
-            "tierce cib resources",
+            "tierce cib show --resources",
             "name one of these, or an agent",
         )
     };
@@ -273,7 +273,7 @@ fn unfit(why: &str) -> Failure {
         codes::USAGE,
         plain(why),
         "nothing was run",
-        "tierce resource try --help",
+        "tierce cluster try --help",
         "correct it",
     )
 }

@@ -1,4 +1,4 @@
-//! `tierce crm-simulate`: what a cluster would do, from its CIB,
+//! `crm_simulate`: what a cluster would do, from its CIB,
 //! with the options of Pacemaker's `crm_simulate`.
 //!
 //! The scheduler is a pure function; reading and writing files, and the clock, are here.
@@ -30,7 +30,7 @@ pub(crate) fn run(ctx: &Ctx, args: Vec<OsString>) -> Result<Exit, Failure> {
             return Err(Failure::sentence(
                 codes::USAGE,
                 &usage.to_string(),
-                "tierce crm-simulate --help",
+                "crm_simulate --help",
             ));
         }
     };
@@ -47,7 +47,7 @@ pub(crate) fn run(ctx: &Ctx, args: Vec<OsString>) -> Result<Exit, Failure> {
                 codes::USAGE,
                 "--in-place would write what was only simulated over this node's CIB",
                 "nothing was simulated",
-                "tierce crm-simulate --help",
+                "crm_simulate --help",
                 "--save-output FILE keeps the result elsewhere",
             ));
         }
@@ -59,7 +59,7 @@ pub(crate) fn run(ctx: &Ctx, args: Vec<OsString>) -> Result<Exit, Failure> {
             codes::USAGE,
             format!("{input} is packed, and --in-place writes text"),
             "nothing was simulated",
-            "tierce crm-simulate --help",
+            "crm_simulate --help",
             "--save-output FILE keeps the result elsewhere",
         ));
     }

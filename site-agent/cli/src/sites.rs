@@ -168,7 +168,7 @@ pub(crate) fn run(ctx: &Ctx, args: SitesArgs) -> Result<Exit, Failure> {
 /// Refuses to remove the last site, and one whose services would stop.
 fn may_go(status: &StatusView, name: &str, force: bool) -> Result<(), Failure> {
     let refused = |what: String, next: String| {
-        Err(Failure::new(codes::UNSAFE, what, "nothing has changed", "tierce sites list", next))
+        Err(Failure::new(codes::UNSAFE, what, "nothing has changed", "tierce sites", next))
     };
     let sites: Vec<_> = status.members.iter().filter(|m| m.role == Role::Site).collect();
     if let [last] = sites[..]
@@ -221,7 +221,7 @@ fn list(ctx: &Ctx, client: &Client, only: Option<&str>) -> Result<Exit, Failure>
                 codes::NO_SUCH,
                 format!("there is no member {name}"),
                 "nothing was changed",
-                "tierce sites list",
+                "tierce sites",
                 "use a name of that list",
             ));
         }

@@ -235,7 +235,7 @@ mod tests {
         StatusView {
             verdict,
             summary: summary.to_owned(),
-            next: "tierce sites list".to_owned(),
+            next: "tierce sites".to_owned(),
             ..StatusView::default()
         }
     }
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn the_sentence_names_the_verdict_once() {
         let s = status(Health::Degraded, "degraded: rome cannot be reached");
-        assert_eq!(head(&s, false), "degraded: rome cannot be reached\nnext: tierce sites list\n");
+        assert_eq!(head(&s, false), "degraded: rome cannot be reached\nnext: tierce sites\n");
         let s = status(Health::Ok, "serving 3 tenants");
         assert!(head(&s, false).starts_with("ok: serving 3 tenants\n"));
         assert!(head(&s, true).starts_with("\x1b[32mok\x1b[0m: "));

@@ -273,7 +273,7 @@ fn approve_force(ctx: &Ctx, client: &Client, ticket: &str, to: &str) -> Result<(
             codes::NOT_NOW,
             format!("this is {}, and a site can force a ticket only to itself", status.member),
             "nothing has changed",
-            "tierce sites list",
+            "tierce sites",
             format!("run the same command at {to}"),
         ));
     }

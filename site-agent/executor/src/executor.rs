@@ -51,7 +51,7 @@ struct Turn {
 }
 
 /// A place in the queue of a resource, and what had been told to it before.
-struct Place {
+struct ExecutorSlot {
     turn: Arc<Turn>,
     interrupts: watch::Receiver<Interrupts>,
     seen: Interrupts,
@@ -175,19 +175,19 @@ impl Executor {
         said.get_or_try_init(ask).await.ok().cloned()
     }
 
-    fn queue(&self, resource: &str, action: Action) -> Place {
+    fn queue(&self, resource: &str, action: Action) -> ExecutorSlot {
         let turn = self.turn(resource);
         if action == Action::Stop {
             turn.interrupts.send_modify(|i| i.stops += 1);
         }
         let mut interrupts = turn.interrupts.subscribe();
         let seen = *interrupts.borrow_and_update();
-        Place { turn, interrupts, seen }
+        ExecutorSlot { turn, interrupts, seen }
     }
 
     async fn run_in_turn(
         &self,
-        place: &Place,
+        place: &ExecutorSlot,
         asker_gone: oneshot::Receiver<()>,
         spec: &ResourceSpec,
         action: Action,

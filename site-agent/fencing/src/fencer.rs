@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::agents::{Folders, carry_out};
 use crate::core::dispatcher::{Confirmation, Dispatcher};
-use crate::core::{Answer, Effect, Id, Step};
+use crate::core::{Answer, Effect, Id, FenceStep};
 use crate::description::Description;
 use crate::device::Device;
 use crate::error::FencingError;
@@ -48,7 +48,7 @@ type Told = Result<Answer, FencingError>;
 
 #[derive(Debug)]
 enum Ask {
-    Fence(Request, oneshot::Sender<Outcome>, Option<mpsc::Sender<Step>>),
+    Fence(Request, oneshot::Sender<Outcome>, Option<mpsc::Sender<FenceStep>>),
     Question(String, Verb, oneshot::Sender<Told>),
     Confirm(Confirmation, oneshot::Sender<Result<Proof, FencingError>>),
 }
@@ -92,11 +92,11 @@ impl Fencer {
 
     /// The same, but also reports each step. Steps that nobody reads are lost, but the outcome is
     /// not.
-    pub async fn fence_and_tell(&self, request: Request, steps: mpsc::Sender<Step>) -> Outcome {
+    pub async fn fence_and_tell(&self, request: Request, steps: mpsc::Sender<FenceStep>) -> Outcome {
         self.ask(request, Some(steps)).await
     }
 
-    async fn ask(&self, request: Request, steps: Option<mpsc::Sender<Step>>) -> Outcome {
+    async fn ask(&self, request: Request, steps: Option<mpsc::Sender<FenceStep>>) -> Outcome {
         let ended = Outcome {
             node: request.node.clone(),
             action: request.action,
@@ -182,7 +182,7 @@ struct Driver {
     orders: HashMap<task::Id, Id>,
     stops: BTreeMap<Id, oneshot::Sender<()>>,
     outcomes: BTreeMap<Id, oneshot::Sender<Outcome>>,
-    steps: BTreeMap<Id, mpsc::Sender<Step>>,
+    steps: BTreeMap<Id, mpsc::Sender<FenceStep>>,
     told: BTreeMap<Id, oneshot::Sender<Told>>,
     /// Nobody will ask any more.
     left: bool,
@@ -330,7 +330,7 @@ impl Driver {
 }
 
 /// A channel for the steps of one request.
-pub fn steps() -> (mpsc::Sender<Step>, mpsc::Receiver<Step>) {
+pub fn steps() -> (mpsc::Sender<FenceStep>, mpsc::Receiver<FenceStep>) {
     mpsc::channel(MAX_STEPS)
 }
 

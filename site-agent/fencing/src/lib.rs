@@ -48,7 +48,7 @@ mod verdict;
 mod worth;
 
 pub use agents::Folders;
-pub use core::Step;
+pub use core::FenceStep;
 pub use core::dispatcher::Confirmation;
 pub use description::{Description, STATUS_AFTER};
 pub use device::{Agent, Device};

@@ -7,7 +7,7 @@ use crate::common::{
     self, Node, fencer, fencer_in, inside, level, may_run, may_run_ipmi, network, timed,
 };
 use tierce_fencing::{
-    Action, Confirmation, Device, FailureKind, Outcome, Player, PowerBack, Recorder, Request, Step,
+    Action, Confirmation, Device, FailureKind, Outcome, Player, PowerBack, Recorder, Request, FenceStep,
     Verdict, Why, World,
 };
 
@@ -111,7 +111,7 @@ fn the_second_level_has_its_turn_when_the_first_hangs() {
         while let Some(step) = steps.recv().await {
             seen.push(step);
         }
-        assert!(seen.contains(&Step::Level { index: 2, of: 2 }), "{seen:#?}");
+        assert!(seen.contains(&FenceStep::Level { index: 2, of: 2 }), "{seen:#?}");
     });
 }
 

@@ -13,7 +13,7 @@ pub enum MembershipError {
     /// The site's secret is too short, or no secret.
     #[error(
         "a site key has {} to {} octets, and this one {octets}; the membership does not start; make \
-         one with `tierce cluster keygen`",
+         one with `tierce pki rotate --ring-key FILE`",
         SECRET.start(),
         SECRET.end()
     )]

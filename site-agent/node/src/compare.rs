@@ -234,12 +234,12 @@ impl fmt::Display for Finding {
             Self::Older { file: Some(file), live } => write!(
                 f,
                 "the file was made from version {file}, and the site has {live}: somebody has \
-                 changed it since; take it again (tierce cluster cib), or --force"
+                 changed it since; take it again (tierce cib show), or --force"
             ),
             Self::Older { file: None, live } => write!(
                 f,
                 "the file does not say from which version it was made, and the site has {live}; \
-                 begin with tierce cluster cib, or --force"
+                 begin with tierce cib show, or --force"
             ),
             Self::Untied { resources, ticket, instead } if !instead.is_empty() => write!(
                 f,

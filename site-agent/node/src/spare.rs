@@ -50,7 +50,7 @@ impl fmt::Display for Spared {
                     f,
                     "{node} was not seen since the site began and may be booting: it is waited for \
                      until {hour:02}:{minute:02}:{second:02} UTC, then switched off; if you know \
-                     that it is off: tierce cluster down {node} --note HOW_YOU_KNOW"
+                     that it is off: tierce nodes confirm-off {node} --note HOW_YOU_KNOW"
                 )
             }
             Because::Quorum { all } => write!(

@@ -386,7 +386,7 @@ pub enum Phase {
     Left,
 }
 
-/// All that `tierce membership` shows.
+/// All that `tierce nodes` shows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// What the node is doing.

@@ -67,7 +67,7 @@ pub enum ToNode {
 
 /// An agent's connection to its node.
 #[derive(Debug)]
-pub struct Place {
+pub struct AgentConnection {
     from: OwnedReadHalf,
     to: OwnedWriteHalf,
     /// Held until the process ends.
@@ -85,7 +85,7 @@ pub struct Speaker {
 #[derive(Debug)]
 pub struct Listener(OwnedReadHalf);
 
-impl Place {
+impl AgentConnection {
     /// Connects to the node at a socket.
     pub async fn connect(socket: &Path) -> Result<Self, ControlError> {
         let nobody = |e: io::Error| ControlError::Nobody {

@@ -160,7 +160,7 @@ impl Look<'_> {
         for id in &untied(self.doc) - &disabled {
             self.say(
                 format!("{id} runs under no ticket, so it may run at two sites"),
-                &format!("tierce cluster tie {id} --ticket {ticket} (or --none, if that is meant)"),
+                &format!("tierce cluster set {id} --ticket {ticket} (or --no-ticket, if that is meant)"),
                 &format!("pcs constraint ticket add {ticket} {id}, or pcs resource meta {id} {TICKET}=none"),
             );
         }
@@ -176,7 +176,7 @@ impl Look<'_> {
         for [node, network, peers] in all {
             self.found.push((
                 format!("node {node} does not reach {peers} on ring network {network}"),
-                format!("check the cable and the switch; on {node}: tierce membership"),
+                format!("check the cable and the switch; on {node}: tierce nodes"),
             ));
         }
     }
@@ -223,17 +223,17 @@ impl Look<'_> {
                 self.say(
                     format!("node {node} is lost and not known to be off"),
                     &format!(
-                        "if you see that it is off: tierce cluster down {node} --note HOW_YOU_KNOW"
+                        "if you see that it is off: tierce nodes confirm-off {node} --note HOW_YOU_KNOW"
                     ),
                     &format!("if you see that it is off: stonith_admin --confirm {node}"),
                 );
             } else {
                 // It may have booted without its services, so the other cure stands beside it.
-                let start = format!("on {node}: systemctl start tierce-site tierce-agent");
+                let start = format!("on {node}: systemctl start tierce-agent");
                 let (what, next) = if FencingView::in_force(self.doc, node).is_some() {
                     (
                         format!("node {node} was fenced and has not come back; it may be off"),
-                        format!("tierce cluster power-on {node}, or {start}"),
+                        format!("tierce nodes fence --power-on {node}, or {start}"),
                     )
                 } else {
                     (format!("node {node} is down"), start)
@@ -245,7 +245,7 @@ impl Look<'_> {
 
     fn fencing(&mut self) {
         let edit = |what: &str| {
-            format!("tierce cluster cib > cib.xml; {what}; tierce cluster push cib.xml")
+            format!("tierce cib show > cib.xml; {what}; tierce cluster push cib.xml")
         };
         if !devices::wanted(self.doc) {
             if self.nodes.len() > 1 {
@@ -272,7 +272,7 @@ impl Look<'_> {
         }
         if !wrong.is_empty() {
             let what = "the configuration of fencing has an error".to_owned();
-            self.found.push((what, "tierce cluster devices".to_owned()));
+            self.found.push((what, "tierce nodes fence --test".to_owned()));
         }
         let plans = self.nodes.iter().zip(plans.unwrap_or_default());
         let bare =
@@ -296,7 +296,7 @@ impl Look<'_> {
         };
         self.say(
             what,
-            "tierce cluster devices",
+            "tierce nodes fence --test",
             &format!("repair it, then crm_resource --cleanup --resource {id}"),
         );
     }
@@ -305,7 +305,7 @@ impl Look<'_> {
         let what = |who: &str| {
             format!("{who} is in maintenance: the service is not monitored or recovered")
         };
-        let off = "tierce cluster maintenance off";
+        let off = "tierce cluster set --maintenance off";
         if self.is_on("maintenance-mode") {
             self.say(what("the cluster"), off, "pcs property set maintenance-mode=false");
         }
@@ -366,7 +366,7 @@ mod tests {
         for (old, new, what, next) in [
             ("rsc='web'", "rsc='ping'", "web runs under no ticket", "tie web --ticket t"),
             ("n1 n2", "n1", "no fence device covers n2", "add a device"),
-            (up, "expected='member'/>", "n2 is lost", "cluster down n2"),
+            (up, "expected='member'/>", "n2 is lost", "nodes confirm-off n2"),
             (up, "expected='down'/>", "n2 is down", "systemctl start"),
             (up, fenced, "fenced", "power-on n2"),
             ("<!--a-->", &pair(NO_AGENT, "missing"), "n1 has no agent", "config check"),

@@ -52,7 +52,7 @@ pub enum StoreError {
     #[error(
         "{} was edited by hand: its digest is {found}, {expected} was written; it is not used, \
          because no other node would hear of the change; move the file away, put the newest \
-         cib-N.raw in its place, and make the change with tierce cib push",
+         cib-N.raw in its place, and make the change with tierce cluster push",
         path.display()
     )]
     Edited {

@@ -125,7 +125,7 @@ impl Order {
         if let Err(why) = self.prove().await {
             return self.shared.alarm(format!(
                 "{site} may still run: {why}; inspect: its fence devices; or look at it and say so: \
-                 tierce fence confirm {site} --note HOW_YOU_KNOW; what is off stays off until then"
+                 tierce sites confirm-off {site} --note HOW_YOU_KNOW; what is off stays off until then"
             ));
         }
         for session in &self.sessions {

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use tierce_member::{MemberHandle, SiteJournal, SiteWritten, ToSite};
-use tierce_site::agent::{FromNode, Journal, Listener, Place, Record, Speaker, ToNode, Write};
+use tierce_site::agent::{FromNode, Journal, Listener, AgentConnection, Record, Speaker, ToNode, Write};
 use tierce_store::OwnedRecord;
 use tierce_ticket::durable::Age;
 use tierce_ticket::member::Input;
@@ -121,7 +121,7 @@ async fn next(socket: &Path, mut uplink: Uplink) -> Turn {
     let mut said = String::new();
     loop {
         uplink.useful().await;
-        let why = match Place::connect(socket).await {
+        let why = match AgentConnection::connect(socket).await {
             Err(e) => e.to_string(),
             Ok(place) => {
                 let (speaker, mut listener) = place.split();

@@ -2,17 +2,17 @@
 
 /// A place in a text, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct TextPosition {
     pub(super) line: usize,
     pub(super) column: usize,
 }
 
 /// The place of a byte of the text.
-pub(super) fn place_of(text: &str, at: usize) -> Place {
+pub(super) fn place_of(text: &str, at: usize) -> TextPosition {
     let before = text.get(..at.min(text.len())).unwrap_or(text);
     let line = before.matches('\n').count() + 1;
     let start = before.rfind('\n').map_or(0, |n| n + 1);
-    Place { line, column: before[start..].chars().count() + 1 }
+    TextPosition { line, column: before[start..].chars().count() + 1 }
 }
 
 /// The table header above a line, as written (`[[ticket]]`, `[guard]`); nothing at the top.
@@ -57,10 +57,10 @@ mod tests {
     #[test]
     fn a_place_is_counted_in_lines_and_characters_from_one() {
         let text = "a = 1\nü = 2\n";
-        assert_eq!(place_of(text, 0), Place { line: 1, column: 1 });
-        assert_eq!(place_of(text, 6), Place { line: 2, column: 1 });
-        assert_eq!(place_of(text, 9), Place { line: 2, column: 3 });
-        assert_eq!(place_of(text, 999), Place { line: 3, column: 1 });
+        assert_eq!(place_of(text, 0), TextPosition { line: 1, column: 1 });
+        assert_eq!(place_of(text, 6), TextPosition { line: 2, column: 1 });
+        assert_eq!(place_of(text, 9), TextPosition { line: 2, column: 3 });
+        assert_eq!(place_of(text, 999), TextPosition { line: 3, column: 1 });
     }
 
     #[test]

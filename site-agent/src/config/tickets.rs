@@ -106,7 +106,7 @@ impl Checker {
                 at("regrant"),
                 "after a lost site the ticket waits for proof that its nodes are down, so a \
                  takeover may need a person",
-                "tierce fence confirm SITE gives it",
+                "tierce sites confirm-off SITE gives it",
             );
         }
         let sites: Vec<&str> = c

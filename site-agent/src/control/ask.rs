@@ -452,7 +452,7 @@ impl Client<'_> {
                 e.to_string(),
                 "the recording goes on",
                 "the agent's log",
-                "read the ring itself: tierce trace show",
+                "read the ring itself: tierce trace",
             ))),
         }
     }
@@ -517,7 +517,7 @@ fn no_such(scene: &Scene, n: &str) -> Failure {
             safer,
         ));
     }
-    let safer = "tierce tickets list shows the names";
+    let safer = "for the names: tierce tickets";
     Failure::from(error(
         code::NO_SUCH,
         format!("there is no ticket {n}"),

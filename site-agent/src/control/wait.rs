@@ -44,7 +44,7 @@ pub(super) enum Goal {
 
 /// Where it stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
+enum WaitStep {
     /// Reached.
     Reached { text: String, term: Option<Term> },
     /// It cannot be reached any more.
@@ -77,7 +77,7 @@ pub(super) async fn wait(
             .ok_or_else(answer::ended)?;
         let told = facts.ticket.as_ref().and_then(|t| told_of(shared, t, &goal));
         let mut step = step(&facts, &goal, name, told.as_ref());
-        if matches!(step, Step::Reached { .. })
+        if matches!(step, WaitStep::Reached { .. })
             && let Some(why) = hidden(shared, &facts, &goal).await
         {
             // By then the site has handed the ticket on, if another one can serve.
@@ -88,9 +88,9 @@ pub(super) async fn wait(
                 let (effect, next) = ("the ticket stays there", "repair that, or move the ticket");
                 return Err(answer::error(code::ERROR, why, effect, inspect, next).into());
             }
-            step = Step::Wait(why);
+            step = WaitStep::Wait(why);
         }
-        if let (Step::Wait(_), Some(why)) = (&step, facts.ticket.as_ref().and_then(stuck)) {
+        if let (WaitStep::Wait(_), Some(why)) = (&step, facts.ticket.as_ref().and_then(stuck)) {
             let (effect, inspect) = (
                 "that site keeps the ticket and keeps trying",
                 answer::inspect(Some(name.as_str())),
@@ -99,18 +99,18 @@ pub(super) async fn wait(
             return Err(answer::error(code::ERROR, why, effect, inspect, next).into());
         }
         let waits_for = match step {
-            Step::Reached { text, term } => {
+            WaitStep::Reached { text, term } => {
                 let index = Some(match &goal {
                     Goal::Runs { index, .. } | Goal::Free { index, .. } => index.0,
                 });
                 let took_ms = ms(begun.elapsed());
                 return Ok(Reply::Done { text, term: term.map(|t| t.0), index, took_ms });
             }
-            Step::Over { code, error, effect } => {
+            WaitStep::Over { code, error, effect } => {
                 let (inspect, safer) = (answer::inspect(Some(name.as_str())), safer(code, name));
                 return Err(Failure::from(answer::error(code, error, effect, inspect, safer)));
             }
-            Step::Wait(text) => text,
+            WaitStep::Wait(text) => text,
         };
         let now = Instant::now();
         if now >= deadline {
@@ -173,9 +173,9 @@ async fn hidden(shared: &Shared, facts: &TicketFacts, goal: &Goal) -> Option<Str
     Some(format!("{} runs at {to}, but clients cannot reach it: {why}", t.name))
 }
 
-fn step(facts: &TicketFacts, goal: &Goal, name: &TicketName, told: Option<&StartReport>) -> Step {
+fn step(facts: &TicketFacts, goal: &Goal, name: &TicketName, told: Option<&StartReport>) -> WaitStep {
     if !facts.quorate {
-        return Step::Wait(format!("the outcome cannot be seen here: {}", facts.why_not));
+        return WaitStep::Wait(format!("the outcome cannot be seen here: {}", facts.why_not));
     }
     let Some(t) = &facts.ticket else {
         return over(code::NO_SUCH, format!("{name} was removed meanwhile"), "nobody holds it");
@@ -186,8 +186,8 @@ fn step(facts: &TicketFacts, goal: &Goal, name: &TicketName, told: Option<&Start
     }
 }
 
-fn over(code: u8, error: impl Into<String>, effect: impl Into<String>) -> Step {
-    Step::Over { code, error: error.into(), effect: effect.into() }
+fn over(code: u8, error: impl Into<String>, effect: impl Into<String>) -> WaitStep {
+    WaitStep::Over { code, error: error.into(), effect: effect.into() }
 }
 
 fn step_runs(
@@ -196,7 +196,7 @@ fn step_runs(
     index: LogIndex,
     facts: &TicketFacts,
     told: Option<&StartReport>,
-) -> Step {
+) -> WaitStep {
     let name = &t.name;
     if let Some(StartReport { term, result: Err(why) }) = told
         && term.index() >= index
@@ -210,14 +210,14 @@ fn step_runs(
     match &t.holding {
         Holding::Held { site, term, .. } if site == to && term.index() >= index => {
             match told.filter(|told| told.term == *term).map(|told| &told.result) {
-                Some(Ok(took)) => Step::Reached {
+                Some(Ok(took)) => WaitStep::Reached {
                     text: format!(
                         "{name} runs at {to}, term {term}; its start took {}",
                         about(*took)
                     ),
                     term: Some(*term),
                 },
-                _ => Step::Wait(format!(
+                _ => WaitStep::Wait(format!(
                     "{name} is granted to {to} under term {term}; its resources are starting there"
                 )),
             }
@@ -228,7 +228,7 @@ fn step_runs(
             format!("{site} holds it under term {term}"),
         ),
         Holding::Held { site, handover: Some(h), .. } if h.to.as_ref() == Some(to) => {
-            Step::Wait(format!("{site} stops the resources of {name} and then hands it to {to}"))
+            WaitStep::Wait(format!("{site} stops the resources of {name} and then hands it to {to}"))
         }
         Holding::Held { site, handover: Some(_), .. } => over(
             code::NOT_NOW,
@@ -241,11 +241,11 @@ fn step_runs(
             format!("{site} keeps it under term {term}"),
         ),
         Holding::Free { wanted: true, .. } => {
-            Step::Wait(format!("{name} is free and waits until {to} may hold it"))
+            WaitStep::Wait(format!("{name} is free and waits until {to} may hold it"))
         }
         // The grant itself may not be visible at this moment of the log yet: it was decided.
         Holding::Free { .. } if facts.holder().is_none() && t.last_term.index() < index => {
-            Step::Wait(format!("{name} is to be granted to {to}"))
+            WaitStep::Wait(format!("{name} is to be granted to {to}"))
         }
         Holding::Free { .. } => over(
             code::NOT_NOW,
@@ -255,14 +255,14 @@ fn step_runs(
     }
 }
 
-fn step_free(t: &Ticket, asked: Option<Term>) -> Step {
+fn step_free(t: &Ticket, asked: Option<Term>) -> WaitStep {
     let name = &t.name;
     match &t.holding {
-        Holding::Free { .. } => Step::Reached {
+        Holding::Free { .. } => WaitStep::Reached {
             text: format!("{name} is stopped and released; nobody holds it"),
             term: None,
         },
-        Holding::Held { term, site, .. } if asked.is_some_and(|a| *term > a) => Step::Reached {
+        Holding::Held { term, site, .. } if asked.is_some_and(|a| *term > a) => WaitStep::Reached {
             text: format!("the old grant has ended; {site} holds {name} now, under term {term}"),
             term: None,
         },
@@ -271,11 +271,11 @@ fn step_free(t: &Ticket, asked: Option<Term>) -> Step {
             format!("the revoke of {name} was called off"),
             format!("{site} keeps it under term {term}"),
         ),
-        Holding::Held { site, forced_revoke: true, .. } => Step::Wait(format!(
+        Holding::Held { site, forced_revoke: true, .. } => WaitStep::Wait(format!(
             "{name} is being revoked by force from {site}; the voters' promises on it run out"
         )),
         Holding::Held { site, .. } => {
-            Step::Wait(format!("{site} stops the resources of {name} and then releases it"))
+            WaitStep::Wait(format!("{site} stops the resources of {name} and then releases it"))
         }
     }
 }
@@ -347,14 +347,14 @@ mod tests {
         )
     }
 
-    fn at(facts: &TicketFacts, goal: &Goal, told: Option<&StartReport>) -> Step {
+    fn at(facts: &TicketFacts, goal: &Goal, told: Option<&StartReport>) -> WaitStep {
         step(facts, goal, &"web".parse().unwrap(), told)
     }
 
     #[test]
     fn a_move_is_done_only_when_the_successor_says_that_it_runs() {
         let goal = Goal::Runs { to: site("rome"), index: LogIndex(10) };
-        let wait = |s: Step| matches!(s, Step::Wait(_));
+        let wait = |s: WaitStep| matches!(s, WaitStep::Wait(_));
         assert!(wait(at(&held("paris", 5, Some("rome")), &goal, None)));
         assert!(wait(at(&free(true, 5), &goal, None)));
         assert!(wait(at(&held("rome", 12, None), &goal, None)));
@@ -362,10 +362,10 @@ mod tests {
         assert!(wait(at(&held("rome", 12, None), &goal, Some(&old))), "an older start counted");
         let now = StartReport { term: Term(12), result: Ok(Duration::ZERO) };
         let done = at(&held("rome", 12, None), &goal, Some(&now));
-        assert!(matches!(done, Step::Reached { term: Some(Term(12)), .. }), "{done:?}");
+        assert!(matches!(done, WaitStep::Reached { term: Some(Term(12)), .. }), "{done:?}");
         let failed = StartReport { term: Term(12), result: Err("exit 1".to_owned()) };
         let step = at(&held("rome", 12, None), &goal, Some(&failed));
-        assert!(matches!(step, Step::Over { code: code::ERROR, .. }), "{step:?}");
+        assert!(matches!(step, WaitStep::Over { code: code::ERROR, .. }), "{step:?}");
     }
 
     #[test]
@@ -378,23 +378,23 @@ mod tests {
             free(false, 12),
         ] {
             let step = at(&facts, &goal, None);
-            assert!(matches!(step, Step::Over { code: code::NOT_NOW, .. }), "{step:?}");
+            assert!(matches!(step, WaitStep::Over { code: code::NOT_NOW, .. }), "{step:?}");
         }
     }
 
     #[test]
     fn a_revoke_is_done_when_nobody_holds_it() {
         let goal = Goal::Free { term: Some(Term(5)), index: LogIndex(10) };
-        assert!(matches!(at(&held("paris", 5, Some(NOBODY)), &goal, None), Step::Wait(_)));
-        assert!(matches!(at(&free(false, 5), &goal, None), Step::Reached { .. }));
-        assert!(matches!(at(&held("rome", 12, None), &goal, None), Step::Reached { .. }));
-        assert!(matches!(at(&held("paris", 5, None), &goal, None), Step::Over { .. }));
+        assert!(matches!(at(&held("paris", 5, Some(NOBODY)), &goal, None), WaitStep::Wait(_)));
+        assert!(matches!(at(&free(false, 5), &goal, None), WaitStep::Reached { .. }));
+        assert!(matches!(at(&held("rome", 12, None), &goal, None), WaitStep::Reached { .. }));
+        assert!(matches!(at(&held("paris", 5, None), &goal, None), WaitStep::Over { .. }));
     }
 
     #[test]
     fn without_a_majority_nothing_is_said_to_be_done() {
         let goal = Goal::Free { term: Some(Term(5)), index: LogIndex(10) };
         let facts = TicketFacts { quorate: false, ..free(false, 5) };
-        assert!(matches!(at(&facts, &goal, None), Step::Wait(_)));
+        assert!(matches!(at(&facts, &goal, None), WaitStep::Wait(_)));
     }
 }

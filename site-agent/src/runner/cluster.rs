@@ -25,7 +25,7 @@ use crate::config::Cluster;
 use crate::format::cure;
 
 /// Where to look if no cure is known.
-const NODE_LOG: &str = "journalctl -u tierce-site -n 50";
+const NODE_LOG: &str = "journalctl -u tierce-agent -n 50";
 
 /// What the cluster is told: from then on it begins to stop, and so long after it the lease ends.
 pub(super) fn held(ticket: &str, term: Term, until: HolderTime, rest: Duration) -> Held {

@@ -69,7 +69,7 @@ impl Watched {
         let seen = self.look.tickets.get(&setting.name).filter(|_| self.begun > since)?;
         if self.is_own() && !seen.used && !setting.plan.endpoints {
             let name = &setting.name;
-            let next = format!("tierce cluster tie RESOURCE --ticket {name}");
+            let next = format!("tierce cluster set RESOURCE --ticket {name}");
             return Some(format!("no resource depends on it{CURE}{next}"));
         }
         let revoked = || {

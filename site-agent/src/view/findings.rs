@@ -81,7 +81,7 @@ impl Scene {
                 RunPhase::StopFailed => Some(self.explain(t, &f.me, &fault?)),
                 RunPhase::Running if frozen && fault.is_none() => {
                     let text = format!("{} runs at {} without a lease", t.name, f.me);
-                    let next = "bring the other members back: tierce sites list".to_owned();
+                    let next = "bring the other members back: tierce sites".to_owned();
                     Some(of(t, Degraded, Cause::NoTicket, text + " (loss policy freeze)", next))
                 }
                 // Alone, it does not start again by itself: the other site may have forced it.
@@ -121,7 +121,7 @@ impl Scene {
                 Some(to) => format!("{} is moving from {site} to {to}", t.name),
                 None => format!("{site} is stopping {}", t.name),
             };
-            let next = format!("wait; if {site} hangs: tierce tickets take-back {}", t.name);
+            let next = format!("wait; if {site} hangs: tierce tickets revoke --expire {}", t.name);
             Some(of(t, Critical, Cause::Moving, text, next))
         })
     }
@@ -222,7 +222,7 @@ impl Scene {
                 let next = match t.holder() {
                     Some((_, holder, _)) if holder == site => format!(
                         "stop it by hand; or, if the guard's last resort can end it: \
-                         tierce tickets take-back {name}"
+                         tierce tickets revoke --expire {name}"
                     ),
                     _ => format!("stop it by hand; {look}"),
                 };
@@ -242,7 +242,7 @@ impl Scene {
                 (Critical, format!("clients cannot reach {name} at {site}: {why}"), move_or(repair))
             }
             Cause::NameNotWritten => {
-                let next = format!("repair the name server; at {site}: tierce dns show {name}");
+                let next = format!("repair the name server; at {site}: tierce dns {name}");
                 (Critical, format!("the name of {name} does not point to {site}: {why}"), next)
             }
             Cause::Starting => (
@@ -317,7 +317,7 @@ impl Scene {
         let reasons: Vec<_> = reasons.collect::<Option<_>>()?;
         // A failed start has a finding of its own.
         let (first, _) = reasons.iter().find(|(site, _)| self.of_standby(t, site).is_none())?;
-        let next = format!("tierce tickets plan {name} --to {first}");
+        let next = format!("tierce tickets move --plan {name} --to {first}");
         let reasons: Vec<_> = reasons.iter().map(|(site, why)| format!("{site}: {why}")).collect();
         finding(format!("no other site can take {name} over ({})", reasons.join("; ")), next)
     }
@@ -379,7 +379,7 @@ impl Scene {
                 pair.sort_unstable();
                 let text =
                     format!("the files of {} differ in what must be equal", pair.join(" and "));
-                add(Cause::Config, text, "tierce config diff".to_owned());
+                add(Cause::Config, text, "tierce config show --diff".to_owned());
             }
         }
         all

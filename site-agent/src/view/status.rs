@@ -179,11 +179,11 @@ pub(super) fn next_alone(facts: &crate::facts::Facts) -> String {
         return format!("repair the link to {missing}; until then: tierce status at another site");
     }
     match (&facts.standing, &facts.configuration) {
-        (Standing::Unformed, _) => "start the other members; tierce sites list shows which are missing",
+        (Standing::Unformed, _) => "start the other members; to see which are missing: tierce sites",
         (Standing::Out(Alarm::OlderStore { .. }), _) => {
             "stop the agent, move the folders store and index away, start it; then: tierce status"
         }
-        (Standing::Out(_), _) => "tierce sites list at another member",
+        (Standing::Out(_), _) => "at another member: tierce sites",
         (_, Some(members)) if members.is_pair() => {
             "bring the other site back; for a ticket that neither site runs: \
              tierce tickets grant TICKET --to SITE --force"

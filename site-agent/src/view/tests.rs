@@ -229,7 +229,7 @@ fn a_lost_ticket_waits_for_the_proof_that_its_policy_asks_for() {
         let v = w.view();
         assert_eq!(v.state, state, "{v:?}");
         assert_eq!(
-            v.next.contains("tierce fence confirm rome"),
+            v.next.contains("tierce sites confirm-off rome"),
             state == TicketState::WaitingProof
         );
     }
@@ -380,7 +380,7 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
             },
             "degraded",
             "no other site can take web over (rome: its disk is full)",
-            "tierce tickets plan web --to rome",
+            "tierce tickets move --plan web --to rome",
         ),
         (
             |w| {

@@ -259,7 +259,7 @@ impl Scene {
                 _ => "SITE".to_owned(),
             };
             let next = format!(
-                "{next} that {site} is down: tierce fence confirm {site} --note HOW_YOU_KNOW"
+                "{next} that {site} is down: tierce sites confirm-off {site} --note HOW_YOU_KNOW"
             );
             let because = format!("{why}; its policy asks for proof `{missing}`");
             return line(TicketState::WaitingProof, "", because, next);
@@ -268,7 +268,7 @@ impl Scene {
             return line(TicketState::Free, "", why, self.force(t, other));
         }
         if let Some(site) = self.frozen_at(t).filter(|site| !self.facts.alive.contains_key(*site)) {
-            let next = format!("if {site} is off: tierce fence confirm {site} --note HOW_YOU_KNOW");
+            let next = format!("if {site} is off: tierce sites confirm-off {site} --note HOW_YOU_KNOW");
             return line(TicketState::Free, "", why, next);
         }
         // The last holder has the newest data.

@@ -52,7 +52,7 @@ addresses = ["127.0.0.1:7802"]
 "#;
 
 /// Where everything of one test lies; outlives runners.
-pub(crate) struct Place {
+pub(crate) struct RunnerPlace {
     pub(crate) dir: TempDir,
     guard: &'static str,
     /// Init scripts of the test.
@@ -60,7 +60,7 @@ pub(crate) struct Place {
     pub(crate) stop_command: Option<Vec<String>>,
 }
 
-impl Place {
+impl RunnerPlace {
     /// `guard`: the last resort; "record" writes to the file `record`.
     pub(crate) fn new(guard: &'static str, tickets: &str) -> Self {
         let place =
@@ -134,7 +134,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for RunnerPlace {
     /// A guard that a test has left behind ends with it.
     fn drop(&mut self) {
         let socket = self.path("guard.sock");

@@ -213,7 +213,7 @@ struct Plan {
 impl Plan {
     fn read(text: &str) -> Result<Self> {
         let document = Document::parse(text.to_owned())?;
-        let mut nodes: Vec<Step> = Vec::new();
+        let mut nodes: Vec<ComparedStep> = Vec::new();
         let mut index: HashMap<String, usize> = HashMap::new();
         for synapse in document.root().children_named("synapse") {
             let action = synapse.child("action_set").and_then(|s| s.children().next());
@@ -227,7 +227,7 @@ impl Plan {
                 .filter_map(|t| t.children().next().and_then(Element::id))
                 .map(str::to_owned)
                 .collect();
-            nodes.push(Step { act: act(action), real: is_real(action), before });
+            nodes.push(ComparedStep { act: act(action), real: is_real(action), before });
         }
         let inputs: Vec<Vec<usize>> = nodes
             .iter()
@@ -245,7 +245,7 @@ impl Plan {
     }
 }
 
-struct Step {
+struct ComparedStep {
     act: Act,
     real: bool,
     before: Vec<String>,

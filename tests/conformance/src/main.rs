@@ -75,7 +75,7 @@ struct Args {
     /// Of a hundred, how many must be the same.
     #[arg(long, default_value_t = 99.0)]
     bar: f64,
-    /// Our command [default: `tierce crm-simulate`, beside this program].
+    /// Our command [default: `crm_simulate`, beside this program].
     #[arg(long, num_args = 1.., value_terminator = ";")]
     ours: Option<Vec<std::ffi::OsString>>,
     /// The peer's command.

@@ -46,7 +46,7 @@ impl Fault {
 
 /// One step of a plan of voter changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ScopeStep {
     /// This spare member becomes a voter.
     Add(u32),
     /// This one votes no more.
@@ -111,7 +111,7 @@ pub struct Scope {
     /// To whom, as places.
     pub hit: &'static [usize],
     /// Voter changes, in order.
-    pub plan: &'static [Step],
+    pub plan: &'static [ScopeStep],
     /// The plan waits for a wiped disk.
     pub plan_after_wipe: bool,
     /// Decisions after which nothing more is decided.

@@ -5,7 +5,7 @@ use tierce_ticket::entry::Regrant;
 use crate::check::{self, Effort, Report};
 use crate::ledger;
 use crate::mutant::Mutant;
-use crate::scope::{FIRST_ENTRIES, Fault, Rates, Scope, Step};
+use crate::scope::{FIRST_ENTRIES, Fault, Rates, Scope, ScopeStep};
 use crate::world::Sign;
 
 /// A scope of either half.
@@ -233,7 +233,7 @@ fn members(core: &Scope) -> Vec<Scope> {
             spare: 1,
             budget: &[(Fault::Wipe, 1), (Fault::OldDisk, 1)],
             hit: &[2],
-            plan: &[Step::Remove(3), Step::Add(4)],
+            plan: &[ScopeStep::Remove(3), ScopeStep::Add(4)],
             plan_after_wipe: true,
             max_log: FIRST_ENTRIES + 3,
             sometimes: &[Sign::GrantedAfterLapse, Sign::OldDiskRefused, Sign::Readmitted],
@@ -244,7 +244,7 @@ fn members(core: &Scope) -> Vec<Scope> {
             name: "voters",
             words: "3 voters, 4, then 3 others: each step final at a bare majority, the rest lag",
             spare: 1,
-            plan: &[Step::Add(4), Step::Remove(2)],
+            plan: &[ScopeStep::Add(4), ScopeStep::Remove(2)],
             lag: &[0],
             max_log: FIRST_ENTRIES + 2,
             sometimes: &[Sign::VotersChangedTwice, Sign::DeadlineHeldByNewerConfiguration],
@@ -255,7 +255,7 @@ fn members(core: &Scope) -> Vec<Scope> {
             name: "five-voters",
             words: "3 voters, 4, then 5, at bare majorities",
             spare: 2,
-            plan: &[Step::Add(4), Step::Add(5)],
+            plan: &[ScopeStep::Add(4), ScopeStep::Add(5)],
             max_log: FIRST_ENTRIES + 2,
             sometimes: &[Sign::VotersChangedTwice, Sign::GrantedAfterLapse],
             live: false,

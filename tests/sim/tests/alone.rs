@@ -279,7 +279,7 @@ fn with_an_arbitrator_no_grant_starts_a_second_copy_beside_a_frozen_one() {
     w.cut_off(0);
     w.run_for(4_000);
     refused(&mut w, 0, force("web"), "go-alone");
-    refused(&mut w, 1, grant("web", "b"), "tierce fence confirm a");
+    refused(&mut w, 1, grant("web", "b"), "tierce sites confirm-off a");
     w.power_off(0);
     w.done(1, Command::ConfirmDown { site: name("a"), proof: Proof::Operator, note: "off".into() });
     w.done(1, grant("web", "b"));

@@ -72,7 +72,7 @@ impl fmt::Debug for Serial {
 
 /// The text is not a serial number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a serial number; use the hexadecimal digits that pki list shows")]
+#[error("not a serial number; use the hexadecimal digits from tierce pki")]
 pub struct BadSerial;
 
 impl FromStr for Serial {

@@ -13,7 +13,7 @@ use shuttle::{Config, Runner, thread};
 
 use super::*;
 use crate::ids::Owner;
-use crate::segment::{self, Reader, Step};
+use crate::segment::{self, Reader, ScanStep};
 
 /// Callers of the writer. A caller's number is the tens of its batch numbers.
 const CALLERS: u64 = 2;
@@ -112,7 +112,7 @@ fn on_disk(dir: &Path, store: &crate::ids::StoreUuid) -> Vec<OwnedRecord> {
     let live = *segment::list(dir).unwrap().last().unwrap();
     let (_, mut reader) = Reader::open(dir, live, store).unwrap();
     let mut records = Vec::new();
-    while let Step::Batch(batch) = reader.step().unwrap() {
+    while let ScanStep::Batch(batch) = reader.step().unwrap() {
         records.extend(batch.into_iter().map(|stored| stored.record));
     }
     records

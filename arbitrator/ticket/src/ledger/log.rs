@@ -282,7 +282,7 @@ mod tests {
     const STEPS: usize = if cfg!(miri) { 8 } else { 30 };
 
     #[derive(Clone, Debug)]
-    enum Step {
+    enum LogEdit {
         Append { count: u64, raft_term_up: bool, configuration: bool },
         Truncate(u64),
         Compact(u64),
@@ -290,15 +290,15 @@ mod tests {
         Restart,
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = LogEdit> {
         prop_oneof![
             6 => (1..MOST, any::<bool>(), any::<bool>()).prop_map(|(count, raft_term_up, c)| {
-                Step::Append { count, raft_term_up, configuration: c }
+                LogEdit::Append { count, raft_term_up, configuration: c }
             }),
-            3 => (0u64..500).prop_map(Step::Truncate),
-            2 => (0u64..300).prop_map(Step::Compact),
-            1 => (1u64..50).prop_map(Step::Install),
-            1 => Just(Step::Restart),
+            3 => (0u64..500).prop_map(LogEdit::Truncate),
+            2 => (0u64..300).prop_map(LogEdit::Compact),
+            1 => (1u64..50).prop_map(LogEdit::Install),
+            1 => Just(LogEdit::Restart),
         ]
     }
 
@@ -317,9 +317,9 @@ mod tests {
         }
     }
 
-    fn apply(log: &mut Log, dumb: &mut Dumb, raft_term: &mut u64, step: &Step) {
+    fn apply(log: &mut Log, dumb: &mut Dumb, raft_term: &mut u64, step: &LogEdit) {
         match *step {
-            Step::Append { count, raft_term_up, configuration: c } => {
+            LogEdit::Append { count, raft_term_up, configuration: c } => {
                 *raft_term += u64::from(raft_term_up);
                 for i in 0..count {
                     let mut e = entry(dumb.last() + 1, *raft_term);
@@ -331,12 +331,12 @@ mod tests {
                     dumb.all.push(e);
                 }
             }
-            Step::Truncate(back) => {
+            LogEdit::Truncate(back) => {
                 let from = dumb.last().saturating_sub(back).max(dumb.covered) + 1;
                 log.truncate(LogIndex(from));
                 dumb.all.truncate(from as usize - 1);
             }
-            Step::Compact(back) => {
+            LogEdit::Compact(back) => {
                 let index = dumb.last().saturating_sub(back).max(dumb.covered);
                 if index == 0 {
                     return;
@@ -345,7 +345,7 @@ mod tests {
                 dumb.covered = index;
                 dumb.kept_after = dumb.kept_after.max(index.saturating_sub(LOG_KEEP_ENTRIES));
             }
-            Step::Install(ahead) => {
+            LogEdit::Install(ahead) => {
                 *raft_term += 1;
                 for _ in 0..ahead {
                     dumb.all.push(entry(dumb.last() + 1, *raft_term));
@@ -353,7 +353,7 @@ mod tests {
                 log.install(Arc::new(snapshot_of(dumb, dumb.last())));
                 (dumb.covered, dumb.kept_after) = (dumb.last(), dumb.last());
             }
-            Step::Restart => {
+            LogEdit::Restart => {
                 let durable = LedgerDurable {
                     hard: HardState::default(),
                     snapshot: log.snapshot().map(|s| (**s).clone()),

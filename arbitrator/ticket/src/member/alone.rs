@@ -24,7 +24,7 @@ fn not_now<T>(what: impl Into<String>, next: impl Into<String>) -> Result<T, Ref
 }
 
 fn no_such(name: &TicketName) -> Refusal {
-    refuse(RefusalCode::NoSuch, format!("there is no ticket {name}"), "tierce tickets list")
+    refuse(RefusalCode::NoSuch, format!("there is no ticket {name}"), "tierce tickets")
 }
 
 impl Member {
@@ -99,7 +99,7 @@ impl Member {
         let f = self.working_site()?;
         let ticket = f.registry.ticket_named(name).ok_or_else(|| no_such(name))?;
         let Some((_, site, _)) = ticket.holder() else {
-            return not_now(format!("{name} is not held by any site"), "tierce tickets list");
+            return not_now(format!("{name} is not held by any site"), "tierce tickets");
         };
         if *site != self.settings.name {
             let next = format!("at {site}: tierce tickets revoke {name} --force");
@@ -164,7 +164,7 @@ impl Member {
         registry: Option<Registry>,
     ) -> Result<LogIndex, Refusal> {
         let (Some(registry), Some((_, me))) = (registry, self.identity()) else {
-            return not_now("this member does not vote", "tierce sites list");
+            return not_now("this member does not vote", "tierce sites");
         };
         let (index, raft_term) =
             (registry.applied(), registry.configuration().generation.first_raft_term());

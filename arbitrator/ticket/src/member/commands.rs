@@ -415,7 +415,7 @@ impl Member {
             let r = refuse(
                 RefusalCode::NoSuch,
                 format!("there is no member {name}"),
-                "tierce sites list",
+                "tierce sites",
             );
             return self.finish(origin, Outcome::Refused(r));
         }

@@ -48,7 +48,7 @@ impl Member {
                 let registry = self.registry();
                 let id = |t: &TicketName| registry.and_then(|d| d.ticket_named(t)).map(|t| t.id);
                 let scope = scope.resolve(id).ok_or_else(|| {
-                    refuse(RefusalCode::NoSuch, "there is no such ticket", "tierce tickets list")
+                    refuse(RefusalCode::NoSuch, "there is no such ticket", "tierce tickets")
                 })?;
                 Ok(vec![Op::SetAttribute { scope, name, value }])
             }
@@ -99,7 +99,7 @@ impl Member {
 
     fn ticket(&self, name: &TicketName) -> Result<&Ticket, Refusal> {
         self.registry().and_then(|d| d.ticket_named(name)).ok_or_else(|| {
-            refuse(RefusalCode::NoSuch, format!("there is no ticket {name}"), "tierce tickets list")
+            refuse(RefusalCode::NoSuch, format!("there is no ticket {name}"), "tierce tickets")
         })
     }
 
@@ -189,7 +189,7 @@ impl Member {
             return Err(refuse(
                 RefusalCode::Unsafe,
                 what,
-                "confirm it: tierce fence confirm SITE --note HOW_YOU_KNOW",
+                "confirm it: tierce sites confirm-off SITE --note HOW_YOU_KNOW",
             ));
         }
         let session = self.eligible_or_refuse(now, t, to)?;
@@ -219,7 +219,7 @@ impl Member {
                 // Its promises outlive a site by T: the holder would stop for nobody.
                 if *to != self.settings.name && !self.peers.get(to).is_some_and(|p| p.up) {
                     let what = format!("{to} is not connected to the leader now");
-                    let next = "tierce sites list; a revoke needs no successor";
+                    let next = "tierce sites; a revoke needs no successor";
                     return Err(refuse(RefusalCode::NotNow, what, next));
                 }
                 self.eligible_or_refuse(now, t, to)?;
@@ -235,7 +235,7 @@ impl Member {
         to: &MemberName,
     ) -> Result<SessionId, Refusal> {
         self.eligibility(now, t.id, to).map_err(|why| {
-            let next = format!("tierce tickets plan {} --to {to} shows every gate", t.name);
+            let next = format!("tierce tickets move --plan {} --to {to} shows every gate", t.name);
             refuse(RefusalCode::NotNow, format!("{to} may not hold {} now: {why}", t.name), next)
         })
     }

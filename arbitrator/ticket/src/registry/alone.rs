@@ -22,7 +22,7 @@ pub enum SecondCopy {
     NotRejoined { ticket: TicketName, other: MemberName, here: MemberName },
     #[error(
         "{0} may still run it (loss policy freeze); grant it to {0} and move it, or \
-         if {0} is off: tierce fence confirm {0} --note HOW_YOU_KNOW"
+         if {0} is off: tierce sites confirm-off {0} --note HOW_YOU_KNOW"
     )]
     Frozen(MemberName),
 }

@@ -38,7 +38,7 @@ enum Act {
 }
 
 /// One resource with an agent (or a bundle), and what is done with it.
-type Step<'a> = (&'a str, Act);
+type ResourceAct<'a> = (&'a str, Act);
 
 /// What ends with each ticket.
 pub fn endings<'a>(doc: &'a Document) -> BTreeMap<&'a str, Ending<'a>> {
@@ -60,7 +60,7 @@ pub fn endings<'a>(doc: &'a Document) -> BTreeMap<&'a str, Ending<'a>> {
             all.order(of, both_ways);
         }
     }
-    let mut steps: BTreeMap<&'a str, (BTreeSet<&'a str>, BTreeSet<Step<'a>>)> = BTreeMap::new();
+    let mut steps: BTreeMap<&'a str, (BTreeSet<&'a str>, BTreeSet<ResourceAct<'a>>)> = BTreeMap::new();
     for (id, tied) in ties(doc) {
         for (ticket, hold) in tied.tickets {
             let (names, steps) = steps.entry(ticket).or_default();
@@ -71,7 +71,7 @@ pub fn endings<'a>(doc: &'a Document) -> BTreeMap<&'a str, Ending<'a>> {
             steps.extend(acts.iter().map(|act| (id, *act)).filter(|s| all.times.contains_key(s)));
         }
     }
-    let ending = |(names, steps): (BTreeSet<&'a str>, BTreeSet<Step<'a>>)| {
+    let ending = |(names, steps): (BTreeSet<&'a str>, BTreeSet<ResourceAct<'a>>)| {
         let resources = tops.iter().map(Resource::id).filter(|id| names.contains(id)).collect();
         let longest = all.longest(&steps);
         let sum = || steps.iter().map(|step| all.times[step]).sum();
@@ -86,9 +86,9 @@ struct All<'i, 'a> {
     /// The resources with an agent inside each resource, and those that use each template.
     within: BTreeMap<&'a str, Vec<&'a str>>,
     /// All that can be done, with its time.
-    times: BTreeMap<Step<'a>, Duration>,
+    times: BTreeMap<ResourceAct<'a>, Duration>,
     /// What comes after a step.
-    next: BTreeMap<Step<'a>, BTreeSet<Step<'a>>>,
+    next: BTreeMap<ResourceAct<'a>, BTreeSet<ResourceAct<'a>>>,
 }
 
 impl<'a> All<'_, 'a> {
@@ -156,13 +156,13 @@ impl<'a> All<'_, 'a> {
     }
 
     /// All steps for which a step of a resource, a template or a tag stands.
-    fn steps(&self, (id, act): Step<'a>) -> Vec<Step<'a>> {
+    fn steps(&self, (id, act): ResourceAct<'a>) -> Vec<ResourceAct<'a>> {
         let named = tagged(id, self.ids).unwrap_or_else(|| vec![id]);
         let within = named.into_iter().filter_map(|id| self.within.get(id)).flatten();
         within.map(|id| (*id, act)).filter(|step| self.times.contains_key(step)).collect()
     }
 
-    fn after(&mut self, first: Step<'a>, then: Step<'a>) {
+    fn after(&mut self, first: ResourceAct<'a>, then: ResourceAct<'a>) {
         let then = self.steps(then);
         for first in self.steps(first) {
             let others = then.iter().filter(|then| **then != first);
@@ -215,17 +215,17 @@ impl<'a> All<'_, 'a> {
     }
 
     /// How long the longest chain takes. `None` if there is a cycle.
-    fn longest(&self, steps: &BTreeSet<Step<'a>>) -> Option<Duration> {
-        let next = |step: &Step<'a>| {
+    fn longest(&self, steps: &BTreeSet<ResourceAct<'a>>) -> Option<Duration> {
+        let next = |step: &ResourceAct<'a>| {
             self.next.get(step).into_iter().flatten().filter(|next| steps.contains(*next))
         };
-        let mut waits: BTreeMap<Step<'a>, usize> = BTreeMap::new();
+        let mut waits: BTreeMap<ResourceAct<'a>, usize> = BTreeMap::new();
         for after in steps.iter().flat_map(next) {
             *waits.entry(*after).or_default() += 1;
         }
-        let mut ready: Vec<Step<'a>> =
+        let mut ready: Vec<ResourceAct<'a>> =
             steps.iter().filter(|step| !waits.contains_key(*step)).copied().collect();
-        let mut begins: BTreeMap<Step<'a>, Duration> = BTreeMap::new();
+        let mut begins: BTreeMap<ResourceAct<'a>, Duration> = BTreeMap::new();
         let (mut done, mut longest) = (0, Duration::ZERO);
         while let Some(step) = ready.pop() {
             done += 1;

@@ -1,4 +1,4 @@
-//! What `tierce top` and `tierce web` show: one model for both.
+//! What `tierce top` and `tierce top --web` show: one model for both.
 //!
 //! An operator who looks at the wall and one who looks at a terminal must see the same thing, so
 //! neither asks or concludes anything by itself. The agent is asked here, what it said becomes a

@@ -95,7 +95,7 @@ fn apply(ctx: &Ctx, path: &Path, patch_path: &Path, write: bool) -> Result<Exit,
             codes::USAGE,
             format!("{} is packed, and what would be written is not", name_of(path)),
             "the file is as it was",
-            "tierce cib patch apply --help",
+            "tierce cib diff --help",
             "without --write the result is shown: redirect it into a new file",
         ));
     }

@@ -1,4 +1,4 @@
-//! `tierce cib explain`: why a resource is where it is, and why not elsewhere.
+//! `tierce plan --explain`: why a resource is where it is, and why not elsewhere.
 //!
 //! What is shown is what the scheduler noted while it decided (`tierce_scheduler::Explanation`).
 
@@ -37,7 +37,7 @@ pub(crate) fn explain(
             codes::NO_SUCH,
             format!("{name} has no resource {resource}"),
             "nothing was explained",
-            "tierce cib resources",
+            "tierce cib show --resources",
             "name a resource, or an instance of a clone: NAME:0",
         ));
     }

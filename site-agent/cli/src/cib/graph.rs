@@ -1,4 +1,4 @@
-//! `tierce cib graph`: resources and constraints for Graphviz.
+//! `tierce cib show --graph`: resources and constraints for Graphviz.
 //!
 //! Boxes are primitives, frames are what holds them. An arrow is an order ("first, then"), a dotted
 //! one an optional order; a dashed line is a colocation, red if they must not run together; tickets

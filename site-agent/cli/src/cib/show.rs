@@ -81,7 +81,7 @@ fn find(ctx: &Ctx, doc: &Document, name: &str, xpath: &str) -> Result<Exit, Fail
             codes::USAGE,
             e.to_string(),
             "nothing was shown",
-            "tierce cib query --help",
+            "tierce cib show --help",
             "xmllint --xpath for everything else",
         )
     })?;

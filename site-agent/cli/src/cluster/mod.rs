@@ -272,7 +272,7 @@ fn text(state: &State, shown: &str, failures: &[String], colour: bool) -> String
         format!("{}: the ring has {}\n", Paint::Good.put("quorate", colour), members.join(", "))
     } else {
         format!(
-            "{}: the ring has only {}, so nothing starts\nnext: tierce membership\n",
+            "{}: the ring has only {}, so nothing starts\nnext: tierce nodes\n",
             Paint::Bad.put("without quorum", colour),
             members.join(", ")
         )
@@ -341,7 +341,7 @@ mod tests {
         assert!(well.starts_with("quorate: the ring has n1, n2\nThe agent on n2 acts"), "{well}");
         assert!(well.contains("\nnot fenced: n3 may be booting\n"), "{well}");
         assert!(well.contains("web Started n1") && well.ends_with("  something\n"), "{well}");
-        assert!(text(&state(NodeRole::Member, false), "", &[], false).contains("next: tierce membership"));
+        assert!(text(&state(NodeRole::Member, false), "", &[], false).contains("next: tierce nodes"));
         assert!(
             text(&state(NodeRole::Joining, true), "", &[], false).starts_with("joining: n1 has no copy")
         );

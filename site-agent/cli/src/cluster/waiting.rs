@@ -63,7 +63,7 @@ fn unfinished(id: &str, what: &str, effect: &str, next: &str) -> Failure {
         codes::ERROR,
         plain(&format!("{id} {what}")),
         effect,
-        "tierce cluster status",
+        "tierce cluster",
         plain(next),
     )
 }

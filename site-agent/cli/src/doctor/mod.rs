@@ -195,7 +195,7 @@ fn round_trips(seen: &StatusView, config: &Config) -> Found {
     if !slow.is_empty() {
         let found =
             format!("{slow}: more than half of the longest round trip that the lease times allow");
-        return Found::weak("round trips", found, "tierce advise lease --rtt MS --jitter MS");
+        return Found::weak("round trips", found, "tierce config advise --rtt MS --jitter MS");
     }
     Found::good("round trips", "they fit the lease times")
 }

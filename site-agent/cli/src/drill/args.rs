@@ -30,7 +30,7 @@ pub(crate) enum Kind {
     /// L2: all of a switch-over but the moves; touches nothing.
     #[command(alias = "L2", alias = "shadow", after_help = HELP)]
     Observe(SwitchArgs),
-    /// L3: a switch-over, refused unless the ticket is marked as a canary: `tierce attributes set
+    /// L3: a switch-over, refused unless the ticket is marked as a canary: `tierce sites set
     /// SITE tierce.canary yes --ticket TICKET`.
     #[command(alias = "L3", after_help = HELP)]
     Canary(SwitchArgs),

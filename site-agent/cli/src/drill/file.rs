@@ -425,7 +425,7 @@ fn refused(path: &Path, text: &str, e: &ConfigError) -> Failure {
             format!("{file}: {}", all.join("; "))
         }
     };
-    let inspect = format!("tierce drill check {file}");
+    let inspect = format!("tierce drill run --check {file}");
     let safer = "correct the file; /usr/share/doc/tierce/drills.md has every key";
     Failure::new(code, error, "nothing was done", inspect, safer)
 }

@@ -72,9 +72,9 @@ drill (nothing was touched), 124 a step was not done in time, 130 interrupted.";
 const EXAMPLES: &str = "\
 A drill that is repeated is a file:
 
-  tierce drill check web-monthly            the file, and whether today is a good day
+  tierce drill run --check web-monthly            the file, and whether today is a good day
   tierce drill run web-monthly              /etc/tierce/drills/web-monthly.toml, or a path
-  tierce drill schedule                     what is due next, and what is in the way
+  tierce drill --schedule                     what is due next, and what is in the way
   systemctl enable --now tierce-drill.timer runs what is due
 
 Every key of a file: /usr/share/doc/tierce/drills.md.";
@@ -92,7 +92,7 @@ pub(crate) struct DrillArgs {
     #[arg(long)]
     due: bool,
     #[command(flatten)]
-    place: library::Place,
+    place: library::DrillFolders,
 }
 
 impl DrillArgs {
@@ -129,7 +129,7 @@ pub(crate) struct RunArgs {
     #[arg(long, conflicts_with_all = ["file", "check", "even_blocked"])]
     due: bool,
     #[command(flatten)]
-    place: library::Place,
+    place: library::DrillFolders,
     /// On a blocked day, too.
     #[arg(long)]
     even_blocked: bool,
@@ -228,7 +228,7 @@ fn no_such(name: &str) -> Failure {
         format!("there is no drill {name}: neither a file nor a level")
     };
     let safer = format!("the drills that need no file are: {levels}");
-    Failure::new(codes::NO_SUCH, error, "nothing was done", "tierce drill list", safer)
+    Failure::new(codes::NO_SUCH, error, "nothing was done", "tierce drill", safer)
 }
 
 fn lab(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {

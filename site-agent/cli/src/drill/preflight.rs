@@ -268,7 +268,7 @@ fn marked(scene: &Scene) -> Check {
         |(key, value): (&String, &String)| key.rsplit('/').next() == Some(CANARY) && value == "yes";
     let found = t.attributes.iter().any(is_mark);
     let site = t.site.as_deref().unwrap_or("SITE");
-    let how = format!("tierce attributes set {site} {CANARY} yes --ticket {}", t.name);
+    let how = format!("tierce sites set {site} --attribute {CANARY}=yes --ticket {}", t.name);
     let bad = (!found).then(|| format!("{} is not marked as one: {how}", t.name));
     verdict("canary", &bad.into_iter().collect::<Vec<_>>(), "it is marked as one")
 }

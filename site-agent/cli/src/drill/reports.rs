@@ -65,7 +65,7 @@ pub(super) fn taken() -> Failure {
         codes::NOT_NOW,
         "another drill is under way on this machine",
         "nothing was done",
-        "pgrep -a tierce; tierce drill list",
+        "pgrep -a tierce; tierce drill",
         "wait for its end: a drill that shares its day with another one proves nothing",
     )
 }

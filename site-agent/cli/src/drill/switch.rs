@@ -90,7 +90,7 @@ pub(super) fn predict(plan: &PlanView, stand_in: Option<u64>, grain: Duration) -
 
 // ----- commands ------------------------------------------------------------------------------
 
-/// `tierce drill check`: whether it could be begun now.
+/// `tierce drill run --check`: whether it could be begun now.
 pub(super) fn check(ctx: &Ctx, drill: &Drill) -> Result<Exit, Failure> {
     let scene = look(ctx, drill)?;
     let checks = preflight::checks(&scene);
@@ -122,7 +122,7 @@ fn refusal(ticket: &str, checks: &[Check]) -> Failure {
         codes::NOT_NOW,
         format!("the drill is refused: {}", bad.join("; ")),
         "nothing was moved and nothing was changed",
-        format!("tierce drill check --ticket {ticket}; tierce status"),
+        format!("tierce drill run switch-over --check --ticket {ticket}; tierce status"),
         "drill on a day on which every check passes",
     )
 }
@@ -211,7 +211,7 @@ fn check_sites(scene: &Scene, drill: &Drill) -> Result<(), Failure> {
             codes::NO_SUCH,
             format!("there is no site {site} that a probe could speak for"),
             "nothing was done",
-            "tierce sites list",
+            "tierce sites",
             format!("the sites are: {}", sites.join(", ")),
         )),
     }

@@ -27,7 +27,7 @@ use crate::codes::Exit;
 use crate::failure::Failure;
 use tierce_console::args::pair;
 
-/// Where `tierce pki init` puts the authority.
+/// Where `tierce init` puts the authority.
 const AUTHORITY: &str = "/etc/tierce/ca";
 
 /// What a booth.conf does not say.
@@ -318,7 +318,7 @@ impl Import<'_> {
         page.key("data", "/var/lib/tierce");
         if own == self.authority() {
             page.line(
-                "# Here `tierce pki init` makes the authority, which renews all certificates.",
+                "# Here `tierce init` makes the authority, which renews all certificates.",
             );
             page.key("ca", AUTHORITY);
         }

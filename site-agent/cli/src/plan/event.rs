@@ -15,7 +15,7 @@ pub(super) const HELP: &str = "Events:
 
 TASK is start, stop, monitor, promote, demote, migrate_to or migrate_from; CODE an exit code of OCF agents (7: not running).
 
-Example: tierce simulate cib.xml --what-if 'node n1 fails' --what-if 'web start on n2 fails'";
+Example: tierce plan cib.xml --what-if 'node n1 fails' --what-if 'web start on n2 fails'";
 
 const TASKS: [&str; 7] =
     ["start", "stop", "monitor", "promote", "demote", "migrate_to", "migrate_from"];

@@ -128,7 +128,7 @@ fn simulate(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
     }
     let (doc, name) = args.source.load(ctx)?;
     if let Some(why) = args.what_if.iter().find_map(|event| event.unknown(&doc)) {
-        let next = "tierce cib resources FILE";
+        let next = "tierce cib show --resources FILE";
         return Err(Failure::sentence(codes::NO_SUCH, &format!("{name}: {why}"), next));
     }
     let (first, mut outcome) = ask(doc, &name, &request)?;

@@ -72,7 +72,7 @@ fn show(ctx: &Ctx, named: &[PathBuf], json: bool, last: Option<usize>) -> Result
             if count == 0 { codes::NO_SUCH } else { codes::USAGE },
             format!("{count} recordings found; 1 to {MAX_RECORDINGS} can be shown"),
             "nothing was shown",
-            "ls the recorder's folder; tierce trace dump",
+            "ls the recorder's folder; tierce trace --dump",
             "name the .tfr files of the members concerned",
         ));
     }

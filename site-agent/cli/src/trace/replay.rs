@@ -1,4 +1,4 @@
-//! `tierce trace replay`: members live through a recording again, with breakpoints.
+//! `tierce trace --replay`: members live through a recording again, with breakpoints.
 //!
 //! The recording is a line of JSON for each event ([`tierce_ticket::replay`]); the simulator writes
 //! them (`tests/run sim --seed N --events FILE`). On a terminal a breakpoint stops and asks;

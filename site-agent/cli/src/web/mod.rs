@@ -1,4 +1,4 @@
-//! `tierce web`: the board as a page, for a wall or a colleague without a terminal.
+//! `tierce top --web`: the board as a page, for a wall or a colleague without a terminal.
 //!
 //! The page shows what runs where and what is broken, so it is for people who may know that: it
 //! listens on loopback, and beyond only when told so, for there is no password. It changes nothing:

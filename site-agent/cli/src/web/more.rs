@@ -60,7 +60,7 @@ fn routes(out: &mut String, board: &Board) {
             mark(r.grade, &r.state)
         );
     }
-    card(out, "Routes", board.routes.len(), "tierce route show", &(body + "</ul>"));
+    card(out, "Routes", board.routes.len(), "tierce route", &(body + "</ul>"));
 }
 
 fn names(out: &mut String, board: &Board) {
@@ -80,7 +80,7 @@ fn names(out: &mut String, board: &Board) {
             mark(n.grade, &n.state)
         );
     }
-    card(out, "Names", board.names.len(), "tierce dns show", &(body + "</ul>"));
+    card(out, "Names", board.names.len(), "tierce dns", &(body + "</ul>"));
 }
 
 fn nodes(out: &mut String, board: &Board) {
@@ -97,7 +97,7 @@ fn nodes(out: &mut String, board: &Board) {
         };
         let _ = write!(body, "<li><b>{}</b> {}</li>", text(&node.name), mark(grade, word));
     }
-    card(out, "Nodes of this site", ring.nodes.len(), "tierce membership", &(body + "</ul>"));
+    card(out, "Nodes of this site", ring.nodes.len(), "tierce nodes", &(body + "</ul>"));
 }
 
 fn drills(out: &mut String, board: &Board, now: SystemTime) {
@@ -132,5 +132,5 @@ fn decisions(out: &mut String, board: &Board, now: SystemTime) {
         let _ = write!(body, "<li>{at}{ticket}{}</li>", text(&d.what));
     }
     let all = board.decisions.len();
-    card(out, "Decisions", all, "tierce tickets history", &(body + "</ol>"));
+    card(out, "Decisions", all, "tierce tickets show --history", &(body + "</ol>"));
 }

@@ -30,7 +30,7 @@ fn status(verdict: &str) -> Reply {
         api_version: "tierce/v1".to_owned(),
         verdict: verdict.parse().unwrap(),
         summary: format!("{verdict}: zurich cannot be reached"),
-        next: "tierce sites list".to_owned(),
+        next: "tierce sites".to_owned(),
         tenant: "shop".to_owned(),
         member: "paris".to_owned(),
         members: vec![member],
@@ -55,7 +55,7 @@ fn status_begins_with_the_verdict_and_the_next_command_and_shows_each_state_line
     assert_eq!(d.asked(), Ask::Status { linear: false });
     let mut lines = run.out.lines();
     assert_eq!(lines.next(), Some("degraded: zurich cannot be reached"));
-    assert_eq!(lines.next(), Some("next: tierce sites list"));
+    assert_eq!(lines.next(), Some("next: tierce sites"));
     let head = run.out.lines().find(|l| l.starts_with("TICKET ")).unwrap();
     for column in ["STATE", "SITE", "TERM", "SINCE", "UNTIL", "BECAUSE", "NEXT"] {
         assert!(head.contains(column), "{head}");

@@ -127,7 +127,7 @@ fn a_blocked_day_a_second_drill_and_a_ticket_that_is_no_canary_are_refused_untou
     let canary = library.put("canary", &canary);
     good_day(&c);
     let run = library.run(&c.paris, &canary).failed(113);
-    assert!(run.err.contains("tierce attributes set paris tierce.canary yes"), "{run:#?}");
+    assert!(run.err.contains("tierce sites set paris --attribute tierce.canary=yes"), "{run:#?}");
     assert_eq!((library.runs("canary"), &term()), (1, &before));
     let mark = ["--yes", "attributes", "set", "paris", "tierce.canary", "yes", "--ticket", "web"];
     tierce_at(&c.paris, &mark).ok();

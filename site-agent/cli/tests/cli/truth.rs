@@ -14,7 +14,7 @@ use tierce_wire::control::StatusView;
 use tierce_wire::finding::{Cause, Severity};
 
 use FaultKind::{Cut, Freeze, Heal, Kill, PowerOff, PowerOn, Thaw};
-use Step::{Advice, Do, Sh};
+use ScenarioStep::{Advice, Do, Sh};
 
 const TIERCE: &str = env!("CARGO_BIN_EXE_tierce");
 const NEEDS: [&str; 4] =
@@ -23,7 +23,7 @@ const BOTH: &[&str] = &["paris", "rome"];
 const PATIENCE: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum ScenarioStep {
     /// A fault of the lab, or its end.
     Do(FaultKind, &'static str),
     /// A command line on a machine, in the lab's folder.
@@ -35,18 +35,18 @@ enum Step {
 /// A situation. It begins and ends with a healthy cluster in which paris serves.
 struct Case {
     what: &'static str,
-    steps: &'static [Step],
+    steps: &'static [ScenarioStep],
     /// The sites that are asked.
     at: &'static [&'static str],
     worst: (Severity, Cause),
     alert: &'static str,
-    cure: &'static [Step],
+    cure: &'static [ScenarioStep],
 }
 
-const MANUAL: Step = Sh("paris", "tierce tickets set web --mode manual");
-const AUTO: Step = Sh("paris", "tierce tickets set web --mode auto");
-const TO_PARIS: Step = Sh("paris", "tierce tickets move web --to paris --yes");
-const REPAIR: Step = Sh("client", "rm -f */service.broken");
+const MANUAL: ScenarioStep = Sh("paris", "tierce tickets set web --mode manual");
+const AUTO: ScenarioStep = Sh("paris", "tierce tickets set web --mode auto");
+const TO_PARIS: ScenarioStep = Sh("paris", "tierce tickets move web --to paris --yes");
+const REPAIR: ScenarioStep = Sh("client", "rm -f */service.broken");
 const CUT_BGP: &str = "nft 'add table ip t; add chain ip t c { type filter hook input priority 0; }; \
                        add rule ip t c tcp sport 179 drop'";
 const HEAL_BGP: &str = "nft delete table ip t";
@@ -216,7 +216,7 @@ fn all_views_agree_with_the_client_in_every_situation_and_their_advice_helps() {
 }
 
 /// Faults and their ends. One of each group can be on at a time.
-const GROUPS: &[&[[Step; 2]]] = &[
+const GROUPS: &[&[[ScenarioStep; 2]]] = &[
     &[
         [Do(Cut, "paris"), Do(Heal, "paris")],
         [Do(PowerOff, "paris"), Do(PowerOn, "paris")],
@@ -249,7 +249,7 @@ fn the_exit_code_says_down_exactly_when_the_client_gets_no_answer() {
     let states = number("TIERCE_STATES").unwrap_or(3);
     let mut random = Random::new(number("TIERCE_SEED").unwrap_or(1));
     let mut pick = |of: usize| random.next_u64() as usize % of;
-    let (mut on, mut down, mut unknown, mut late) = (Vec::<(usize, Step)>::new(), 0, 0, 0);
+    let (mut on, mut down, mut unknown, mut late) = (Vec::<(usize, ScenarioStep)>::new(), 0, 0, 0);
     for state in 0..states {
         let (group, mut steps) = (pick(GROUPS.len()), Vec::new());
         steps.extend(on.extract_if(.., |(g, _)| *g == group || pick(2) == 0).map(|(_, end)| end));
@@ -342,7 +342,7 @@ impl World {
         self.0.probe().unwrap().last().is_some_and(|reply| reply.came > from)
     }
 
-    fn step(&mut self, step: Step) -> Result<(), String> {
+    fn step(&mut self, step: ScenarioStep) -> Result<(), String> {
         let (code, said) = match step {
             Do(kind, target) => {
                 let fault = Fault { kind, target: target.to_owned() };

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::job::{Asker, Described, Job};
 use super::slots::Slots;
-use super::{Answer, Effect, Id, Order, Step};
+use super::{Answer, Effect, Id, Order, FenceStep};
 use crate::device::{Device, Outlet};
 use crate::error::FencingError;
 use crate::failure::{Failure, FailureKind};
@@ -120,7 +120,7 @@ impl Dispatcher {
             self.due.insert(id);
         }
         if delay > Duration::ZERO {
-            let step = Step::Delayed { ms: delay.as_millis() as u64 };
+            let step = FenceStep::Delayed { ms: delay.as_millis() as u64 };
             self.effects.push_back(Effect::Step(id, step));
         }
         self.settle(now);
@@ -161,7 +161,7 @@ impl Dispatcher {
             first_job.end_with(now, None);
             self.due.insert(*first);
         }
-        self.effects.push_back(Effect::Step(id, Step::Queued));
+        self.effects.push_back(Effect::Step(id, FenceStep::Queued));
     }
 
     /// A delay between the minimum and the maximum of the first level's devices, plus the request's
@@ -247,7 +247,7 @@ impl Dispatcher {
                 let what = (given.verb, &given.outlet);
                 let tried = job.hear(now, (generation, work), what, answer);
                 for asker in &job.askers {
-                    let step = Step::Tried(tried.clone());
+                    let step = FenceStep::Tried(tried.clone());
                     self.effects.push_back(Effect::Step(asker.id, step));
                 }
                 self.due.insert(id);
@@ -287,7 +287,7 @@ impl Dispatcher {
         if job.level() != level
             && let Some((index, of)) = job.level()
         {
-            let step = |asker: &Asker| Effect::Step(asker.id, Step::Level { index, of });
+            let step = |asker: &Asker| Effect::Step(asker.id, FenceStep::Level { index, of });
             self.effects.extend(job.askers.iter().map(step));
         }
         self.tell(now, &mut job);

@@ -82,7 +82,7 @@ pub(crate) enum Effect {
     /// The answer is no longer wanted, but one must still be sent.
     Stop(Id),
     /// Something that whoever asked may want to see.
-    Step(Id, Step),
+    FenceStep(Id, FenceStep),
     /// The answer to a request.
     Verdict(Id, Outcome),
     /// The answer to a question about a device.
@@ -93,7 +93,7 @@ pub(crate) enum Effect {
 
 /// Progress of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum FenceStep {
     /// The first command is delayed, so that one of two nodes that fence each other wins.
     Delayed {
         /// For how long.
@@ -112,7 +112,7 @@ pub enum Step {
     Tried(Try),
 }
 
-impl std::fmt::Display for Step {
+impl std::fmt::Display for FenceStep {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Delayed { ms } => write!(f, "waits {ms} ms, as configured"),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::dispatcher::{Confirmation, Dispatcher};
-use super::{Answer, Effect, Id, Order, Power, Step};
+use super::{Answer, Effect, Id, Order, Power, FenceStep};
 use crate::agents;
 use crate::description::Description;
 use crate::device::Device;
@@ -64,7 +64,7 @@ struct Room {
     going: Vec<(Instant, (String, String))>,
     running: Vec<(Instant, Order, bool)>,
     verdicts: BTreeMap<Id, (Duration, Outcome)>,
-    steps: Vec<Step>,
+    steps: Vec<FenceStep>,
     over: Vec<Record>,
     orders: Vec<String>,
     /// What answers in place of simulated devices, and what it will say.
@@ -409,7 +409,7 @@ fn a_device_that_hangs_leaves_the_next_level_its_time() {
     let (at, outcome) = room.fence(Action::Off, ms(20_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
     assert!(at > ms(9_000) && at < ms(12_000), "half of the time for each: {at:?}");
-    assert!(room.steps.contains(&Step::Level { index: 2, of: 2 }));
+    assert!(room.steps.contains(&FenceStep::Level { index: 2, of: 2 }));
 }
 
 #[test]

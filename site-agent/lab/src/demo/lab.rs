@@ -311,7 +311,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Starts the page of `tierce web`, with both sites' word; its address.
+    /// Starts the page of `tierce top --web`, with both sites' word; its address.
     pub(super) fn show_page(&mut self) -> Result<String, Trouble> {
         let [paris, rome] = [0, 1].map(|site| self.socket(site));
         let tierce = self.exe.with_file_name("tierce");
@@ -333,7 +333,7 @@ impl Lab {
         }
         self.running.insert("the page", child);
         if url.trim().is_empty() {
-            return Err(Trouble("the page did not start; tierce web says why".to_owned()));
+            return Err(Trouble("the page did not start; tierce top --web says why".to_owned()));
         }
         Ok(url.trim().to_owned())
     }

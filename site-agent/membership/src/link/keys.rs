@@ -19,7 +19,7 @@ use crate::error::MembershipError;
 use crate::limits::SECRET;
 use tierce_ring::NodeId;
 
-const SALT: &[u8] = b"tierce membership 1";
+const SALT: &[u8] = b"tierce nodes 1";
 
 /// A key's id. It is derived from the secret, so nodes notice at once if their secrets differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

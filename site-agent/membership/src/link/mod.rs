@@ -388,7 +388,7 @@ impl Links {
         match header.stream {
             Stream::Messages => self.messages(now, path, &header, octets),
             Stream::Pings(theirs) => {
-                let at = Place { path, source, theirs: usize::from(theirs) };
+                let at = LinkPlace { path, source, theirs: usize::from(theirs) };
                 self.pinged(now, at, &header, octets);
             }
         }
@@ -435,7 +435,7 @@ impl Links {
     }
 
     /// A ping, or what says to be one.
-    fn pinged(&mut self, now: Time, at: Place, header: &Header, octets: &mut [u8]) {
+    fn pinged(&mut self, now: Time, at: LinkPlace, header: &Header, octets: &mut [u8]) {
         let known = self.peers.get(&header.from).is_some_and(|peer| peer.knows(header.instance));
         self.unproved = self.unproved.saturating_add(u16::from(!known));
         if !known && self.unproved > UNPROVED {
@@ -497,7 +497,7 @@ impl Links {
     /// problem, if it is worth reporting.
     fn authentic(
         &self,
-        at: &Place,
+        at: &LinkPlace,
         header: &Header,
         octets: &mut [u8],
     ) -> Result<Ping, Option<Finding>> {
@@ -566,7 +566,7 @@ fn sealing(sealer: &mut Sealer, key: KeyId) -> impl pack::Seal {
 
 /// Where a ping came in: our path, its source, the path that it names.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct LinkPlace {
     path: usize,
     source: SocketAddr,
     theirs: usize,

@@ -24,7 +24,7 @@ use tierce_rig::{Lines, Machine, Mono, Proc, Programs, directory, until};
 const FORM: Duration = Duration::from_mins(1);
 
 /// Where a node is, as its daemon is told.
-pub(crate) struct Place<'a> {
+pub(crate) struct LabPlace<'a> {
     pub(crate) machine: &'a Machine,
     /// This node, from 1.
     pub(crate) node: usize,
@@ -34,7 +34,7 @@ pub(crate) struct Place<'a> {
     dir: &'a Path,
 }
 
-impl Place<'_> {
+impl LabPlace<'_> {
     /// A file of this node.
     pub(crate) fn file(&self, end: &str) -> PathBuf {
         self.dir.join(format!("{}.{end}", self.node))
@@ -67,9 +67,9 @@ impl Load {
 /// Something that forms a ring.
 pub(crate) trait Daemon {
     /// Starts it; the first process is the daemon itself.
-    fn start(&self, place: &Place<'_>) -> anyhow::Result<Vec<Proc>>;
+    fn start(&self, place: &LabPlace<'_>) -> anyhow::Result<Vec<Proc>>;
     /// Puts load on it, and waits for the answer.
-    fn load(&self, place: &Place<'_>, load: Load) -> anyhow::Result<String>;
+    fn load(&self, place: &LabPlace<'_>, load: Load) -> anyhow::Result<String>;
 }
 
 /// What a node has seen of its ring.
@@ -148,10 +148,10 @@ impl<D: Daemon> Site<D> {
         (1..=self.nodes.len()).collect()
     }
 
-    pub(crate) fn place(&self, node: usize) -> Place<'_> {
+    pub(crate) fn place(&self, node: usize) -> LabPlace<'_> {
         let machine = &self.nodes[node - 1].machine;
         let (nodes, networks) = (self.nodes.len(), self.networks);
-        Place { machine, node, nodes, networks, dir: self.dir.path() }
+        LabPlace { machine, node, nodes, networks, dir: self.dir.path() }
     }
 
     pub(crate) fn start(&mut self, node: usize) -> anyhow::Result<()> {
@@ -268,7 +268,7 @@ pub(crate) struct Tierce {
 
 impl Tierce {
     /// Writes the node's file.
-    pub(crate) fn configure(&self, place: &Place<'_>, secret: &[u8]) -> anyhow::Result<PathBuf> {
+    pub(crate) fn configure(&self, place: &LabPlace<'_>, secret: &[u8]) -> anyhow::Result<PathBuf> {
         let (key, file) = (place.file("key"), place.file("toml"));
         std::fs::write(&key, secret)?;
         let mut text = String::new();
@@ -288,7 +288,7 @@ impl Tierce {
     }
 
     /// Asks a running node.
-    pub(crate) fn ask(place: &Place<'_>, question: &str) -> anyhow::Result<String> {
+    pub(crate) fn ask(place: &LabPlace<'_>, question: &str) -> anyhow::Result<String> {
         let mut stream = UnixStream::connect(place.file("sock"))?;
         writeln!(stream, "{question}")?;
         let mut answer = String::new();
@@ -299,7 +299,7 @@ impl Tierce {
 }
 
 impl Daemon for Tierce {
-    fn start(&self, place: &Place<'_>) -> anyhow::Result<Vec<Proc>> {
+    fn start(&self, place: &LabPlace<'_>) -> anyhow::Result<Vec<Proc>> {
         // A file that is there already was written for a test.
         let file = place.file("toml");
         if !file.exists() {
@@ -310,7 +310,7 @@ impl Daemon for Tierce {
         Ok(vec![place.machine.start("tierce-ring-node", command, &place.views())?])
     }
 
-    fn load(&self, place: &Place<'_>, load: Load) -> anyhow::Result<String> {
+    fn load(&self, place: &LabPlace<'_>, load: Load) -> anyhow::Result<String> {
         Self::ask(place, &load.words())
     }
 }

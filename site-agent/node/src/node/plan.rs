@@ -235,11 +235,11 @@ impl Node {
         } else {
             format!(
                 "what it ran does not start elsewhere until it is off; once you have seen that it \
-                 is: tierce cluster down {node} --note HOW_YOU_KNOW"
+                 is: tierce nodes confirm-off {node} --note HOW_YOU_KNOW"
             )
         };
         self.alarm(format!(
-            "{node} was not switched off in {attempts} attempts (tierce cluster fencings says \
+            "{node} was not switched off in {attempts} attempts (tierce nodes fence --history says \
              why): {then}"
         ));
     }

@@ -7,7 +7,7 @@ use crate::model::{Kind, Requires, Role};
 
 /// One step between two roles.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum RoleStep {
     Start(Role),
     Stop,
     Promote,
@@ -15,22 +15,22 @@ enum Step {
 }
 
 /// The next step from a role towards another.
-fn step(from: Role, to: Role) -> Option<Step> {
+fn step(from: Role, to: Role) -> Option<RoleStep> {
     match (from, to) {
         (Role::Promoted, Role::Promoted) | (Role::Unknown, _) => None,
-        (Role::Promoted, _) => Some(Step::Demote),
-        (Role::Unpromoted | Role::Started, Role::Promoted) => Some(Step::Promote),
+        (Role::Promoted, _) => Some(RoleStep::Demote),
+        (Role::Unpromoted | Role::Started, Role::Promoted) => Some(RoleStep::Promote),
         (Role::Unpromoted | Role::Started, Role::Stopped | Role::Unknown)
-        | (Role::Unpromoted, Role::Started) => Some(Step::Stop),
+        | (Role::Unpromoted, Role::Started) => Some(RoleStep::Stop),
         (Role::Unpromoted | Role::Started, _) | (Role::Stopped, Role::Stopped | Role::Unknown) => {
             None
         }
-        (Role::Stopped, Role::Started) => Some(Step::Start(Role::Started)),
-        (Role::Stopped, Role::Unpromoted | Role::Promoted) => Some(Step::Start(Role::Unpromoted)),
+        (Role::Stopped, Role::Started) => Some(RoleStep::Start(Role::Started)),
+        (Role::Stopped, Role::Unpromoted | Role::Promoted) => Some(RoleStep::Start(Role::Unpromoted)),
     }
 }
 
-impl Step {
+impl RoleStep {
     fn arrives(self) -> Role {
         match self {
             Self::Start(role) => role,
@@ -154,7 +154,7 @@ impl Transition<'_> {
             let Some(s) = step(role, Role::Stopped) else { break };
             role = s.arrives();
             // `on-fail=demote` is a demotion, whatever follows.
-            let demote = s == Step::Demote && need_promote && self.rscs[rsc].demote_only;
+            let demote = s == RoleStep::Demote && need_promote && self.rscs[rsc].demote_only;
             self.take(rsc, s, Some(current), !need_stop && !demote);
         }
         let target = here;
@@ -164,7 +164,7 @@ impl Transition<'_> {
             role = s.arrives();
             // What nobody manages does not come up again, so nothing follows it.
             let mut required = need_stop && self.status[rsc].managed;
-            if s == Step::Promote && need_promote {
+            if s == RoleStep::Promote && need_promote {
                 required = true;
             }
             let next = self.placement[rsc].assigned;
@@ -183,10 +183,10 @@ impl Transition<'_> {
         }
     }
 
-    fn take(&mut self, rsc: RscIx, s: Step, node: Option<NodeIx>, optional: bool) {
+    fn take(&mut self, rsc: RscIx, s: RoleStep, node: Option<NodeIx>, optional: bool) {
         match s {
-            Step::Stop => self.take_stop(rsc, optional),
-            Step::Start(_) => {
+            RoleStep::Stop => self.take_stop(rsc, optional),
+            RoleStep::Start(_) => {
                 let start = self.op(rsc, Task::Start, 0, node, optional);
                 self.after_unfencing(start, flag::FIRST_IMPLIES_THEN);
                 let r = &self.rscs[rsc];
@@ -198,8 +198,8 @@ impl Transition<'_> {
                     self.actions[start].pseudo = true;
                 }
             }
-            Step::Promote => self.take_promote(rsc, node, optional),
-            Step::Demote => {
+            RoleStep::Promote => self.take_promote(rsc, node, optional),
+            RoleStep::Demote => {
                 for n in self.rscs[rsc].running_on.clone() {
                     self.op(rsc, Task::Demote, 0, Some(n), optional);
                 }

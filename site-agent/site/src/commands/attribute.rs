@@ -6,7 +6,7 @@ use tierce_cib::values::{add_scores, score, show_score};
 use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::history::Change;
 
-use super::pairs::{Place, part};
+use super::pairs::{PairSet, part};
 use super::{CommandError, Said, World, lines, words};
 
 /// Reads and changes options of the cluster and attributes of nodes.
@@ -116,7 +116,7 @@ pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Co
         "meta_attributes" => args.section.as_deref().unwrap_or_default(),
         _ => "nodes",
     };
-    let place = Place { holder, element, set, only: args.set_name };
+    let place = PairSet { holder, element, set, only: args.set_name };
     let before = name.as_deref().and_then(|name| place.get(&doc, name)).map(str::to_owned);
     match wanted {
         Wanted::Query { default, quiet } => {

@@ -5,7 +5,7 @@ use std::path::Path;
 use tierce_cib::views::ties::TICKET;
 use tierce_cib::xml::{Document, Element, NodeId};
 
-use super::pairs::{Place, clean, part};
+use super::pairs::{PairSet, clean, part};
 use super::resource::{known, whole};
 use super::{CommandError, Said, changed};
 use crate::concerns::is_down;
@@ -70,7 +70,7 @@ fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), CommandError> {
                 Scope::Node(name) => {
                     let node = node(doc, name)?;
                     let set = format!("nodes-{}", node.id().unwrap_or(name));
-                    (Place { element: "instance_attributes", set, ..meta(node) }, "maintenance")
+                    (PairSet { element: "instance_attributes", set, ..meta(node) }, "maintenance")
                 }
                 Scope::Resource(id) => (meta(known(doc, id)?), "maintenance"),
             };
@@ -87,7 +87,7 @@ fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), CommandError> {
                 more.push(("role", "Promoted"));
             } else if rsc.name() == "clone" {
                 let why =
-                    format!("{id} is a clone and has no single node; use tierce cluster standby");
+                    format!("{id} is a clone and has no single node; use tierce nodes standby");
                 return Err(CommandError::Forbidden(why));
             }
             let rsc = rsc.id().unwrap_or(id).to_owned();
@@ -123,15 +123,15 @@ fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn properties(doc: &mut Document) -> Place {
+fn properties(doc: &mut Document) -> PairSet {
     let (holder, set) = (part(doc, "crm_config"), "cib-bootstrap-options".to_owned());
-    Place { holder, element: "cluster_property_set", set, only: None }
+    PairSet { holder, element: "cluster_property_set", set, only: None }
 }
 
 fn remove_node(doc: &mut Document, name: &str) -> Result<(), CommandError> {
     if node(doc, name).is_ok() && !is_down(doc, name) {
         return Err(CommandError::Forbidden(format!(
-            "{name} may still run resources; stop it, or use tierce cluster down"
+            "{name} may still run resources; stop it, or use tierce nodes confirm-off"
         )));
     }
     let only_its = |pair: Element<'_>| {
@@ -171,9 +171,9 @@ fn constrain(doc: &mut Document, kind: &str, id: &str, rsc: &str, more: &[(&str,
     }
 }
 
-fn meta(of: Element<'_>) -> Place {
+fn meta(of: Element<'_>) -> PairSet {
     let set = format!("{}-meta_attributes", of.id().unwrap_or_default());
-    Place { holder: of.node_id(), element: "meta_attributes", set, only: None }
+    PairSet { holder: of.node_id(), element: "meta_attributes", set, only: None }
 }
 
 fn node<'a>(doc: &'a Document, name: &str) -> Result<Element<'a>, CommandError> {

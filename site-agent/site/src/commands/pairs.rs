@@ -4,7 +4,7 @@ use tierce_cib::xml::{Document, Element, NodeId};
 
 /// Where values of one kind stand.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct PairSet {
     /// The element that has the sets; made in `configuration` if it is one of its own parts.
     pub(crate) holder: NodeId,
     /// Name of the sets' elements.
@@ -15,7 +15,7 @@ pub(crate) struct Place {
     pub(crate) only: Option<String>,
 }
 
-impl Place {
+impl PairSet {
     fn sets<'a>(&'a self, doc: &'a Document) -> impl Iterator<Item = Element<'a>> {
         let sets = doc.element(self.holder).children_named(self.element);
         sets.filter(|set| self.only.as_deref().is_none_or(|only| set.id() == Some(only)))

@@ -6,7 +6,7 @@ use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::history::Change;
 use tierce_scheduler::simulate::monitor;
 
-use super::pairs::Place;
+use super::pairs::PairSet;
 use super::{CommandError, Said, World, lines, words};
 
 /// Shows where a resource runs, reads and changes its parameters, forgets its failures.
@@ -76,7 +76,7 @@ pub(super) fn crm_resource(world: &World, line: Vec<String>) -> Result<Said, Com
         _ => "instance_attributes",
     };
     let holder = known(&doc, &id)?.node_id();
-    let place = Place { holder, element, set: format!("{id}-{element}"), only: None };
+    let place = PairSet { holder, element, set: format!("{id}-{element}"), only: None };
     if let Some(name) = args.get_parameter {
         let value = place.get(&doc, &name).map(|value| format!("{value}\n"));
         let none = || CommandError::Missing(format!("{id} has no {name:?} among its {element}"));

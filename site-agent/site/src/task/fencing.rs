@@ -183,7 +183,7 @@ impl Task {
                     .to_owned()
             } else {
                 format!(
-                    "{node} is not known to be off; nothing was changed; see tierce cluster status"
+                    "{node} is not known to be off; nothing was changed; see tierce cluster"
                 )
             };
             return drop(tell.send(Err(why)));
@@ -193,7 +193,7 @@ impl Task {
             let outcome = fencer.fence(request).await;
             tell.send(match (action, &outcome.verdict) {
                 (Power::On, Verdict::Alive(_)) | (Power::Reboot, Verdict::Dead(_)) => Ok(()),
-                _ => Err(format!("no device has switched {}; it may still be off; tierce cluster devices says why", outcome.node)),
+                _ => Err(format!("no device has switched {}; it may still be off; tierce nodes fence --test says why", outcome.node)),
             })
         });
     }

@@ -36,14 +36,14 @@ impl One {
 
 /// The place of an operation, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct OperationSlot {
     void: watch::Receiver<bool>,
     before: Vec<watch::Receiver<()>>,
     _over: watch::Sender<()>,
 }
 
 impl Underway {
-    pub(super) fn begin(&mut self, call: u64, rsc: &str, task: &str) -> Place {
+    pub(super) fn begin(&mut self, call: u64, rsc: &str, task: &str) -> OperationSlot {
         let earlier = self.0.values().filter(|one| one.rsc == rsc && one.begins());
         let before = match task {
             "monitor" => earlier.map(|one| one.over.clone()).collect(),
@@ -56,7 +56,7 @@ impl Underway {
         let ((void, is_void), (over, is_over)) = (watch::channel(false), watch::channel(()));
         let one = One { rsc: rsc.to_owned(), task: task.to_owned(), void, over: is_over };
         self.0.insert(call, one);
-        Place { void: is_void, before, _over: over }
+        OperationSlot { void: is_void, before, _over: over }
     }
 
     /// It must not begin any more; tells its resource.
@@ -82,7 +82,7 @@ impl Underway {
     }
 }
 
-impl Place {
+impl OperationSlot {
     /// Waits until nothing that was ordered before changes what is to be looked at.
     pub(super) async fn comes(&mut self) {
         for over in &mut self.before {

@@ -88,7 +88,7 @@ fn a_pulled_cable_is_reported_and_the_site_keeps_its_ticket() {
     ip(switch, &format!("link set port{place} down"));
     let cure = format!("standby {node}");
     rome_says(&format!("ip-p2 is on eth1 of {node}, which has no carrier"), &cure);
-    rome_says(&format!("node {node} does not reach"), "tierce membership");
+    rome_says(&format!("node {node} does not reach"), "tierce nodes");
     let status = cluster(&sites, place, "status").unwrap();
     assert!(status.starts_with("critical: web does not run") && status.contains(&cure), "{status}");
     cluster(&sites, place, &cure).unwrap();

@@ -66,7 +66,7 @@ fn every_node_takes_commands_and_each_cure_helps() {
 
     concern(&sites, 0, "quiet runs under no ticket", true);
     wait(&sites, "status shows the cure", || {
-        format!("{:?}", sites.acting(0)?.1).contains("tierce cluster tie quiet").then_some(())
+        format!("{:?}", sites.acting(0)?.1).contains("tierce cluster set quiet").then_some(())
     });
     typed(0, "tie quiet --ticket web");
     typed(rome, "tie quiet --none");

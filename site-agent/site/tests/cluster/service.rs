@@ -203,7 +203,7 @@ fn people_have_a_node_switched_off_and_say_that_one_is_where_no_device_can() {
         |n: usize| cluster.machines.nodes[n].machine().file("/run/tierce/site.sock").unwrap();
     let name = tierce_rig::cluster::Cluster::name;
 
-    // As `tierce cluster fence` asks for it: it goes off once, and is back.
+    // As `tierce nodes fence` asks for it: it goes off once, and is back.
     ask(&socket((first + 1) % NODES), &Question::Fence(name(first))).unwrap();
     let (second, _) = runs(&cluster, |place| place != first);
     std::thread::sleep(Duration::from_secs(6));

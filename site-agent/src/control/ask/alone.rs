@@ -33,7 +33,7 @@ impl Client<'_> {
             let next = "restore its backup, name it as `ca` in agent.toml and restart the agent; \
                         if there is no backup, add --without-authority";
             let nothing = "nothing has changed";
-            return Err(error(code::UNSAFE, what, nothing, "tierce sites list", next).into());
+            return Err(error(code::UNSAFE, what, nothing, "tierce sites", next).into());
         }
         let read = self.shared.member.read(move |m, _| {
             let both = m.ledger().map(|l| [l.configuration().0, l.committed_configuration().0]);

@@ -30,7 +30,7 @@ impl Client<'_> {
                 code::NOT_NOW,
                 format!("{member} is this site: no site removes itself"),
                 "nothing has changed",
-                "tierce sites list",
+                "tierce sites",
                 format!("at another site: tierce sites remove {member}"),
             )));
         }
@@ -58,7 +58,7 @@ impl Client<'_> {
         } else if unknown {
             said.push(format!(
                 "no connected site has the authority's folder\n\
-                 If {member} had it, type: tierce sites new-authority\n\
+                 If {member} had it, type: tierce pki rotate --authority\n\
                  Otherwise type where it is: tierce pki revoke --ca DIR --name {member}"
             ));
         }

@@ -448,7 +448,7 @@ fn a_forbidden_ticket_is_refused_with_its_reason() {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum TestStep {
     Run(u64),
     Stop(u64),
     Forget(u64),
@@ -462,19 +462,19 @@ enum Step {
     Retry,
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<TestStep>> {
     let step = prop_oneof![
-        4 => (1..6u64).prop_map(Step::Run),
-        4 => (1..6u64).prop_map(Step::Stop),
-        1 => (1..6u64).prop_map(Step::Forget),
-        9 => (0..3usize).prop_map(Step::Finish),
-        3 => (0..3usize).prop_map(Step::Fail),
-        1 => (0..3usize).prop_map(Step::Crash),
-        4 => (1..12_000u64).prop_map(Step::Wait),
-        1 => Just(Step::GuardLost),
-        1 => Just(Step::Disturbed),
-        1 => Just(Step::Prepare),
-        2 => Just(Step::Retry),
+        4 => (1..6u64).prop_map(TestStep::Run),
+        4 => (1..6u64).prop_map(TestStep::Stop),
+        1 => (1..6u64).prop_map(TestStep::Forget),
+        9 => (0..3usize).prop_map(TestStep::Finish),
+        3 => (0..3usize).prop_map(TestStep::Fail),
+        1 => (0..3usize).prop_map(TestStep::Crash),
+        4 => (1..12_000u64).prop_map(TestStep::Wait),
+        1 => Just(TestStep::GuardLost),
+        1 => Just(TestStep::Disturbed),
+        1 => Just(TestStep::Prepare),
+        2 => Just(TestStep::Retry),
     ];
     proptest::collection::vec(step, 1..80)
 }
@@ -489,23 +489,23 @@ proptest! {
         n.slow = (0..3).flat_map(|p| every.map(|a| (p, a))).collect();
         for step in steps {
             match step {
-                Step::Run(t) => n.run(t),
-                Step::Stop(t) => n.stop(t),
-                Step::Forget(t) => n.input(Input::Forget(Term(t))),
-                Step::Finish(p) if n.under_way[p].is_some() => { n.finish(p); n.drain(); }
-                Step::Fail(p) if n.under_way[p].is_some() => {
+                TestStep::Run(t) => n.run(t),
+                TestStep::Stop(t) => n.stop(t),
+                TestStep::Forget(t) => n.input(Input::Forget(Term(t))),
+                TestStep::Finish(p) if n.under_way[p].is_some() => { n.finish(p); n.drain(); }
+                TestStep::Fail(p) if n.under_way[p].is_some() => {
                     let action = n.under_way[p].map(|u| u.1).expect("looked");
                     n.script.push_back((p, action, fails("planted")));
                     n.finish(p);
                     n.drain();
                 }
-                Step::Crash(p) => n.runs[p] = false,
-                Step::Wait(ms) => n.wait(ms),
-                Step::GuardLost => { n.armed = false; n.input(Input::GuardLost); }
-                Step::Disturbed => n.input(Input::Disturbed),
-                Step::Retry => n.input(Input::Retry),
-                Step::Prepare => n.input(Input::Prepare),
-                Step::Finish(_) | Step::Fail(_) => {}
+                TestStep::Crash(p) => n.runs[p] = false,
+                TestStep::Wait(ms) => n.wait(ms),
+                TestStep::GuardLost => { n.armed = false; n.input(Input::GuardLost); }
+                TestStep::Disturbed => n.input(Input::Disturbed),
+                TestStep::Retry => n.input(Input::Retry),
+                TestStep::Prepare => n.input(Input::Prepare),
+                TestStep::Finish(_) | TestStep::Fail(_) => {}
             }
         }
         n.slow.clear();

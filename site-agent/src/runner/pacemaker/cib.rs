@@ -427,7 +427,7 @@ mod tests {
         );
         let standby =
             state(&mut cib(WEB, &node(r#"<nvpair id="y" name="standby" value="on"/>"#, 7)));
-        assert_eq!(crate::format::cure(&standby.idle.unwrap()).1, Some("tierce cluster online n1"));
+        assert_eq!(crate::format::cure(&standby.idle.unwrap()).1, Some("tierce nodes online n1"));
         assert_eq!(state(&mut cib(WEB, &node("", 0))).idle, None, "it runs");
     }
 

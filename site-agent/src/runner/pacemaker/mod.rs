@@ -37,14 +37,14 @@ use crate::config::Config;
 
 /// Whose node this is, and what it needs.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct PacemakerPlace {
     data: PathBuf,
     ocf_root: Option<PathBuf>,
     /// The nodes that follow this one; none: it follows another.
     nodes: Option<Nodes>,
 }
 
-impl Place {
+impl PacemakerPlace {
     pub(super) fn new(config: &Config, nodes: Option<Nodes>) -> Self {
         Self { data: config.data.clone(), ocf_root: config.ocf_root.clone(), nodes }
     }

@@ -40,14 +40,14 @@ pub(super) fn write(d: &mut Draw, cluster: &Cluster, out: &mut String) {
 }
 
 /// One instance of a primitive, and what it is on each node.
-struct Place<'a> {
+struct HistoryPlace<'a> {
     name: String,
     primitive: &'a Primitive,
     there: Vec<There>,
     changed: bool,
 }
 
-fn places<'a>(d: &mut Draw, cluster: &'a Cluster) -> Vec<Place<'a>> {
+fn places<'a>(d: &mut Draw, cluster: &'a Cluster) -> Vec<HistoryPlace<'a>> {
     let mut all = Vec::new();
     // A cluster that has just begun, one that is at rest, or one in between.
     let running = d.weighted(&[(25, 0), (60, 85), (15, 50)]);
@@ -62,7 +62,7 @@ fn resource<'a>(
     nodes: &[Node],
     r: &'a Resource,
     running: u64,
-    all: &mut Vec<Place<'a>>,
+    all: &mut Vec<HistoryPlace<'a>>,
 ) {
     let runs = |d: &mut Draw| d.percent(running);
     if let Variant::Clone(inner) = &r.variant {
@@ -76,7 +76,7 @@ fn resource<'a>(
                         let at = runs(d).then_some(at);
                         at_one(d, nodes, at, running)
                     };
-                    all.push(Place {
+                    all.push(HistoryPlace {
                         name: format!("{name}:{instance}"),
                         primitive,
                         there,
@@ -97,7 +97,7 @@ fn resource<'a>(
             {
                 there[at] = There::Promoted;
             }
-            all.push(Place { name: name.to_owned(), primitive, there, changed: d.percent(1) });
+            all.push(HistoryPlace { name: name.to_owned(), primitive, there, changed: d.percent(1) });
         }
         return;
     }
@@ -110,7 +110,7 @@ fn resource<'a>(
         if d.percent(2) {
             there[d.below(nodes.len())] = There::Started; // twice, perhaps
         }
-        all.push(Place { name: name.to_owned(), primitive, there, changed: d.percent(1) });
+        all.push(HistoryPlace { name: name.to_owned(), primitive, there, changed: d.percent(1) });
     }
 }
 
@@ -144,7 +144,7 @@ fn idle(d: &mut Draw, running: u64) -> There {
     ])
 }
 
-fn node_state(node: &Node, here: &[(&Place<'_>, There)], out: &mut String) {
+fn node_state(node: &Node, here: &[(&HistoryPlace<'_>, There)], out: &mut String) {
     let Node { id, name, .. } = node;
     let (in_ccm, crmd, join, expected) = match node.state {
         State::Headless => ("true", "offline", "down", "member"),
@@ -162,7 +162,7 @@ fn node_state(node: &Node, here: &[(&Place<'_>, There)], out: &mut String) {
         transient.push(("shutdown".to_owned(), "1699999990".to_owned()));
     }
     let _ = write!(out, r#"<lrm id="{id}"><lrm_resources>"#);
-    for (Place { name: resource, primitive, changed, .. }, there) in here {
+    for (HistoryPlace { name: resource, primitive, changed, .. }, there) in here {
         if *there == There::Unprobed || node.state == State::Left && *there != There::Probed {
             continue;
         }

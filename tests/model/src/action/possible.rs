@@ -12,7 +12,7 @@ use super::Act;
 use crate::clock::{in_units, voter};
 use crate::member::Member;
 use crate::mutant::Mutant;
-use crate::scope::{Fault, Scope, Step, name};
+use crate::scope::{Fault, Scope, ScopeStep, name};
 use crate::world::{Msg, TICKET, World};
 
 /// All that can happen.
@@ -223,8 +223,8 @@ pub(super) fn planned(
     let mut voters = w.log.newest().configuration().voter_ids();
     for s in steps.iter().take(take) {
         match s {
-            Step::Add(id) => voters.insert(MemberId(*id)),
-            Step::Remove(id) => voters.remove(&MemberId(*id)),
+            ScopeStep::Add(id) => voters.insert(MemberId(*id)),
+            ScopeStep::Remove(id) => voters.remove(&MemberId(*id)),
         };
     }
     Some(voters)

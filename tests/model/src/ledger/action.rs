@@ -12,7 +12,7 @@ use super::past::{Breach, Sign};
 use super::scope::{CHANGE_WAIT, Fault, Scope};
 use super::state::Cluster;
 use crate::mutant::Mutant;
-use crate::scope::Step;
+use crate::scope::ScopeStep;
 
 /// One thing that happens.
 #[derive(Clone, Debug, PartialEq)]
@@ -111,12 +111,12 @@ fn planned(scope: &Scope, c: &Cluster, i: usize) -> Option<Configuration> {
         let found = present.voter_ids() == at;
         let mut next = present.clone();
         match *step {
-            Step::Add(id) => {
+            ScopeStep::Add(id) => {
                 at.insert(MemberId(id));
                 next.voters.insert(MemberId(id), Scope::info(MemberId(id)));
                 next.next_member = MemberId(next.next_member.0.max(id + 1));
             }
-            Step::Remove(id) => {
+            ScopeStep::Remove(id) => {
                 at.remove(&MemberId(id));
                 next.voters.remove(&MemberId(id));
             }

@@ -14,7 +14,7 @@ use tierce_ticket::timing::Profile;
 
 use super::past::{Final, Sign};
 use super::state::Cluster;
-use crate::scope::{Step, name};
+use crate::scope::{ScopeStep, name};
 
 /// Kinds of things that a scope allows a number of times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub struct Scope {
     /// stand alike at the beginning need not all do the same things.
     pub active: &'static [usize],
     /// Changes of voters, in order.
-    pub plan: &'static [Step],
+    pub plan: &'static [ScopeStep],
     /// What it must have seen.
     pub sometimes: &'static [Sign],
 }
@@ -196,7 +196,7 @@ fn voters() -> Scope {
         pre_votes_travel: false,
         newest_only: true,
         budget: &[],
-        plan: &[Step::Add(4), Step::Remove(1)],
+        plan: &[ScopeStep::Add(4), ScopeStep::Remove(1)],
         sometimes: &[Sign::VotersChangedTwice, Sign::SecondLeader, Sign::HeldByWait],
         ..elections()
     }
@@ -207,7 +207,7 @@ fn fourth() -> Scope {
         name: "ledger-fourth",
         words: "a fourth voter comes, and another leads before that is final",
         budget: &[(Fault::Silence, 1)],
-        plan: &[Step::Add(4)],
+        plan: &[ScopeStep::Add(4)],
         sometimes: &[Sign::SecondLeader, Sign::Overwritten, Sign::TwoLead],
         ..voters()
     }

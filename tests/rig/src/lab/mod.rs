@@ -45,7 +45,7 @@ use tempfile::TempDir;
 
 pub use enter::enter;
 pub use fault::{Fault, FaultKind};
-pub use plan::{Address, Place, Plan, Port};
+pub use plan::{Address, LabPlace, Plan, Port};
 pub use probe::{Handover, Probe, Reply, handovers};
 pub use serve::{Answer, Ask, Client, No, Server, running};
 pub use topology::{BUILT_IN, Daemon, Kind, Link, Node, Service, Topology};
@@ -171,7 +171,7 @@ impl Lab {
     }
 
     /// A node's place: addresses, neighbours.
-    pub fn place(&self, node: &str) -> Result<&Place> {
+    pub fn place(&self, node: &str) -> Result<&LabPlace> {
         Ok(&self.plan.places[self.number(node)?])
     }
 
@@ -269,7 +269,7 @@ impl Lab {
     fn names(&self) -> Result<String> {
         let lines = self.plan.places.iter().map(|p| format!("{} {}\n", p.ip(), p.name));
         let hosts = lines.fold("127.0.0.1 localhost\n".to_owned(), |all, line| all + &line);
-        let resolver = self.plan.of_kind(Kind::Resolver).next().map(Place::ip);
+        let resolver = self.plan.of_kind(Kind::Resolver).next().map(LabPlace::ip);
         let resolver = resolver.map_or(String::new(), |ip| format!("nameserver {ip}\n"));
         let mut command = "true".to_owned();
         for (file, text) in [("hosts", hosts), ("resolv.conf", resolver)] {
@@ -400,7 +400,7 @@ impl Lab {
     }
 }
 
-fn node_view(place: &Place, running: &mut Running) -> NodeView {
+fn node_view(place: &LabPlace, running: &mut Running) -> NodeView {
     let (mut ended, mut runs) = (Vec::new(), Vec::new());
     for (name, process) in &mut running.daemons {
         let list = if process.ended().is_some() { &mut ended } else { &mut runs };

@@ -78,7 +78,7 @@ pub struct Port {
 
 /// A node in its place.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct LabPlace {
     /// Its name.
     pub name: String,
     /// What the file says.
@@ -89,7 +89,7 @@ pub struct Place {
     pub ports: Vec<Port>,
 }
 
-impl Place {
+impl LabPlace {
     /// The address by which others know it.
     pub fn ip(&self) -> Ipv4Addr {
         self.ports.first().map_or(Ipv4Addr::LOCALHOST, |p| p.address.ip)
@@ -106,7 +106,7 @@ pub struct Plan {
     /// Hold time of the routers.
     pub hold_time: Duration,
     /// Nodes, by name.
-    pub places: Vec<Place>,
+    pub places: Vec<LabPlace>,
     /// Cables.
     pub links: Vec<Link>,
 }
@@ -125,7 +125,7 @@ impl Plan {
                 }
                 _ => None,
             };
-            Place { name: name.clone(), asn: node.asn.or(given), node, ports: Vec::new() }
+            LabPlace { name: name.clone(), asn: node.asn.or(given), node, ports: Vec::new() }
         };
         let mut plan = Self {
             name: topology.name.clone(),
@@ -167,7 +167,7 @@ impl Plan {
     }
 
     /// Nodes of a kind.
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Place> {
+    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &LabPlace> {
         self.places.iter().filter(move |p| p.node.kind == kind)
     }
 

@@ -25,7 +25,7 @@ use crate::failure::Failure;
 
 /// Which folders.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct DrillFolders {
     /// Folder of drill files [default: /etc/tierce/drills].
     #[arg(long, value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
@@ -34,7 +34,7 @@ pub(crate) struct Place {
     pub(super) kept: Option<PathBuf>,
 }
 
-impl Place {
+impl DrillFolders {
     pub(super) fn is_named(&self) -> bool {
         self.dir.is_some() || self.kept.is_some()
     }
@@ -112,7 +112,7 @@ fn twice(drill: &Drill, other: &Path) -> Failure {
         codes::CONFIG,
         format!("{file}: name: {} has the same name, {}", other.display(), drill.name),
         "it is not run: their reports could not be told apart",
-        "tierce drill list",
+        "tierce drill",
         "give it another name, or none: then it has the file's",
     )
 }
@@ -157,7 +157,7 @@ fn find(file: &Path) -> Result<Drill, Failure> {
     Err(no_such(&file.to_string_lossy()))
 }
 
-/// `tierce drill check FILE`: its words, then the day.
+/// `tierce drill run --check FILE`: its words, then the day.
 pub(super) fn check(ctx: &Ctx, file: &Path) -> Result<Exit, Failure> {
     perform_check(ctx, &find(file)?)
 }
@@ -177,7 +177,7 @@ pub(super) fn run(
             codes::NOT_NOW,
             format!("its file blocks this day: {why}"),
             "nothing was done",
-            "tierce drill schedule",
+            "tierce drill --schedule",
             "run it on another day; --even-blocked runs it all the same",
         ));
     }
@@ -212,7 +212,7 @@ fn begin(ctx: &Ctx, drill: &Drill, kept: &Reports) -> Result<Exit, Failure> {
 }
 
 /// Shows the drills that are due, or runs the first of them.
-pub(super) fn due(ctx: &Ctx, place: &Place, run: bool) -> Result<Exit, Failure> {
+pub(super) fn due(ctx: &Ctx, place: &DrillFolders, run: bool) -> Result<Exit, Failure> {
     if run && !site::acts() {
         eprintln!("this node does not act for its site; the node that acts runs the drills");
         return Ok(Exit::Ok);

@@ -12,7 +12,7 @@ use super::super::level::{LEVELS, NO_INJECTION};
 use super::super::limits::{FILES, TREND};
 use super::super::reports::{Reports, Run};
 use super::super::unread;
-use super::{Entry, Place, Planned, kept, plan, planned, scan};
+use super::{Entry, DrillFolders, Planned, kept, plan, planned, scan};
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::evidence::report::Report;
@@ -48,8 +48,8 @@ fn paint(verdict: &str) -> Paint {
 
 // ----- the folder ----------------------------------------------------------------------------
 
-/// `tierce drill list`.
-pub(in super::super) fn list(ctx: &Ctx, place: &Place) -> Result<Exit, Failure> {
+/// `tierce drill`.
+pub(in super::super) fn list(ctx: &Ctx, place: &DrillFolders) -> Result<Exit, Failure> {
     let (all, kept) = (scan(place.dir.as_deref())?, kept(place.kept.clone()));
     if ctx.out.is_json() {
         let files: Vec<Value> = all.into_iter().map(|entry| file_json(entry, &kept)).collect();
@@ -153,8 +153,8 @@ fn planned_text(all: &[&Planned], colour: bool) -> String {
     table.text(colour)
 }
 
-/// `tierce drill schedule`.
-pub(in super::super) fn schedule(ctx: &Ctx, place: &Place) -> Result<Exit, Failure> {
+/// `tierce drill --schedule`.
+pub(in super::super) fn schedule(ctx: &Ctx, place: &DrillFolders) -> Result<Exit, Failure> {
     let all = scan(place.dir.as_deref())?;
     let refused: Vec<Failure> = all.iter().filter_map(|e| e.drill.clone().err()).collect();
     let planned = planned(all, &kept(place.kept.clone()));
@@ -235,7 +235,7 @@ fn none_kept(name: Option<&str>, kept: &Reports) -> Failure {
         codes::NO_SUCH,
         format!("no report{of} is kept in {root}"),
         "nothing is shown",
-        format!("tierce drill list; ls -l {root}"),
+        format!("tierce drill; ls -l {root}"),
         "run the drill first; as root, if it was run as root",
     )
 }

@@ -56,7 +56,7 @@ impl Import<'_> {
 
     fn certificates(&self) -> String {
         format!(
-            "at {}, tierce pki init --tenant {} --dir {AUTHORITY}, then tierce pki issue or invite",
+            "at {}, tierce init --tenant {} --dir {AUTHORITY}, then tierce invite --ca",
             self.authority(),
             super::tenant(self.file, &self.args.file)
         )
@@ -165,7 +165,7 @@ impl Import<'_> {
         }
         let when = if p.by_hand { "takeovers" } else { "grants by people" };
         info(format!(
-            "require, for {when}, too; set it at each site: tierce attributes set SITE {} {} --ticket {}",
+            "require, for {when}, too; set it at each site: tierce sites set SITE --attribute {}={} --ticket {}",
             p.name, p.value, ticket.name
         ))
     }

@@ -73,7 +73,7 @@ fn a_whole_file_becomes_ours_without_comments_on_keys_that_are_gone() {
     let expected = r#"tenant = "booth"
 site = "paris"
 data = "/var/lib/tierce"
-# Here `tierce pki init` makes the authority, which renews all certificates.
+# Here `tierce init` makes the authority, which renews all certificates.
 ca = "/etc/tierce/ca"
 listen = "0.0.0.0:9930"
 profile = "cautious"
@@ -150,7 +150,7 @@ fn every_key_has_a_finding_and_what_is_lost_is_a_warning() {
     let line = |word: &str| 1 + FULL.lines().position(|l| l.contains(word)).expect(word);
     for (word, level, what) in [
         ("9929", Level::Info, "listens on 9930"),
-        ("authfile", Level::Info, "tierce pki init"),
+        ("authfile", Level::Info, "tierce init"),
         ("maxtimeskew", Level::Info, "wall clock"),
         ("arbitrator=", Level::Info, "--name 10.0.0.3=NAME"),
         ("after = 60", Level::Warning, "booth ignores it in __defaults__"),
@@ -158,7 +158,7 @@ fn every_key_has_a_finding_and_what_is_lost_is_a_warning() {
         ("after = 20", Level::Info, "stop-budget = \"20s\""),
         ("weights", Level::Info, r#"prefer = ["site-2", "paris"]"#),
         ("handler", Level::Info, "[[ticket.gate]]"),
-        ("replica", Level::Info, "tierce attributes set SITE replica yes --ticket web"),
+        ("replica", Level::Info, "tierce sites set SITE --attribute replica=yes --ticket web"),
         ("broken", Level::Warning, "may get the ticket"),
         ("after = 90", Level::Warning, "is more than the profile"),
         ("MANUAL", Level::Warning, "never expires"),

@@ -203,7 +203,7 @@ impl Reader<'_> {
         self.resolved(&entry.value, entry.line)
     }
 
-    /// site.toml has addresses; a host name is one that was given, or is looked up here and now, as
+    /// Our file has addresses; a host name is one that was given, or is looked up here and now, as
     /// corosync does it at each start.
     fn resolved(&self, host: &str, line: usize) -> Result<SocketAddr, Fault> {
         let given = self.names.iter().find(|(_, name)| name == host).map(|(address, _)| address);

@@ -64,19 +64,19 @@ impl Down {
     pub(super) fn told(&self, name: &str) -> String {
         let next = match self {
             Self::Lost { node } => {
-                format!("if you see that it is off: tierce cluster down {node} --note HOW_YOU_KNOW")
+                format!("if you see that it is off: tierce nodes confirm-off {node} --note HOW_YOU_KNOW")
             }
             Self::Unplugged { node, .. } => {
-                format!("check the cable, or: tierce cluster standby {node}")
+                format!("check the cable, or: tierce nodes standby {node}")
             }
             Self::Disabled { whole } => format!("tierce cluster start {whole}"),
             Self::Failed | Self::Unrecovered => {
                 format!("repair it, then: tierce cluster cleanup {name}")
             }
             Self::Changing => "wait: tierce status --watch".to_owned(),
-            Self::Standby { node } => format!("tierce cluster online {node}"),
+            Self::Standby { node } => format!("tierce nodes online {node}"),
             Self::Unpromoted | Self::Barred { .. } => {
-                format!("tierce cluster cib > cib.xml; tierce cib explain {name} cib.xml")
+                format!("tierce cib show > cib.xml; tierce plan --explain {name} cib.xml")
             }
         };
         format!("{}{CURE}{next}", self.why(name))

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 pub(super) use tierce::{certificates, grant};
 
-use super::plan::{Place, Plan};
+use super::plan::{LabPlace, Plan};
 use super::topology::{Daemon, Kind};
 use crate::build::Programs;
 use crate::error::{Result, RigError};
@@ -74,7 +74,7 @@ pub(super) struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    fn place(&self) -> &'a Place {
+    fn place(&self) -> &'a LabPlace {
         &self.plan.places[self.number]
     }
 
@@ -129,7 +129,7 @@ pub(super) fn prepare(site: &Site<'_>) -> Result<Duties> {
 }
 
 /// Programs of this host that a lab needs, with the Debian packages that have them.
-fn needs(place: &Place) -> &'static [(&'static str, &'static str)] {
+fn needs(place: &LabPlace) -> &'static [(&'static str, &'static str)] {
     match (place.node.kind, place.node.program()) {
         (Kind::Router, Some(Daemon::Bird)) => &[(bird::PROGRAM, "bird2")],
         (Kind::Router, _) => &[(frr::BGPD, "frr"), (frr::SHELL, "frr")],

@@ -20,7 +20,7 @@ pub(super) const ZONE: &str = "lab.test";
 impl Site<'_> {
     /// Addresses of all authorities, the primary first.
     pub(super) fn authorities(&self) -> Vec<Ipv4Addr> {
-        self.plan.of_kind(Kind::Authority).map(super::Place::ip).collect()
+        self.plan.of_kind(Kind::Authority).map(super::LabPlace::ip).collect()
     }
 
     fn listens(&self) -> Ready {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::names::ZONE;
-use super::{Duties, Place, Program, Ready, Site};
+use super::{Duties, LabPlace, Program, Ready, Site};
 use crate::acts::WITNESS;
 use crate::build::Programs;
 use crate::error::{Result, RigError};
@@ -97,7 +97,7 @@ fn text(site: &Site<'_>, tierce: &str) -> String {
     text + &ticket(site, place)
 }
 
-fn ticket(site: &Site<'_>, place: &Place) -> String {
+fn ticket(site: &Site<'_>, place: &LabPlace) -> String {
     let service = &site.plan.service;
     let (ticket, address, ip) = (&service.ticket, service.address, place.ip());
     let interface = place.ports.first().map_or("lo", |p| &p.name);

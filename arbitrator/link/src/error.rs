@@ -329,7 +329,9 @@ impl DownReason {
 #[derive(Debug, Error)]
 pub enum PkiError {
     /// A file could not be read or written.
-    #[error("{}: {source}; nothing was changed; check the path, its owner and the disk", path.display())]
+    #[error(
+        "{}: {source}; nothing was changed; check the path, its owner and the disk", path.display()
+    )]
     File {
         /// Which file.
         path: PathBuf,

@@ -13,7 +13,8 @@ impl Task {
     pub(super) fn ask(&mut self, ask: Ask) {
         // Who does not wait for the answer any more does not need it.
         match ask {
-            Ask::Membership(_) | Ask::Agent(..) | Ask::Reload(..) => {} // answered where it can be waited for
+            // The loop answers these, because they have to wait.
+            Ask::Membership(_) | Ask::Agent(..) | Ask::Reload(..) => {}
             Ask::Cib(tell) => drop(tell.send(self.node.cib().write())),
             Ask::NewCib(known, tell) => {
                 let cib = self.node.cib();

@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::hardening::{
-    AsOwner, OwnStatus, Places, HardeningStep, Target, become_user, default_user, deny_calls,
+    AsOwner, HardeningStep, OwnStatus, Places, Target, become_user, default_user, deny_calls,
     no_new_privileges, restrict_files,
 };
 use crate::layout::{DataDir, Held, Holder, Lock, make_dir};

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use tokio::sync::Notify;
 
-use crate::hardening::{OwnStatus, HardeningStep};
+use crate::hardening::{HardeningStep, OwnStatus};
 use crate::limits::BEAT;
 use crate::stats::StatsCache;
 use crate::tenants::Tenants;

@@ -15,7 +15,9 @@ pub(crate) fn serve_joins(host: &Host, member: &MemberHandle, config: &Config) {
     if config.cluster().is_some() {
         let _ = member.keep_authority("has several nodes, which need their certificates by hand");
     } else if config.ca.is_some() {
-        let _ = member.keep_authority("has the authority (`ca` in agent.toml, DATA/tenant-ca or DATA/authority)");
+        let _ = member.keep_authority(
+            "has the authority (`ca` in agent.toml, DATA/tenant-ca or DATA/authority)",
+        );
     }
     serve_newcomers(host.link(), config);
 }

@@ -57,7 +57,9 @@ pub(crate) fn restrict_files(places: &Places) -> HardeningStep {
             NAME,
             format!("writes only below {reach}, as far as this kernel knows how"),
         ),
-        Ok(RulesetStatus::NotEnforced) => HardeningStep::missing(NAME, "this kernel does not have it"),
+        Ok(RulesetStatus::NotEnforced) => {
+            HardeningStep::missing(NAME, "this kernel does not have it")
+        }
         Err(e) => HardeningStep::missing(NAME, e.to_string()),
     }
 }

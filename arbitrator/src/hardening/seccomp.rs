@@ -69,7 +69,9 @@ const DENIED: &[libc::c_long] = &[
 pub(crate) fn deny_calls() -> HardeningStep {
     const NAME: &str = "seccomp";
     match program().and_then(|p| apply_filter_all_threads(&p).map_err(|e| e.to_string())) {
-        Ok(()) => HardeningStep::applied(NAME, format!("{} system calls answer EPERM", DENIED.len())),
+        Ok(()) => {
+            HardeningStep::applied(NAME, format!("{} system calls answer EPERM", DENIED.len()))
+        }
         Err(why) => HardeningStep::missing(NAME, why),
     }
 }

@@ -37,7 +37,10 @@ pub(crate) fn default_user(asked: Option<&str>) -> Result<Option<Target>, Troubl
 pub(crate) fn become_user(target: Option<&Target>) -> Result<HardeningStep, Trouble> {
     let Some(target) = target else {
         return Ok(if geteuid().is_root() {
-            HardeningStep::missing("user", "runs as root: no user to change to (useradd --system tierce)")
+            HardeningStep::missing(
+                "user",
+                "runs as root: no user to change to (useradd --system tierce)",
+            )
         } else {
             HardeningStep::applied("user", format!("runs unprivileged as uid {}", geteuid()))
         });

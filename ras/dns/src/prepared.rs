@@ -160,7 +160,11 @@ impl Prepared {
         }
     }
 
-    async fn attempt(&mut self, fence: &FenceRecord, until: Instant) -> Result<UpdateStep, DnsError> {
+    async fn attempt(
+        &mut self,
+        fence: &FenceRecord,
+        until: Instant,
+    ) -> Result<UpdateStep, DnsError> {
         let mut stream = self.take_stream(until).await?;
         let writable = |ready: &Ready| {
             let found = ready.found.as_ref().map(|found| &found.record);

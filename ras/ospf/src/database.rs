@@ -308,7 +308,8 @@ impl Entry {
         let arrival = self.flooded.map(|at| at + ARRIVAL_GAP);
         let change = self.originated.map(|at| at + change_interval).max(arrival);
         // After the last sequence number, the LSA is flushed and starts again (section 12.1.6).
-        let renew = if self.sequence == Some(LAST) { FloodStep::Flush } else { FloodStep::Originate };
+        let renew =
+            if self.sequence == Some(LAST) { FloodStep::Flush } else { FloodStep::Originate };
         match (&self.wanted, &self.instance) {
             (None, None) => None,
             (None, Some(instance)) if instance.flushed => None,

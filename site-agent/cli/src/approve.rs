@@ -4,6 +4,7 @@
 //! on nothing but somebody's word, asks for the site's name to be typed, and a script must say
 //! `--yes`.
 
+use std::fmt::Write as _;
 use std::io::{BufRead, IsTerminal as _, Read as _, Write};
 
 use tierce_wire::control::{Ask, PlanView, Reply};
@@ -12,9 +13,9 @@ use crate::Ctx;
 use crate::client::{self, Client};
 use crate::codes;
 use crate::failure::Failure;
-use crate::format::plain;
+use crate::format::{ms, plain};
 use crate::limits::MAX_TYPED_BYTES;
-use crate::tickets::plan_text;
+use crate::table::{Paint, Table};
 
 /// Whether somebody sits there.
 fn is_attended() -> bool {
@@ -70,6 +71,36 @@ pub(crate) fn risky(ctx: &Ctx, risk: &str, what: &str, name: &str) -> Result<(),
         let _ = writeln!(std::io::stderr(), "{}", plain(line));
     }
     grave(ctx, what, name)
+}
+
+/// A plan as text.
+pub(crate) fn plan_text(p: &PlanView, colour: bool) -> String {
+    let (from, to) = (p.from.as_deref().unwrap_or("nobody"), p.to.as_deref().unwrap_or("nobody"));
+    let mut out = plain(&format!("plan for {}: from {from} to {to}", p.ticket)) + "\n";
+    let mut steps = Table::new(&["STEP", "SITE", "WHAT", "PREDICTED", "BASIS"]);
+    for (n, s) in p.steps.iter().enumerate() {
+        let predicted = ms(s.predicted_ms);
+        let n = (n + 1).to_string();
+        steps.row(vec![
+            n.into(),
+            (&s.site).into(),
+            (&s.what).into(),
+            predicted.into(),
+            (&s.basis).into(),
+        ]);
+    }
+    out.push_str(&steps.text(colour));
+    let _ = writeln!(out, "outage: {}", ms(p.outage_ms));
+    for (word, text) in [("could be lost", &p.loss_window), ("undo", &p.undo)] {
+        if !text.is_empty() {
+            let _ = writeln!(out, "{word}: {}", plain(text));
+        }
+    }
+    if let Some(why) = &p.refused {
+        let refused = Paint::Bad.put("refused now", colour);
+        let _ = writeln!(out, "{refused}: {}", plain(why));
+    }
+    out
 }
 
 /// The plan of a change.

@@ -27,11 +27,7 @@ pub(crate) fn run(ctx: &Ctx, args: Vec<OsString>) -> Result<Exit, Failure> {
             return Ok(Exit::Ok);
         }
         Err(usage) => {
-            return Err(Failure::sentence(
-                codes::USAGE,
-                &usage.to_string(),
-                "crm_simulate --help",
-            ));
+            return Err(Failure::sentence(codes::USAGE, &usage.to_string(), "crm_simulate --help"));
         }
     };
     let refused = |input: &str, e: &str| {

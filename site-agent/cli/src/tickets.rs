@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use tierce_wire::control::ResourceState;
 use tierce_wire::control::{
-    Ask, LossPolicy, Mode, PlanView, PolicyView, Proof, Regrant, Reply, Role, TicketView,
+    Ask, LossPolicy, Mode, PolicyView, Proof, Regrant, Reply, Role, TicketView,
 };
 
 use crate::Ctx;
@@ -344,7 +344,7 @@ fn show_plan(ctx: &Ctx, client: &Client, ticket: &str, to: Option<&str>) -> Resu
     if ctx.out.is_json() {
         ctx.out.json(&plan)?;
     } else {
-        ctx.out.text(&plan_text(&plan, ctx.out.colour()))?;
+        ctx.out.text(&approve::plan_text(&plan, ctx.out.colour()))?;
     }
     Ok(Exit::Ok)
 }
@@ -436,36 +436,6 @@ pub(crate) fn ticket_text(t: &TicketView, colour: bool, now: SystemTime) -> Stri
         if !text.is_empty() {
             let _ = write!(out, "\n{text}");
         }
-    }
-    out
-}
-
-/// A plan as text.
-pub(crate) fn plan_text(p: &PlanView, colour: bool) -> String {
-    let (from, to) = (p.from.as_deref().unwrap_or("nobody"), p.to.as_deref().unwrap_or("nobody"));
-    let mut out = plain(&format!("plan for {}: from {from} to {to}", p.ticket)) + "\n";
-    let mut steps = Table::new(&["STEP", "SITE", "WHAT", "PREDICTED", "BASIS"]);
-    for (n, s) in p.steps.iter().enumerate() {
-        let predicted = ms(s.predicted_ms);
-        let n = (n + 1).to_string();
-        steps.row(vec![
-            n.into(),
-            (&s.site).into(),
-            (&s.what).into(),
-            predicted.into(),
-            (&s.basis).into(),
-        ]);
-    }
-    out.push_str(&steps.text(colour));
-    let _ = writeln!(out, "outage: {}", ms(p.outage_ms));
-    for (word, text) in [("could be lost", &p.loss_window), ("undo", &p.undo)] {
-        if !text.is_empty() {
-            let _ = writeln!(out, "{word}: {}", plain(text));
-        }
-    }
-    if let Some(why) = &p.refused {
-        let refused = Paint::Bad.put("refused now", colour);
-        let _ = writeln!(out, "{refused}: {}", plain(why));
     }
     out
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::agents::{Folders, carry_out};
 use crate::core::dispatcher::{Confirmation, Dispatcher};
-use crate::core::{Answer, Effect, Id, FenceStep};
+use crate::core::{Answer, Effect, FenceStep, Id};
 use crate::description::Description;
 use crate::device::Device;
 use crate::error::FencingError;
@@ -92,7 +92,11 @@ impl Fencer {
 
     /// The same, but also reports each step. Steps that nobody reads are lost, but the outcome is
     /// not.
-    pub async fn fence_and_tell(&self, request: Request, steps: mpsc::Sender<FenceStep>) -> Outcome {
+    pub async fn fence_and_tell(
+        &self,
+        request: Request,
+        steps: mpsc::Sender<FenceStep>,
+    ) -> Outcome {
         self.ask(request, Some(steps)).await
     }
 

@@ -7,8 +7,8 @@ use crate::common::{
     self, Node, fencer, fencer_in, inside, level, may_run, may_run_ipmi, network, timed,
 };
 use tierce_fencing::{
-    Action, Confirmation, Device, FailureKind, Outcome, Player, PowerBack, Recorder, Request, FenceStep,
-    Verdict, Why, World,
+    Action, Confirmation, Device, FailureKind, FenceStep, Outcome, Player, PowerBack, Recorder,
+    Request, Verdict, Why, World,
 };
 
 fn request(action: Action, seconds: u64) -> Request {

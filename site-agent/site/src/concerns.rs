@@ -244,9 +244,8 @@ impl Look<'_> {
     }
 
     fn fencing(&mut self) {
-        let edit = |what: &str| {
-            format!("tierce cib show > cib.xml; {what}; tierce cluster push cib.xml")
-        };
+        let edit =
+            |what: &str| format!("tierce cib show > cib.xml; {what}; tierce cluster push cib.xml");
         if !devices::wanted(self.doc) {
             if self.nodes.len() > 1 {
                 let what = "fencing is off, so two nodes may run the same resource".to_owned();

@@ -15,7 +15,7 @@ use crate::agent::{FromNode, ToNode, receive, send};
 use crate::error::SiteError;
 use crate::limits::MAX_WRITES;
 use crate::settings::File;
-use crate::view::{NodeRole, FencingView, Fencings, MembershipView, Trial};
+use crate::view::{FencingView, Fencings, MembershipView, NodeRole, Trial};
 
 /// How a node is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

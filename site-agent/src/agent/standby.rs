@@ -7,7 +7,9 @@
 use std::path::{Path, PathBuf};
 
 use tierce_member::{MemberHandle, SiteJournal, SiteWritten, ToSite};
-use tierce_site::agent::{FromNode, Journal, Listener, AgentConnection, Record, Speaker, ToNode, Write};
+use tierce_site::agent::{
+    AgentConnection, FromNode, Journal, Listener, Record, Speaker, ToNode, Write,
+};
 use tierce_store::OwnedRecord;
 use tierce_ticket::durable::Age;
 use tierce_ticket::member::Input;

@@ -173,7 +173,12 @@ async fn hidden(shared: &Shared, facts: &TicketFacts, goal: &Goal) -> Option<Str
     Some(format!("{} runs at {to}, but clients cannot reach it: {why}", t.name))
 }
 
-fn step(facts: &TicketFacts, goal: &Goal, name: &TicketName, told: Option<&StartReport>) -> WaitStep {
+fn step(
+    facts: &TicketFacts,
+    goal: &Goal,
+    name: &TicketName,
+    told: Option<&StartReport>,
+) -> WaitStep {
     if !facts.quorate {
         return WaitStep::Wait(format!("the outcome cannot be seen here: {}", facts.why_not));
     }
@@ -228,7 +233,9 @@ fn step_runs(
             format!("{site} holds it under term {term}"),
         ),
         Holding::Held { site, handover: Some(h), .. } if h.to.as_ref() == Some(to) => {
-            WaitStep::Wait(format!("{site} stops the resources of {name} and then hands it to {to}"))
+            WaitStep::Wait(format!(
+                "{site} stops the resources of {name} and then hands it to {to}"
+            ))
         }
         Holding::Held { site, handover: Some(_), .. } => over(
             code::NOT_NOW,

@@ -268,7 +268,8 @@ impl Scene {
             return line(TicketState::Free, "", why, self.force(t, other));
         }
         if let Some(site) = self.frozen_at(t).filter(|site| !self.facts.alive.contains_key(*site)) {
-            let next = format!("if {site} is off: tierce sites confirm-off {site} --note HOW_YOU_KNOW");
+            let next =
+                format!("if {site} is off: tierce sites confirm-off {site} --note HOW_YOU_KNOW");
             return line(TicketState::Free, "", why, next);
         }
         // The last holder has the newest data.

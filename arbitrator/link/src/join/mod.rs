@@ -19,8 +19,8 @@ pub(crate) mod server;
 mod setup;
 
 pub use client::{JoinError, PendingKey, fetch_crl, fetch_setup, join, renew};
-pub use setup::Invitation;
 pub use message::{JoinRequest, JoinResponse};
+pub use setup::Invitation;
 
 pub use crate::alpn::JOIN_ALPN;
 pub(crate) use crate::pki::invitation::check_addresses;

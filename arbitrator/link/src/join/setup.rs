@@ -14,11 +14,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use data_encoding::HEXLOWER;
 
-use crate::pki::invitation::{JoinRefusal, JoinString, JoinStringError, PREFIX, Secret, check_addresses};
 use crate::error::at;
 use crate::files;
 use crate::identity::Identity;
 use crate::limits::MAX_JOIN_MESSAGE_BYTES;
+use crate::pki::invitation::{
+    JoinRefusal, JoinString, JoinStringError, PREFIX, Secret, check_addresses,
+};
 use crate::pki::{Fingerprint, MemberDir, PkiError};
 
 const INVITATION_PREFIX: &str = "tierce2-";

@@ -412,11 +412,8 @@ impl Member {
         let Some(f) = &self.formed else { return };
         let configuration = f.ledger.configuration().0;
         if join.is_none() && configuration.id_of(&name).is_none() {
-            let r = refuse(
-                RefusalCode::NoSuch,
-                format!("there is no member {name}"),
-                "tierce sites",
-            );
+            let r =
+                refuse(RefusalCode::NoSuch, format!("there is no member {name}"), "tierce sites");
             return self.finish(origin, Outcome::Refused(r));
         }
         // Three changes at the most, each waiting out T (R11), and the transfer of the state.

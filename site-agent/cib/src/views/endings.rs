@@ -60,7 +60,8 @@ pub fn endings<'a>(doc: &'a Document) -> BTreeMap<&'a str, Ending<'a>> {
             all.order(of, both_ways);
         }
     }
-    let mut steps: BTreeMap<&'a str, (BTreeSet<&'a str>, BTreeSet<ResourceAct<'a>>)> = BTreeMap::new();
+    let mut steps: BTreeMap<&'a str, (BTreeSet<&'a str>, BTreeSet<ResourceAct<'a>>)> =
+        BTreeMap::new();
     for (id, tied) in ties(doc) {
         for (ticket, hold) in tied.tickets {
             let (names, steps) = steps.entry(ticket).or_default();

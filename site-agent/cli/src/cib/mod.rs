@@ -5,7 +5,6 @@
 
 pub(crate) mod agents;
 pub(crate) mod change;
-pub(crate) mod explain;
 pub(crate) mod file;
 mod graph;
 mod lines;

@@ -341,9 +341,12 @@ mod tests {
         assert!(well.starts_with("quorate: the ring has n1, n2\nThe agent on n2 acts"), "{well}");
         assert!(well.contains("\nnot fenced: n3 may be booting\n"), "{well}");
         assert!(well.contains("web Started n1") && well.ends_with("  something\n"), "{well}");
-        assert!(text(&state(NodeRole::Member, false), "", &[], false).contains("next: tierce nodes"));
         assert!(
-            text(&state(NodeRole::Joining, true), "", &[], false).starts_with("joining: n1 has no copy")
+            text(&state(NodeRole::Member, false), "", &[], false).contains("next: tierce nodes")
+        );
+        assert!(
+            text(&state(NodeRole::Joining, true), "", &[], false)
+                .starts_with("joining: n1 has no copy")
         );
     }
 }

@@ -317,9 +317,7 @@ impl Import<'_> {
         page.key("site", own);
         page.key("data", "/var/lib/tierce");
         if own == self.authority() {
-            page.line(
-                "# Here `tierce init` makes the authority, which renews all certificates.",
-            );
+            page.line("# Here `tierce init` makes the authority, which renews all certificates.");
             page.key("ca", AUTHORITY);
         }
         let six = self.members.iter().any(|m| plain(&m.entry.value).contains(':'));

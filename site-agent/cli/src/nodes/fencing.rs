@@ -78,7 +78,11 @@ fn devices(ctx: &Ctx, socket: &Path) -> Result<Exit, Failure> {
     let mut table = Table::new(&["TRIED", "IS", "FOUND"]);
     for trial in &trials {
         let (word, paint) = if trial.works { ("good", Paint::Good) } else { ("bad", Paint::Bad) };
-        table.row(vec![trial.of.to_string().into(), Cell::painted(word, paint), (&trial.found).into()]);
+        table.row(vec![
+            trial.of.to_string().into(),
+            Cell::painted(word, paint),
+            (&trial.found).into(),
+        ]);
         if let Some(device) = trial.working_device() {
             tool(socket, "crm_resource", &["-r", device, "--cleanup"])?;
         }

@@ -4,6 +4,7 @@
 //! the plan on a copy, and shows the state afterwards.
 
 mod event;
+mod explain;
 mod show;
 
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use tierce_scheduler::history::{self, Change, Presence};
 use tierce_scheduler::simulate::{self, Outcome, Request};
 
 use crate::Ctx;
-use crate::cib::explain::explain;
+
 use crate::cib::{Source, first_of_all};
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
@@ -99,7 +100,7 @@ fn not_written(path: &Path, e: &std::io::Error) -> Failure {
 /// Does what was asked.
 pub(crate) fn run(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
     match &args.explain {
-        Some(resource) => explain(ctx, &args.source, resource, args.node.as_ref()),
+        Some(resource) => explain::explain(ctx, &args.source, resource, args.node.as_ref()),
         None if args.simulate || !args.what_if.is_empty() => simulate(ctx, args),
         None => plan(ctx, args),
     }

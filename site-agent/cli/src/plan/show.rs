@@ -8,7 +8,7 @@ use tierce_cib::time::Moment;
 use tierce_scheduler::Step;
 use tierce_scheduler::simulate::{Change, Outcome, Situation};
 
-use crate::cib::explain::{action_line, action_view};
+use super::explain::{action_line, action_view};
 use crate::format::plain;
 
 /// The verdict: what an operator reads first.

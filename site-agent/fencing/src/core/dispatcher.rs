@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::job::{Asker, Described, Job};
 use super::slots::Slots;
-use super::{Answer, Effect, Id, Order, FenceStep};
+use super::{Answer, Effect, FenceStep, Id, Order};
 use crate::device::{Device, Outlet};
 use crate::error::FencingError;
 use crate::failure::{Failure, FailureKind};

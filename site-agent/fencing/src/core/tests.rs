@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::dispatcher::{Confirmation, Dispatcher};
-use super::{Answer, Effect, Id, Order, Power, FenceStep};
+use super::{Answer, Effect, FenceStep, Id, Order, Power};
 use crate::agents;
 use crate::description::Description;
 use crate::device::Device;

@@ -26,7 +26,9 @@ fn step(from: Role, to: Role) -> Option<RoleStep> {
             None
         }
         (Role::Stopped, Role::Started) => Some(RoleStep::Start(Role::Started)),
-        (Role::Stopped, Role::Unpromoted | Role::Promoted) => Some(RoleStep::Start(Role::Unpromoted)),
+        (Role::Stopped, Role::Unpromoted | Role::Promoted) => {
+            Some(RoleStep::Start(Role::Unpromoted))
+        }
     }
 }
 

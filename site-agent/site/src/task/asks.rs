@@ -5,10 +5,10 @@ use tierce_fencing::Action as Power;
 use tierce_node::{Input, Role};
 
 use super::{Done, Task, clock};
-use crate::view::NodeRole;
 use crate::agent::{self, ToNode};
 use crate::handle::{Ask, State};
 use crate::view::FencingView;
+use crate::view::NodeRole;
 
 impl Task {
     pub(super) fn ask(&mut self, ask: Ask) {

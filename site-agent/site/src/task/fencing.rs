@@ -182,9 +182,7 @@ impl Task {
                 "this site has no fence device; nothing was changed; press the power button"
                     .to_owned()
             } else {
-                format!(
-                    "{node} is not known to be off; nothing was changed; see tierce cluster"
-                )
+                format!("{node} is not known to be off; nothing was changed; see tierce cluster")
             };
             return drop(tell.send(Err(why)));
         };

@@ -97,7 +97,12 @@ fn resource<'a>(
             {
                 there[at] = There::Promoted;
             }
-            all.push(HistoryPlace { name: name.to_owned(), primitive, there, changed: d.percent(1) });
+            all.push(HistoryPlace {
+                name: name.to_owned(),
+                primitive,
+                there,
+                changed: d.percent(1),
+            });
         }
         return;
     }

@@ -12,7 +12,7 @@ use super::super::level::{LEVELS, NO_INJECTION};
 use super::super::limits::{FILES, TREND};
 use super::super::reports::{Reports, Run};
 use super::super::unread;
-use super::{Entry, DrillFolders, Planned, kept, plan, planned, scan};
+use super::{DrillFolders, Entry, Planned, kept, plan, planned, scan};
 use crate::Ctx;
 use crate::codes::{self, Exit};
 use crate::evidence::report::Report;

@@ -64,7 +64,9 @@ impl Down {
     pub(super) fn told(&self, name: &str) -> String {
         let next = match self {
             Self::Lost { node } => {
-                format!("if you see that it is off: tierce nodes confirm-off {node} --note HOW_YOU_KNOW")
+                format!(
+                    "if you see that it is off: tierce nodes confirm-off {node} --note HOW_YOU_KNOW"
+                )
             }
             Self::Unplugged { node, .. } => {
                 format!("check the cable, or: tierce nodes standby {node}")

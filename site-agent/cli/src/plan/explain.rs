@@ -9,14 +9,14 @@ use tierce_cib::values::show_score;
 use tierce_scheduler::simulate::moment;
 use tierce_scheduler::{ActionReason, Explanation, Fate, NodeReason, schedule};
 
-use super::Source;
 use crate::Ctx;
+use crate::cib::{Source, first_of_all};
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::plain;
 
 /// Explains a resource, on all nodes or on one. Of a group or clone it explains each member.
-pub(crate) fn explain(
+pub(super) fn explain(
     ctx: &Ctx,
     source: &Source,
     resource: &str,
@@ -27,7 +27,7 @@ pub(crate) fn explain(
     let refused = |e: tierce_scheduler::Error| {
         Failure::sentence(codes::CONFIG, &format!("{name}: {e}"), "tierce cib verify FILE")
     };
-    let mut text = super::first_of_all(&doc);
+    let mut text = first_of_all(&doc);
     let now = moment(&doc, None, crate::simulate::clock()?).map_err(refused)?;
     let plan = schedule(&mut doc, now).map_err(refused)?;
     let mut all: Vec<Explanation> =

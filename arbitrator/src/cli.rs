@@ -181,8 +181,8 @@ fn tenant(verb: TenantVerb) -> Result<String, Trouble> {
                 (Some(string), ..) if string == "-" => invited(&pasted()?)?,
                 (Some(string), ..) => {
                     eprintln!(
-                        "warning: the process list showed this join string to every user of this machine; \
-                         next time write --join - and paste it"
+                        "warning: the process list showed this join string to every user of this \
+                         machine; next time write --join - and paste it"
                     );
                     invited(&string)?
                 }

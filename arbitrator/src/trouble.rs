@@ -299,7 +299,8 @@ impl Trouble {
             Self::NotLocal(_) => (
                 "nothing was started",
                 "ip address show lo".to_owned(),
-                "metrics carry names of tenants: serve them on 127.0.0.1 and let a proxy guard them",
+                "metrics carry names of tenants: serve them on 127.0.0.1 and let a proxy guard \
+                 them",
             ),
             Self::NoAnswer { sent, socket, .. } => (
                 if *sent {

@@ -123,7 +123,8 @@ async fn a_flooding_tenant_does_not_slow_the_answers_to_another() {
     let sent = state.sent.load(Ordering::Relaxed);
     let grown = daemon.memory().saturating_sub(before) >> 10;
     eprintln!(
-        "p99 quiet {quiet:?}, under flood {under_flood:?}; {sent} sent, {dropped} dropped; {grown} MiB more"
+        "p99 quiet {quiet:?}, under flood {under_flood:?}; {sent} sent, {dropped} dropped; \
+         {grown} MiB more"
     );
     assert_eq!(session(&sites).await, lease, "the calm tenant's session was lost");
     // Each connection of the tenant may have a window of frames waiting, and so may the tenant.

@@ -196,8 +196,9 @@ pub(crate) const LEASE: Parameter = Parameter::new(
     "lease",
     "Open for so long after each monitor",
     "Each recurring monitor keeps the endpoint open for this long. So the endpoint closes if the \
-     cluster manager is dead or frozen. It must be at least twice the monitor's interval, and three times is a good value. \
-     Without it the endpoint stays open until the resource is stopped.",
+     cluster manager is dead or frozen. It must be at least twice the monitor's interval, and \
+     three times is a good value. Without it the endpoint stays open until the resource is \
+     stopped.",
 )
 .reloadable();
 
@@ -205,9 +206,10 @@ pub(crate) const LEASE: Parameter = Parameter::new(
 pub(crate) const TICKET: Parameter = Parameter::new(
     "ticket",
     "Ticket that this depends on",
-    "The ticket of the rsc_ticket constraint that this resource depends on. Its attribute \"term\" in \
-     the CIB is the term, where one is needed (booth and Tierce write it); and a lease is extended \
-     only while the ticket is granted here, so that it runs out even when stopping hangs.",
+    "The ticket of the rsc_ticket constraint that this resource depends on. Its attribute \
+     \"term\" in the CIB is the term, where one is needed (booth and Tierce write it); and a \
+     lease is extended only while the ticket is granted here, so that it runs out even when \
+     stopping hangs.",
 );
 
 /// The fencing token itself.

@@ -38,8 +38,9 @@ pub(crate) async fn need_term(call: &Call) -> Result<u64> {
     }
     let next = match call.text("ticket") {
         Some(ticket) => format!(
-            "ticket {ticket} has no attribute \"term\"; let booth or Tierce grant it, or set one that \
-             grows with every grant: crm_ticket --ticket {ticket} --set-attr term --attr-value N"
+            "ticket {ticket} has no attribute \"term\"; let booth or Tierce grant it, or set one \
+             that grows with every grant: crm_ticket --ticket {ticket} --set-attr term \
+             --attr-value N"
         ),
         None => "set ticket (its term is read from the CIB) or term".to_owned(),
     };

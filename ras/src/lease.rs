@@ -15,8 +15,8 @@ use crate::limits::{MAX_LEASE, MIN_LEASE};
 pub(crate) fn read(call: &Call) -> Result<Option<Duration>> {
     let lease = call.time("lease")?;
     if lease.is_some_and(|lease| !(MIN_LEASE..=MAX_LEASE).contains(&lease)) {
-        let why = "lease is outside 1s to 24h; nothing was done; three times the monitor's interval \
-                   is a good value";
+        let why = "lease is outside 1s to 24h; nothing was done; three times the monitor's \
+                   interval is a good value";
         return Err(Failure::config(why));
     }
     Ok(lease)
@@ -28,8 +28,8 @@ pub(crate) async fn extends(call: &Call, lease: Duration) -> Result<bool> {
     // The lease must fit the ordinary monitor. Deeper monitors run less often.
     if call.level == 0 && lease < interval * 2 {
         return Err(Failure::config(format!(
-            "a lease of {lease:?} does not outlast a late monitor, which comes each {interval:?}; it \
-             was not extended; set lease to at least twice the interval"
+            "a lease of {lease:?} does not outlast a late monitor, which comes each {interval:?}; \
+             it was not extended; set lease to at least twice the interval"
         )));
     }
     match call.text("ticket") {

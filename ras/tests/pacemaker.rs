@@ -83,7 +83,8 @@ const CIB: &str = r#"
 /// Places that the cluster writes to, each fresh and this machine's own.
 const PREPARE: &str = "
 set -e
-for place in /dev/shm /var/lib/corosync /var/lib/pacemaker /var/log; do mount -t tmpfs own $place; done
+for place in /dev/shm /var/lib/corosync /var/lib/pacemaker /var/log; do mount -t tmpfs own $place; \
+                       done
 mkdir -p /var/log/pacemaker /run/crm /run/resource-agents
 cd /var/lib/pacemaker
 mkdir cib pengine blackbox cores

@@ -50,7 +50,8 @@ const REFUSALS_KNOWN: usize = 256;
 /// What follows from an older copy, and what to do.
 pub const OLDER_STORE: (&str, &str) = (
     "votes and promises would be forgotten, so this store is no voter any more (R5a)",
-    "move it away, start with an empty one and have the member re-admitted: tierce sites admit NAME",
+    "move it away, start with an empty one and have the member re-admitted: tierce sites admit \
+     NAME",
 );
 
 /// What a process is told.
@@ -116,7 +117,8 @@ pub enum HostError {
     Name(String),
     /// The certificate is another member's.
     #[error(
-        "the certificate in {dir} is {found}; this member is {expected}; give it its own certificate (tierce join)"
+        "the certificate in {dir} is {found}; this member is {expected}; give it its own \
+         certificate (tierce join)"
     )]
     Certificate {
         /// Directory.
@@ -131,7 +133,8 @@ pub enum HostError {
     Secret(std::io::Error),
     /// The store is an older copy: this machine has written more to it since it was booted.
     #[error(
-        "the store in {dir} is an older copy: it ends with record {has}, and this machine has written record {written} to it since it was booted"
+        "the store in {dir} is an older copy: it ends with record {has}, and this machine has \
+         written record {written} to it since it was booted"
     )]
     OlderStore {
         /// Directory.

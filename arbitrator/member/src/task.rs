@@ -112,7 +112,8 @@ pub(crate) enum TaskInput {
 /// The member's queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the member's queue is full or it has ended; nothing was taken in; try again or look at its alarms"
+    "the member's queue is full or it has ended; nothing was taken in; try again or look at its \
+     alarms"
 )]
 pub struct Busy;
 

@@ -234,8 +234,8 @@ impl TsigFault {
     fn next_step(self) -> &'static str {
         match self {
             Self::UnknownKey => {
-                "compare the key's name and algorithm on both ends; Knot says so too when no acl of \
-                 the zone has the key"
+                "compare the key's name and algorithm on both ends; Knot says so too when no acl \
+                 of the zone has the key"
             }
             Self::WrongSecret => "compare the key's secret on both ends",
             Self::ClockOutOfFudge => "set both clocks (chronyc tracking) and repeat",

@@ -39,7 +39,8 @@ const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 pub enum VipError {
     /// Not allowed in this network namespace.
     #[error(
-        "not permitted to change addresses or send announcements; run with CAP_NET_ADMIN and CAP_NET_RAW"
+        "not permitted to change addresses or send announcements; run with CAP_NET_ADMIN and \
+         CAP_NET_RAW"
     )]
     NotPermitted,
     /// No such interface.

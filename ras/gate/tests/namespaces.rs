@@ -348,7 +348,8 @@ fn what_nft_shows_is_what_was_meant() {
         "elements = { 10.99.0.100 timeout ",
         "elements = { fd99::100 timeout ",
         "arp saddr ip @guarded4",
-        "ip daddr @refused4 ip daddr != @open4 meta l4proto tcp counter packets 0 bytes 0 reject with tcp reset",
+        "ip daddr @refused4 ip daddr != @open4 meta l4proto tcp counter packets 0 bytes 0 reject \
+         with tcp reset",
     ] {
         assert!(text.contains(rule), "missing: {rule}");
     }

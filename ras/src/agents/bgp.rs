@@ -23,21 +23,22 @@ pub(crate) const ABOUT: About = About {
     name: "bgp",
     short: "Announces a service's prefix to routers, the newest grant first",
     long: "\
-Keeps BGP sessions with up to eight routers and announces the service's prefixes to them. The metric \
-(MED) is made from the term of the grant, so that routers prefer the newest one by themselves: a stale \
-route of a site that was cut off is overruled within milliseconds and does not have to be withdrawn. \
-No routing daemon is needed; where one runs, the parameter backend announces through it. All sites \
-announce with the same AS number, or the routers compare the metrics of different ones \
-(always-compare-med).
+Keeps BGP sessions with up to eight routers and announces the service's prefixes to them. The \
+           metric (MED) is made from the term of the grant, so that routers prefer the newest one \
+           by themselves: a stale route of a site that was cut off is overruled within \
+           milliseconds and does not have to be withdrawn. No routing daemon is needed; where one \
+           runs, the parameter backend announces through it. All sites announce with the same AS \
+           number, or the routers compare the metrics of different ones (always-compare-med).
 
 Use it as the last member of the group that the ticket governs. As a promotable clone it announces \
 everywhere beforehand: an instance that is not promoted announces a route that loses against every \
 other, and taking over means a better metric.
 
-When the node freezes, its routers drop the route after hold_time, or within a second with bfd. When \
-only the cluster manager is frozen or dead, the parameter lease ends the sessions so long after the \
-last monitor. The death of the speaker's process withdraws the route at once; for that no router may \
-have graceful restart in force for the prefix, and one that offers it gets no session.",
+When the node freezes, its routers drop the route after hold_time, or within a second with bfd. \
+           When only the cluster manager is frozen or dead, the parameter lease ends the sessions \
+           so long after the last monitor. The death of the speaker's process withdraws the route \
+           at once; for that no router may have graceful restart in force for the prefix, and one \
+           that offers it gets no session.",
     parameters: &[
         Parameter::new(
             "prefix",
@@ -48,10 +49,10 @@ have graceful restart in force for the prefix, and one that offers it gets no se
         Parameter::new(
             "backend",
             "Who speaks BGP",
-            "native: this agent, with the routers in peer. bird, frr, gobgp or exabgp: the daemon that \
-             this node runs already, with its own sessions; peer, peer_as, local_as, router_id, source, \
-             hold_time, prepend, bfd and md5_keyfile are its business then. validate-all with \
-             OCF_CHECK_LEVEL=10 prints the lines that its configuration lacks.",
+            "native: this agent, with the routers in peer. bird, frr, gobgp or exabgp: the daemon \
+             that this node runs already, with its own sessions; peer, peer_as, local_as, \
+             router_id, source, hold_time, prepend, bfd and md5_keyfile are its business then. \
+             validate-all with OCF_CHECK_LEVEL=10 prints the lines that its configuration lacks.",
         )
         .default("native"),
         Parameter::new(
@@ -59,7 +60,8 @@ have graceful restart in force for the prefix, and one that offers it gets no se
             "Routers",
             "Addresses of one to eight routers, with a port where it is not 179.",
         ),
-        Parameter::new("peer_as", "AS number of the routers", "The same for all of them.").integer(),
+        Parameter::new("peer_as", "AS number of the routers", "The same for all of them.")
+            .integer(),
         Parameter::new("local_as", "AS number of this site", "What the routers expect from us.")
             .integer(),
         Parameter::new(

@@ -170,8 +170,8 @@ impl Routes {
                 if std::fs::read_to_string(&note).is_ok_and(|note| note == OUTLIVES) =>
             {
                 return Err(Failure::error(format!(
-                    "{} is gone, and neighbours may keep its route over a restart; this node has to \
-                     be fenced",
+                    "{} is gone, and neighbours may keep its route over a restart; this node has \
+                     to be fenced",
                     self.daemon.name()
                 )));
             }

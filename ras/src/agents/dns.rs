@@ -21,18 +21,20 @@ pub(crate) const ABOUT: About = About {
     short: "Name of a service, held by the newest grant",
     long: "\
 Points a name to this site's addresses: one RFC 2136 message to the zone's primary, with a fence \
-record (TXT at _ticket.NAME: term, site and a mark) as its condition. The name server itself refuses \
-a site whose grant is older, so a site that was cut off or paused cannot write its old address over \
-the new holder's. BIND, Knot and PowerDNS can do this.
+           record (TXT at _ticket.NAME: term, site and a mark) as its condition. The name server \
+           itself refuses a site whose grant is older, so a site that was cut off or paused \
+           cannot write its old address over the new holder's. BIND, Knot and PowerDNS can do \
+           this.
 
 Use it behind the service in the group that the ticket governs, once per site. Stopping leaves the \
 records: the next holder replaces them, and a name that is empty in between would be remembered as \
 missing by every cache.
 
-When the node freezes, nothing has to happen here: the next holder writes with a newer term. A start \
-that finds a newer term of another site fails as \"not permitted\": the cluster does not repeat it \
-on this node until the failure is cleaned up or expires (failure-timeout). Clients follow within the \
-records' time to live, or the floor that their resolver sets.",
+When the node freezes, nothing has to happen here: the next holder writes with a newer term. A \
+           start that finds a newer term of another site fails as \"not permitted\": the cluster \
+           does not repeat it on this node until the failure is cleaned up or expires \
+           (failure-timeout). Clients follow within the records' time to live, or the floor that \
+           their resolver sets.",
     parameters: &[
         Parameter::new(
             "hostname",
@@ -75,8 +77,8 @@ records' time to live, or the floor that their resolver sets.",
         Parameter::new(
             "keyfile",
             "File with the key of this site",
-            "A TSIG key (hmac-sha256) in BIND's format, as tsig-keygen writes it and nsupdate reads \
-             it. The file is for its owner alone: mode 600.",
+            "A TSIG key (hmac-sha256) in BIND's format, as tsig-keygen writes it and nsupdate \
+             reads it. The file is for its owner alone: mode 600.",
         ),
         TERM,
         TICKET,
@@ -231,8 +233,9 @@ impl DnsAgent {
             }
             Some(fence) if fence.term >= term && served == wanted => Ok(()),
             _ => Err(Failure::error(format!(
-                "{} points to {served:?} and its fence is not as it was written; clients may be sent \
-                 elsewhere; find who writes to the zone besides the sites, then start it again",
+                "{} points to {served:?} and its fence is not as it was written; clients may be \
+                 sent elsewhere; find who writes to the zone besides the sites, then start it \
+                 again",
                 self.0.name
             ))),
         }

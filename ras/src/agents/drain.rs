@@ -11,12 +11,12 @@ pub(crate) const ABOUT: About = About {
     short: "Tells routers that a route is about to go",
     long: "\
 While this runs, the route of an ocf:tierce:bgp resource on the same node carries the community \
-GRACEFUL_SHUTDOWN (RFC 8326): routers that honour it leave this site as soon as another one announces \
-the prefix, and not before, so that nothing is lost between.
+           GRACEFUL_SHUTDOWN (RFC 8326): routers that honour it leave this site as soon as \
+           another one announces the prefix, and not before, so that nothing is lost between.
 
-Keep it stopped (target-role=Stopped), colocated with the route and ordered behind it. Start it some \
-seconds before a planned move; it ends with the route. It is useful only where both sites may serve \
-for a moment, or where the next site already stands by.
+Keep it stopped (target-role=Stopped), colocated with the route and ordered behind it. Start it \
+           some seconds before a planned move; it ends with the route. It is useful only where \
+           both sites may serve for a moment, or where the next site already stands by.
 
 When the node freezes this changes nothing: it only lowers the preference of a route that the bgp \
 resource keeps.",

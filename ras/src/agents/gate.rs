@@ -25,9 +25,10 @@ constraint on the group: it opens before everything else and closes last. A node
 from the first start or stop of this resource on; where the address is set for good (on a loopback \
 interface, say), let the resource be started and stopped there once after each boot.
 
-When the node freezes: with the parameter lease the kernel closes the gate by itself, so long after \
-the last monitor. Without lease it stays open until the node is fenced. A paused virtual machine \
-finds the rest of the lease still there when it goes on; fencing has to cover that.",
+When the node freezes: with the parameter lease the kernel closes the gate by itself, so long \
+           after the last monitor. Without lease it stays open until the node is fenced. A paused \
+           virtual machine finds the rest of the lease still there when it goes on; fencing has \
+           to cover that.",
     parameters: &[
         Parameter::new(
             "ip",
@@ -38,9 +39,9 @@ finds the rest of the lease still there when it goes on; fencing has to cover th
         Parameter::new(
             "reject",
             "Tell clients that it is shut",
-            "While it is shut, clients get a TCP reset or an ICMP error instead of nothing: they fail \
-             at once and can try another address. A packet that strays here on a stale route ends \
-             its connection then.",
+            "While it is shut, clients get a TCP reset or an ICMP error instead of nothing: they \
+             fail at once and can try another address. A packet that strays here on a stale route \
+             ends its connection then.",
         )
         .boolean()
         .default("false"),

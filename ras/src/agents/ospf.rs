@@ -27,11 +27,12 @@ by themselves: a stale route of a site that was cut off is overruled as soon as 
 Without backend, \
 no routing daemon is needed, and none that speaks OSPF may run on the same interface.
 
-Use it as the last member of the group that the ticket governs, with the same method and base_term at \
-all sites.
+Use it as the last member of the group that the ticket governs, with the same method and base_term \
+           at all sites.
 
-When the node freezes, its routers drop the route after dead_interval. When only the cluster manager is \
-frozen or dead, the parameter lease takes the route back so long after the last monitor.",
+When the node freezes, its routers drop the route after dead_interval. When only the cluster \
+           manager is frozen or dead, the parameter lease takes the route back so long after the \
+           last monitor.",
     parameters: &[
         Parameter::new(
             "prefix",
@@ -42,9 +43,9 @@ frozen or dead, the parameter lease takes the route back so long after the last 
         Parameter::new(
             "backend",
             "Who speaks OSPF",
-            "native: this agent, on interface. bird or frr: the daemon that this node runs already; \
-             everything about the link is its business then. validate-all with OCF_CHECK_LEVEL=10 \
-             prints the lines that its configuration lacks.",
+            "native: this agent, on interface. bird or frr: the daemon that this node runs \
+             already; everything about the link is its business then. validate-all with \
+             OCF_CHECK_LEVEL=10 prints the lines that its configuration lacks.",
         )
         .default("native"),
         Parameter::new("interface", "Network interface", "The link towards the routers."),
@@ -87,7 +88,8 @@ frozen or dead, the parameter lease takes the route back so long after the last 
         Parameter::new(
             "keyfile",
             "File with the link's key",
-            "One line: number, md5 or hmac-sha-256, key. The file is for its owner alone: mode 600.",
+            "One line: number, md5 or hmac-sha-256, key. The file is for its owner alone: mode \
+             600.",
         ),
         SOCKET,
         PROTOCOLS,

@@ -27,8 +27,8 @@ Sets an IPv4 or IPv6 address on an interface and tells the neighbours, four time
 seconds, because some switches are slow and some packets are lost. The parameters that it shares \
 with ocf:heartbeat:IPaddr2 mean the same.
 
-Use it behind ocf:tierce:gate in the same group. There is no search for duplicates: the ticket says \
-who has the address, and it must work at once.
+Use it behind ocf:tierce:gate in the same group. There is no search for duplicates: the ticket \
+           says who has the address, and it must work at once.
 
 When the node freezes: with the parameter lease the kernel removes the address by itself, at most \
 half a second after the lease that follows the last monitor. Without lease it stays until the node \

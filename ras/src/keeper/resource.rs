@@ -48,7 +48,8 @@ impl Keeper<'_> {
                 None => Ok(Health::Stopped),
                 Some(_) => Err(Failure::new(
                     Code::NotRunning,
-                    "the speaker has ended: killed, or without monitors; no route is left; start it again",
+                    "the speaker has ended: killed, or without monitors; no route is left; start \
+                     it again",
                 )),
             };
         }

@@ -235,7 +235,8 @@ mod tests {
         let pairs =
             parameters.iter().map(|name| format!("<nvpair id='{name}' name='{name}' value='1'/>"));
         let text = format!(
-            "<cib><configuration><resources><primitive id='a' class='{}' {provider} type='{}'><instance_attributes id='i'>
+            "<cib><configuration><resources><primitive id='a' class='{}' {provider} \
+             type='{}'><instance_attributes id='i'>
 {}</instance_attributes></primitive></resources></configuration></cib>",
             parts[0],
             parts[parts.len() - 1],
@@ -257,17 +258,20 @@ mod tests {
             (
                 "ocf:heartbeat:IPaddr2",
                 &["ip", "cidr_netmsk"],
-                "line 2: warning: <nvpair id=\"cidr_netmsk\">: ocf:heartbeat:IPaddr2 has no parameter cidr_netmsk (did you mean cidr_netmask?)",
+                "line 2: warning: <nvpair id=\"cidr_netmsk\">: ocf:heartbeat:IPaddr2 has no \
+                 parameter cidr_netmsk (did you mean cidr_netmask?)",
             ),
             (
                 "ocf:heartbeat:IPaddr2",
                 &["cidr_netmask"],
-                "line 1: warning: <primitive id=\"a\">: ocf:heartbeat:IPaddr2 needs the parameter ip (add it to its instance_attributes)",
+                "line 1: warning: <primitive id=\"a\">: ocf:heartbeat:IPaddr2 needs the parameter \
+                 ip (add it to its instance_attributes)",
             ),
             (
                 "ocf:heartbeat:IPadr2",
                 &["x"],
-                "line 1: warning: <primitive id=\"a\">: there is no agent ocf:heartbeat:IPadr2 on this machine (did you mean ocf:heartbeat:IPaddr2?)",
+                "line 1: warning: <primitive id=\"a\">: there is no agent ocf:heartbeat:IPadr2 on \
+                 this machine (did you mean ocf:heartbeat:IPaddr2?)",
             ),
             ("ocf:acme:turbine", &["x"], "absent ocf:acme:turbine"),
             ("ocf:ocfs2:o2cb", &[], "absent ocf:ocfs2:o2cb"),
@@ -277,7 +281,8 @@ mod tests {
             (
                 "lsb:nginx",
                 &[],
-                "line 1: warning: <primitive id=\"a\">: there is no agent lsb:nginx on this machine (did you mean ocf:heartbeat:nginx?)",
+                "line 1: warning: <primitive id=\"a\">: there is no agent lsb:nginx on this \
+                 machine (did you mean ocf:heartbeat:nginx?)",
             ),
             ("systemd:nginx", &[], ""),
             ("ocf:pacemaker:remote", &["server"], ""),
@@ -289,12 +294,14 @@ mod tests {
             (
                 "stonith:fence_x",
                 &["ip", "pcmk_host_lst"],
-                "line 2: warning: <nvpair id=\"pcmk_host_lst\">: stonith:fence_x has no parameter pcmk_host_lst (did you mean pcmk_host_list?)",
+                "line 2: warning: <nvpair id=\"pcmk_host_lst\">: stonith:fence_x has no parameter \
+                 pcmk_host_lst (did you mean pcmk_host_list?)",
             ),
             (
                 "stonith:fence_x",
                 &[],
-                "line 1: warning: <primitive id=\"a\">: stonith:fence_x needs the parameter ip (add it to its instance_attributes)",
+                "line 1: warning: <primitive id=\"a\">: stonith:fence_x needs the parameter ip \
+                 (add it to its instance_attributes)",
             ),
         ] {
             assert_eq!(found(agent, parameters), told, "{agent}");

@@ -43,7 +43,8 @@ mod tests {
 
     fn told(options: &str, resources: &str) -> bool {
         let text = format!(
-            "<cib><configuration><crm_config><cluster_property_set id='o'>{options}</cluster_property_set></crm_config>
+            "<cib><configuration><crm_config><cluster_property_set \
+             id='o'>{options}</cluster_property_set></crm_config>
              <resources>{resources}</resources></configuration></cib>"
         );
         missing(&Document::parse(text).unwrap()).is_some()

@@ -176,7 +176,8 @@ mod tests {
 
     fn meta(name: &str, value: &str) -> Vec<String> {
         told(&format!(
-            "<clone><meta_attributes><nvpair name='{name}' value='{value}'/></meta_attributes></clone>"
+            "<clone><meta_attributes><nvpair name='{name}' \
+             value='{value}'/></meta_attributes></clone>"
         ))
     }
 

@@ -279,7 +279,8 @@ mod tests {
 
     fn rings(orders: &str) -> Vec<String> {
         let text = format!(
-            "<cib><configuration>{RESOURCES}<constraints>{orders}</constraints></configuration></cib>"
+            "<cib><configuration>{RESOURCES}<constraints>{orders}</constraints></configuration></\
+             cib>"
         );
         let doc = Document::parse(text).unwrap();
         check(&doc, &Ids::of(&doc)).iter().map(ToString::to_string).collect()

@@ -101,7 +101,8 @@ mod tests {
         let verified = |more: &str| {
             let text = format!(
                 "<cib validate-with='pacemaker-1.2' admin_epoch='0' epoch='1' num_updates='0'>
-<configuration><crm_config><cluster_property_set id='o'><nvpair id='e' name='expected-quorum-votes' value='2'/>
+<configuration><crm_config><cluster_property_set id='o'><nvpair id='e' \
+                 name='expected-quorum-votes' value='2'/>
 </cluster_property_set></crm_config><nodes><node id='1' uname='n' type='normal'/></nodes>
 <resources>{more}</resources><constraints/></configuration></cib>"
             );

@@ -15,15 +15,16 @@ fn cib(nodes: usize, resources: usize) -> String {
     for node in 0..nodes {
         let _ = writeln!(
             text,
-            "<node_state id=\"{node}\" uname=\"n{node}\" in_ccm=\"true\" crmd=\"online\" join=\"member\">\
-             <lrm id=\"{node}\"><lrm_resources>"
+            "<node_state id=\"{node}\" uname=\"n{node}\" in_ccm=\"true\" crmd=\"online\" \
+             join=\"member\"><lrm id=\"{node}\"><lrm_resources>"
         );
         for resource in 0..resources {
             let _ = writeln!(
                 text,
-                "<lrm_resource id=\"r{resource}\" class=\"ocf\" provider=\"pacemaker\" type=\"Dummy\">\
-                 <lrm_rsc_op id=\"r{resource}_last_0\" operation_key=\"r{resource}_monitor_0\" \
-                 operation=\"monitor\" crm-debug-origin=\"do_update_resource\" crm_feature_set=\"3.16.1\" \
+                "<lrm_resource id=\"r{resource}\" class=\"ocf\" provider=\"pacemaker\" \
+                 type=\"Dummy\"><lrm_rsc_op id=\"r{resource}_last_0\" \
+                 operation_key=\"r{resource}_monitor_0\" operation=\"monitor\" \
+                 crm-debug-origin=\"do_update_resource\" crm_feature_set=\"3.16.1\" \
                  transition-key=\"{resource}:0:7:5e1f0c4e-7a4c-4a5c-8a2b-0f9f5b5c0a11\" \
                  transition-magic=\"0:7;{resource}:0:7:5e1f0c4e-7a4c-4a5c-8a2b-0f9f5b5c0a11\" \
                  call-id=\"{resource}\" rc-code=\"7\" op-status=\"0\" interval=\"0\" \

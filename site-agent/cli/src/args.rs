@@ -19,7 +19,8 @@ use crate::{
     version,
     after_help = "Exit codes: 0 done, 1 error, 64 usage, 69 unavailable, 75 try again, 78 file \
                   refused, 102 no daemon, 105 no such thing, 106 no majority, 107 unsafe without \
-                  force, 110 expired, 112 outcome unknown, 113 not now, 124 not in time, 130 interrupted."
+                  force, 110 expired, 112 outcome unknown, 113 not now, 124 not in time, 130 \
+                  interrupted."
 )]
 pub(crate) struct Cli {
     #[command(flatten)]

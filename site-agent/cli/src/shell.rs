@@ -96,7 +96,8 @@ that no node read. Use `cluster push`.
 
 | old | new |
 |---|---|
-| `agent`, `arbitrator`, `guard` | the programs `tierce-agent`, `tierce-arbitrator`, `tierce-guard` |
+| `agent`, `arbitrator`, `guard` | the programs `tierce-agent`, `tierce-arbitrator`, \
+                             `tierce-guard` |
 | `crm-simulate` | the link `crm_simulate` |
 ";
 

@@ -61,12 +61,17 @@ pub fn profile(word: &str) -> Result<Profile, String> {
 }
 
 const LAB_HELP: &str = "\
-Needs root, and the Debian packages of the daemons in the file: frr, bird2, bind9, knot, unbound.
+Needs root, and the Debian packages of the daemons in the file: frr, bird2, \
+                        bind9, knot, unbound.
 
-  tierce lab up --detach                    two sites, a router, an arbitrator, name servers, a client
-  tierce lab status                         who answers, under which term; what a handover cost
-  tierce lab exec paris tierce status       anything, on any machine
-  tierce lab exec paris tierce tickets move web --to rome
+  tierce lab up --detach                    two sites, \
+                        a router, an arbitrator, name servers, a client
+  tierce lab status                         \
+                        who answers, under which term; what a handover cost
+  tierce lab exec paris \
+                        tierce status       anything, on any machine
+  tierce lab exec paris tierce \
+                        tickets move web --to rome
   tierce lab exec client curl http://192.0.2.10/
   tierce lab fault cut paris                also delay, loss, freeze, kill, power-off; heal mends
   tierce lab drill                          all of it by itself, with a report; needs no lab
@@ -178,7 +183,8 @@ pub struct UpArgs {
 }
 
 const DRILL_HELP: &str = "\
-The lab is built for it and ends with it. A file of your own needs two sites, an arbitrator and a client.
+The lab is built for it and ends with it. A file of your own needs two sites, an arbitrator and a \
+                          client.
 
 Exit codes: 0 passed; 1 failed: a move was later than predicted, or the service ran twice.";
 

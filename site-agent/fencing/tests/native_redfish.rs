@@ -50,7 +50,8 @@ impl Service {
                     -keyout key.pem -out cert.pem 2>&1";
         let out = Command::new("sh").args(["-c", line]).current_dir(dir.path()).output().unwrap();
         assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stdout));
-        let hash = "import bcrypt; print('fence:' + bcrypt.hashpw(b'hunter2', bcrypt.gensalt(4)).decode())";
+        let hash = "import bcrypt; print('fence:' + bcrypt.hashpw(b'hunter2', \
+                    bcrypt.gensalt(4)).decode())";
         let hash = Command::new(bin.join("python")).args(["-c", hash]).output().unwrap();
         std::fs::write(path("htpasswd"), hash.stdout).unwrap();
         let systems = SYSTEMS[..systems].iter().enumerate().map(|(n, uuid)| {

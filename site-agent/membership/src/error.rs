@@ -45,8 +45,8 @@ pub enum MembershipError {
     Ring(#[from] SettingsError),
     /// The system refused a socket.
     #[error(
-        "UDP {address} cannot be used ({why}); the node does not join; check that the address is of \
-         this host and that no other program has the port (`ss -lunp` names it)"
+        "UDP {address} cannot be used ({why}); the node does not join; check that the address is \
+         of this host and that no other program has the port (`ss -lunp` names it)"
     )]
     Socket {
         /// Our address.

@@ -223,7 +223,8 @@ impl Look<'_> {
                 self.say(
                     format!("node {node} is lost and not known to be off"),
                     &format!(
-                        "if you see that it is off: tierce nodes confirm-off {node} --note HOW_YOU_KNOW"
+                        "if you see that it is off: tierce nodes confirm-off {node} --note \
+                         HOW_YOU_KNOW"
                     ),
                     &format!("if you see that it is off: stonith_admin --confirm {node}"),
                 );
@@ -336,7 +337,8 @@ mod tests {
     const WELL: &str = "<cib><configuration><crm_config><cluster_property_set id='o'><!--o-->
         </cluster_property_set></crm_config><nodes><node id='1' uname='n1'><!--n--></node>
         <node id='2' uname='n2'/></nodes><resources><primitive id='web' class='ocf'/>
-        <primitive id='ping' class='ocf'><meta_attributes><nvpair name='tierce-ticket' value='none'/>
+        <primitive id='ping' class='ocf'><meta_attributes><nvpair name='tierce-ticket' \
+                        value='none'/>
         </meta_attributes></primitive><primitive id='pdu' class='stonith' type='fence_apc'>
         <instance_attributes id='p'><nvpair id='h' name='pcmk_host_list' value='n1 n2'/>
         </instance_attributes></primitive></resources><constraints>

@@ -19,7 +19,8 @@ pub enum SiteError {
     Store(#[from] StoreError),
     /// The journal of the site's agent cannot be read.
     #[error(
-        "{0}; nothing was started; move the folder \"journal\" away, and this node takes the others' copy"
+        "{0}; nothing was started; move the folder \"journal\" away, and this node takes the \
+         others' copy"
     )]
     Journal(tierce_store::StoreError),
     /// It cannot join the ring.

@@ -134,8 +134,8 @@ pub enum SettingsError {
     Fixed(&'static str),
     /// Strangers could read it.
     #[error(
-        "metrics: {0} is not a local address, and metrics have no authentication; nothing was started; \
-         use 127.0.0.1:PORT"
+        "metrics: {0} is not a local address, and metrics have no authentication; nothing was \
+         started; use 127.0.0.1:PORT"
     )]
     Open(SocketAddr),
     /// No ring can work with it.

@@ -124,8 +124,9 @@ impl Order {
         self.shared.alarm(format!("no majority hears {site}: its machines are switched off"));
         if let Err(why) = self.prove().await {
             return self.shared.alarm(format!(
-                "{site} may still run: {why}; inspect: its fence devices; or look at it and say so: \
-                 tierce sites confirm-off {site} --note HOW_YOU_KNOW; what is off stays off until then"
+                "{site} may still run: {why}; inspect: its fence devices; or look at it and say \
+                 so: tierce sites confirm-off {site} --note HOW_YOU_KNOW; what is off stays off \
+                 until then"
             ));
         }
         for session in &self.sessions {

@@ -286,7 +286,8 @@ impl Checker {
             _ if n.is_multiple_of(2) => self.warn(
                 place,
                 format!(
-                    "{n} voters are an even count: they survive the loss of {} members, as {} would",
+                    "{n} voters are an even count: they survive the loss of {} members, as {} \
+                     would",
                     (n - 1) / 2,
                     n - 1
                 ),

@@ -209,8 +209,8 @@ impl Checker {
                 Level::Info,
                 place,
                 "nothing runs under it at this site",
-                "leave it so to look on only; otherwise add a [[ticket.resource]], or [cluster] with manager = \
-                 \"pacemaker\" where Pacemaker is to run it",
+                "leave it so to look on only; otherwise add a [[ticket.resource]], or [cluster] \
+                 with manager = \"pacemaker\" where Pacemaker is to run it",
             );
         }
     }
@@ -281,8 +281,8 @@ impl Checker {
             Err(RouteError::Settings(what)) => self.error(&at, what, "correct it"),
         }
         if matches!(route, RouteConfig::Bgp(bgp) if bgp.standby == Some(true)) && !has_gate {
-            let what = "standby: routers may send clients here while another site serves, and there \
-                        is no gate to turn them away";
+            let what = "standby: routers may send clients here while another site serves, and \
+                        there is no gate to turn them away";
             self.error(&at, what, "add [ticket.address] with its gate, or leave standby out");
         }
     }

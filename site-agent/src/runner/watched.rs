@@ -218,8 +218,9 @@ impl Service {
                 if !allowed || (acts && (!granted || aside)) =>
             {
                 if acts && (!granted || aside) {
-                    let what = "somebody has revoked the ticket in Pacemaker by hand: it is granted \
-                                again; `tierce tickets revoke` stops the service at this site";
+                    let what = "somebody has revoked the ticket in Pacemaker by hand: it is \
+                                granted again; `tierce tickets revoke` stops the service at this \
+                                site";
                     self.note(index, None, what);
                 }
                 self.step(now, index, Input::Disturbed);

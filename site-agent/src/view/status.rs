@@ -179,7 +179,9 @@ pub(super) fn next_alone(facts: &crate::facts::Facts) -> String {
         return format!("repair the link to {missing}; until then: tierce status at another site");
     }
     match (&facts.standing, &facts.configuration) {
-        (Standing::Unformed, _) => "start the other members; to see which are missing: tierce sites",
+        (Standing::Unformed, _) => {
+            "start the other members; to see which are missing: tierce sites"
+        }
         (Standing::Out(Alarm::OlderStore { .. }), _) => {
             "stop the agent, move the folders store and index away, start it; then: tierce status"
         }
@@ -189,7 +191,8 @@ pub(super) fn next_alone(facts: &crate::facts::Facts) -> String {
              tierce tickets grant TICKET --to SITE --force"
         }
         _ => {
-            "tierce status at another member; if all others are gone for good: tierce sites go-alone"
+            "tierce status at another member; if all others are gone for good: tierce sites \
+             go-alone"
         }
     }
     .to_owned()

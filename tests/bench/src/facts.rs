@@ -93,7 +93,8 @@ impl fmt::Display for Facts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} cores ({}), Linux {}, load {}; one fsync {:.2} ms; round trip {:.2} ms (a program sees {:.2} at {:.2} each way)",
+            "{} cores ({}), Linux {}, load {}; one fsync {:.2} ms; round trip {:.2} ms (a program \
+             sees {:.2} at {:.2} each way)",
             self.cores,
             self.cpu,
             self.kernel,

@@ -147,7 +147,8 @@ mod tests {
 
     fn cib(resources: &str, constraints: &str) -> String {
         format!(
-            "<cib><configuration><resources>{resources}</resources><constraints>{constraints}</constraints></configuration></cib>"
+            "<cib><configuration><resources>{resources}</resources><constraints>{constraints}</\
+             constraints></configuration></cib>"
         )
     }
 

@@ -199,7 +199,8 @@ impl Tally {
             }
         }
         println!(
-            "the same final state: {:.2} %; second primaries: {}; missing fences: {}; missing stops: {}",
+            "the same final state: {:.2} %; second primaries: {}; missing fences: {}; missing \
+             stops: {}",
             sum.same_ends(),
             sum.primaries,
             sum.fences,

@@ -287,7 +287,8 @@ fn on_ledger(core: &Scope) -> Vec<Scope> {
         },
         Scope {
             name: "restart-on-ledger",
-            words: "real ledgers: the leader restarts, and its registry with what its journal knows",
+            words: "real ledgers: the leader restarts, and its registry with what its journal \
+                    knows",
             budget: &[(Fault::Crash, 1)],
             max_log: FIRST_ENTRIES + 3,
             sometimes: &[Sign::GrantedAfterLapse, Sign::SessionRolled],

@@ -234,8 +234,8 @@ fn run(cli: &Cli, mut rig: Rig, kinds: &[Kind], seed: u64) -> anyhow::Result<boo
     let refused = writes.iter().filter(|w| !w.accepted).count();
     println!("\n{tally}");
     println!(
-        "{:.0} s; {} writes to the shared store, {refused} refused; {full} times a full disk stopped \
-         a member; connections: {}",
+        "{:.0} s; {} writes to the shared store, {refused} refused; {full} times a full disk \
+         stopped a member; connections: {}",
         begun.elapsed().as_secs_f64(),
         writes.len(),
         versions.iter().map(|(v, n)| format!("{n} {v}")).collect::<Vec<_>>().join(", "),

@@ -73,7 +73,8 @@ pub enum RigError {
     },
     /// A plain cable was to be slow.
     #[error(
-        "{0} is a plain cable; nothing was changed; write `switched = true` for it in the lab's file"
+        "{0} is a plain cable; nothing was changed; write `switched = true` for it in the lab's \
+         file"
     )]
     PlainCable(String),
     /// A lab of this name runs.

@@ -264,7 +264,8 @@ fn add(total: &mut Shown, one: &Shown) {
 fn sum(shown: &Shown, took: Duration) -> String {
     let virtual_s = shown.virtual_ns as f64 / 1e9;
     format!(
-        "{virtual_s:.0} s of virtual time in {:.1} s ({:.0} x), {} steps, {} grants, {} acknowledged decisions",
+        "{virtual_s:.0} s of virtual time in {:.1} s ({:.0} x), {} steps, {} grants, {} \
+         acknowledged decisions",
         took.as_secs_f64(),
         virtual_s / took.as_secs_f64(),
         shown.steps,

@@ -72,7 +72,8 @@ impl Verdict {
 /// Why there is no verdict.
 #[derive(Debug, Error)]
 #[error(
-    "the arbitrator gave no verdict ({tried}); without one, half of a site stops; check that it runs and that UDP passes"
+    "the arbitrator gave no verdict ({tried}); without one, half of a site stops; check that it \
+     runs and that UDP passes"
 )]
 pub struct VerdictError {
     /// Each address and what happened there.

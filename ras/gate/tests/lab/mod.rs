@@ -64,7 +64,8 @@ impl Lab {
              ip -n {c} link set lo up && ip -n {c} link set veth0 up
              ip -n {h} addr add {OTHER}/24 dev veth0 && ip -n {h} addr add {V4}/24 dev veth0
              ip -n {h} addr add {V6}/64 dev veth0 nodad
-             ip -n {c} addr add 10.99.0.2/24 dev veth0 && ip -n {c} addr add fd99::2/64 dev veth0 nodad"
+             ip -n {c} addr add 10.99.0.2/24 dev veth0 && ip -n {c} addr add fd99::2/64 dev veth0 \
+             nodad"
         ));
         lab
     }

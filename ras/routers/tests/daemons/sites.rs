@@ -124,8 +124,8 @@ impl<'a> Site<'a> {
 fn bird_conf(needed: &str, speaks: Speaks, options: &str) -> String {
     let filter = |name: &str, metric: &str| {
         format!(
-            "export filter {{ if proto = \"{name}_kernel\" then {{ {metric} = krt_window; accept; }} \
-             reject; }};"
+            "export filter {{ if proto = \"{name}_kernel\" then {{ {metric} = krt_window; accept; \
+             }} reject; }};"
         )
     };
     let outward = match speaks {

@@ -43,7 +43,8 @@ pub enum SchemaError {
     TurnedOff,
     /// An old schema.
     #[error(
-        "schema {0} is older than what is checked: upgrade the configuration first (tierce cib show --upgrade)"
+        "schema {0} is older than what is checked: upgrade the configuration first (tierce cib \
+         show --upgrade)"
     )]
     TooOld(String),
     /// A schema that we do not know.

@@ -35,8 +35,10 @@ fn all_mistakes_are_told_with_line_and_what_is_allowed() {
         "pacemaker-3.7",
         "<primitive id='a' clas='ocf' provider='pacemaker' type='Dummy'/>
 <group id='g'/>
-<clone id='c'><primitive id='a' class='lsb' type='x'/><primitive id='b' class='lsb' type='x'/></clone>
-<primitive id='7' class='ocf' provider='p' type='t'><operation/><operations>text</operations></primitive>",
+<clone id='c'><primitive id='a' class='lsb' type='x'/><primitive id='b' class='lsb' \
+         type='x'/></clone>
+<primitive id='7' class='ocf' provider='p' \
+         type='t'><operation/><operations>text</operations></primitive>",
         "<rsc_location id='l' rsc='a' node='n'/>
 <rsc_order id='o' first='a' then='b' kind='mandatory'/>",
     );
@@ -47,10 +49,12 @@ fn all_mistakes_are_told_with_line_and_what_is_allowed() {
         "line 6: <primitive id=\"b\">: one <primitive> too many in <clone id=\"c\">",
         "line 6: <primitive id=\"a\">: id \"a\" is taken by",
         "line 7: <primitive id=\"7\">: id=\"7\" is not allowed",
-        "line 7: <operation>: <operation> is not allowed in <primitive id=\"7\"> (did you mean operations?)",
+        "line 7: <operation>: <operation> is not allowed in <primitive id=\"7\"> (did you mean \
+         operations?)",
         "line 7: <operations>: there is text in it",
         "line 10: <rsc_location id=\"l\">: attribute score is missing",
-        "line 11: <rsc_order id=\"o\">: kind=\"mandatory\" is not allowed (allowed: Optional, Mandatory, Serialize)",
+        "line 11: <rsc_order id=\"o\">: kind=\"mandatory\" is not allowed (allowed: Optional, \
+         Mandatory, Serialize)",
     ] {
         assert!(found.iter().any(|problem| problem.starts_with(part)), "{part}\n{found:#?}");
     }
@@ -73,7 +77,8 @@ fn versions_differ_in_what_they_allow() {
 fn an_order_may_have_a_score_in_every_version() {
     let two = "<primitive id='a' class='lsb' type='x'/><primitive id='b' class='lsb' type='x'/>";
     let pair = "<rsc_order id='o' score='INFINITY' first='a' then='b'/>";
-    let set = "<rsc_order id='o'><resource_set id='s' ordering='listed'><resource_ref id='a'/><resource_ref id='b'/></resource_set></rsc_order>";
+    let set = "<rsc_order id='o'><resource_set id='s' ordering='listed'><resource_ref \
+               id='a'/><resource_ref id='b'/></resource_set></rsc_order>";
     for schema in ["pacemaker-3.0", "pacemaker-3.10", "pacemaker-4.0"] {
         assert_eq!(problems(schema, two, pair), [""; 0]);
         assert_eq!(problems(schema, two, set), [""; 0]);
@@ -82,10 +87,13 @@ fn an_order_may_have_a_score_in_every_version() {
 
 #[test]
 fn names_that_meant_something_once_are_free_again_in_the_newest() {
-    let meta = "<primitive id='a' class='lsb' type='x'><meta_attributes id='m'><nvpair id='i' name='isolation' value='x'/></meta_attributes></primitive>";
+    let meta = "<primitive id='a' class='lsb' type='x'><meta_attributes id='m'><nvpair id='i' \
+                name='isolation' value='x'/></meta_attributes></primitive>";
     assert!(!problems("pacemaker-3.10", meta, "").is_empty());
     assert_eq!(problems("pacemaker-4.0", meta, ""), [""; 0]);
-    let days = "<rsc_location id='l' rsc='a'><rule id='r' score='1'><date_expression id='d' operation='date_spec'><date_spec id='s' yearsdays='1'/></date_expression></rule></rsc_location>";
+    let days = "<rsc_location id='l' rsc='a'><rule id='r' score='1'><date_expression id='d' \
+                operation='date_spec'><date_spec id='s' \
+                yearsdays='1'/></date_expression></rule></rsc_location>";
     assert_eq!(problems("pacemaker-4.0", DUMMY, days), [""; 0]);
 }
 

@@ -4,8 +4,10 @@ use crate::schema::SchemaError;
 fn cib(schema: &str, options: &str, resources: &str, more: &str) -> Document {
     let text = format!(
         "<cib validate-with='{schema}' admin_epoch='0' epoch='1' num_updates='0'>
-<configuration><crm_config><cluster_property_set id='o'>{options}</cluster_property_set></crm_config>
-<nodes><node id='1' uname='n' type='normal'/></nodes><resources>{resources}</resources><constraints/>
+<configuration><crm_config><cluster_property_set \
+         id='o'>{options}</cluster_property_set></crm_config>
+<nodes><node id='1' uname='n' \
+         type='normal'/></nodes><resources>{resources}</resources><constraints/>
 {more}</configuration><status/></cib>"
     );
     Document::parse(text).unwrap()
@@ -46,7 +48,8 @@ fn two_operations_that_share_a_set_get_ids_of_their_own() {
     let op = |id: &str, set: &str| {
         format!("<operations><op id='{id}' name='start' interval='0'>{set}</op></operations>")
     };
-    let set = "<instance_attributes id='s'><nvpair id='t' name='timeout' value='7s'/></instance_attributes>";
+    let set = "<instance_attributes id='s'><nvpair id='t' name='timeout' \
+               value='7s'/></instance_attributes>";
     let resources: String = [
         ("a", set),
         ("b", "<instance_attributes id-ref='s'/>"),

@@ -255,14 +255,16 @@ mod tests {
         let one = |id: &str, stop: u32, demote: u32| {
             format!(
                 "<primitive id='{id}' class='ocf' provider='x' type='y'><operations>
-<op id='{id}-s' name='stop' interval='0' timeout='{stop}s'/><op id='{id}-d' name='demote' interval='0' timeout='{demote}'/>
+<op id='{id}-s' name='stop' interval='0' timeout='{stop}s'/><op id='{id}-d' name='demote' \
+                 interval='0' timeout='{demote}'/>
 </operations></primitive>"
             )
         };
         let plain = [("a", 1), ("b", 2), ("c", 4), ("d", 8)].map(|(id, stop)| one(id, stop, 64));
         let text = format!(
             "<cib><configuration><resources>{}<clone id='h'><meta_attributes id='hm'>
-<nvpair id='hp' name='promotable' value='true'/></meta_attributes>{}</clone><group id='g'>{}{}</group></resources>
+<nvpair id='hp' name='promotable' value='true'/></meta_attributes>{}</clone><group \
+             id='g'>{}{}</group></resources>
 <constraints>{constraints}</constraints></configuration></cib>",
             plain.concat(),
             one("p", 32, 16),
@@ -325,10 +327,14 @@ mod tests {
 
     #[test]
     fn a_default_for_stops_alone_counts_for_stops() {
-        let text = "<cib><configuration><resources><primitive id='a' class='ocf' provider='x' type='y'/></resources>
+        let text = "<cib><configuration><resources><primitive id='a' class='ocf' provider='x' \
+                    type='y'/></resources>
 <constraints><rsc_ticket id='t' rsc='a' ticket='T'/></constraints><op_defaults>
-<meta_attributes id='m' score='2'><rule id='r' score='1'><op_expression id='x' name='stop'/></rule><nvpair id='n' name='timeout' value='90s'/></meta_attributes>
-<meta_attributes id='m2'><nvpair id='n2' name='timeout' value='5s'/></meta_attributes></op_defaults></configuration></cib>";
+<meta_attributes id='m' score='2'><rule id='r' score='1'><op_expression id='x' \
+                    name='stop'/></rule><nvpair id='n' name='timeout' \
+                    value='90s'/></meta_attributes>
+<meta_attributes id='m2'><nvpair id='n2' name='timeout' \
+                    value='5s'/></meta_attributes></op_defaults></configuration></cib>";
         let doc = Document::parse(text).unwrap();
         assert_eq!(endings(&doc)["T"].time, Duration::from_secs(90));
     }

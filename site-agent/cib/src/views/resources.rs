@@ -137,7 +137,8 @@ mod tests {
 <template id='t' class='ocf' provider='heartbeat' type='IPaddr2'>
 <meta_attributes id='tm'/><operations><op id='t1' name='monitor' interval='10s'/>
 <op id='t2' name='start' interval='0'/></operations></template>
-<clone id='c'><meta_attributes id='cm'><nvpair id='p' name='promotable' value='1'/></meta_attributes>
+<clone id='c'><meta_attributes id='cm'><nvpair id='p' name='promotable' \
+             value='1'/></meta_attributes>
 <primitive id='a' template='t'><operations><op id='a1' name='monitor' interval='10000ms'/>
 </operations></primitive></clone></resources></configuration></cib>",
         )

@@ -151,12 +151,14 @@ fn cib(resources: &str, constraints: &str) -> String {
         .map(|(name, value)| format!("<nvpair id='n-{name}' name='{name}' value='{value}'/>"))
         .collect();
     format!(
-        "<cib crm_feature_set='3.16.1' validate-with='none' epoch='1' num_updates='0' admin_epoch='0' \
-         have-quorum='1'><configuration><crm_config><cluster_property_set id='o'>\
-         <nvpair id='o1' name='stonith-enabled' value='false'/></cluster_property_set></crm_config>\
-         <nodes><node id='1' uname='n1'><instance_attributes id='n'>{}</instance_attributes></node></nodes>\
-         <resources>{resources}</resources><constraints>{constraints}</constraints></configuration>\
-         <status><node_state id='1' uname='n1' in_ccm='true' crmd='online' join='member' \
+        "<cib crm_feature_set='3.16.1' validate-with='none' epoch='1' num_updates='0' \
+         admin_epoch='0' have-quorum='1'><configuration><crm_config><cluster_property_set \
+         id='o'><nvpair id='o1' name='stonith-enabled' \
+         value='false'/></cluster_property_set></crm_config><nodes><node id='1' \
+         uname='n1'><instance_attributes \
+         id='n'>{}</instance_attributes></node></nodes><resources>{resources}</\
+         resources><constraints>{constraints}</constraints></configuration><status><node_state \
+         id='1' uname='n1' in_ccm='true' crmd='online' join='member' \
          expected='member'/></status></cib>",
         pairs.concat()
     )
@@ -362,8 +364,9 @@ fn intervals_are_read_as_the_real_scheduler_reads_them() {
             };
             let _ = write!(
                 resources,
-                "<primitive id='r{number}' class='ocf' provider='pacemaker' type='Dummy'><operations>\
-                 <op id='o{number}' name='monitor' interval='{text}'/></operations></primitive>"
+                "<primitive id='r{number}' class='ocf' provider='pacemaker' \
+                 type='Dummy'><operations><op id='o{number}' name='monitor' \
+                 interval='{text}'/></operations></primitive>"
             );
             texts.push(text);
         }

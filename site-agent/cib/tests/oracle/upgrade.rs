@@ -132,7 +132,8 @@ impl Old {
             .map(|name| self.some(1, |old| old.operation(name)))
             .concat();
         format!(
-            "<primitive id='{name}' class='ocf' provider='p' type='t'>{meta}{own}<operations>{ops}</operations></primitive>"
+            "<primitive id='{name}' class='ocf' provider='p' \
+             type='t'>{meta}{own}<operations>{ops}</operations></primitive>"
         )
     }
 
@@ -178,16 +179,18 @@ impl Old {
             let (user, role) = (self.rights(), self.rights());
             let role = if role.is_empty() { "<read id='r' xpath='/cib'/>" } else { &role };
             let acls = format!(
-                "<acls><acl_user id='u'>{user}</acl_user><acl_user id='v'><role_ref id='w'/></acl_user>\
-                 <acl_role id='w'>{role}</acl_role></acls>"
+                "<acls><acl_user id='u'>{user}</acl_user><acl_user id='v'><role_ref \
+                 id='w'/></acl_user><acl_role id='w'>{role}</acl_role></acls>"
             );
             ("pacemaker-1.3", acls)
         } else {
             ("pacemaker-2.10", String::new())
         };
         let text = format!(
-            "<cib validate-with='{schema}' crm_feature_set='3.0.5' admin_epoch='0' epoch='1' num_updates='0'>
-<configuration><crm_config>{options}</crm_config><nodes><node id='1' uname='n' type='{kind}'/></nodes>
+            "<cib validate-with='{schema}' crm_feature_set='3.0.5' admin_epoch='0' epoch='1' \
+             num_updates='0'>
+<configuration><crm_config>{options}</crm_config><nodes><node id='1' uname='n' \
+             type='{kind}'/></nodes>
 <resources>{a}{b}</resources><constraints/>{}{acls}</configuration><status/></cib>",
             defaults.concat()
         );

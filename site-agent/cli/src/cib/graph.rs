@@ -207,7 +207,8 @@ mod tests {
         let doc = Document::parse(
             "<cib><configuration><resources>
 <primitive id='ip' class='ocf' provider='heartbeat' type='IPaddr2'/>
-<group id='web'><primitive id='fs' class='lsb' type='f'/><primitive id='www' class='lsb' type='w'/></group>
+<group id='web'><primitive id='fs' class='lsb' type='f'/><primitive id='www' class='lsb' \
+             type='w'/></group>
 </resources><constraints>
 <rsc_order id='o' first='ip' then='web'/>
 <rsc_colocation id='c' rsc='web' with-rsc='ip' score='-INFINITY'/>

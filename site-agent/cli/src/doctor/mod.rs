@@ -262,7 +262,8 @@ fn ways(seen: &[(String, String)]) -> Found {
     };
     if seen.len() > 1 && seen.iter().all(|(_, way)| way == first) {
         let found = format!(
-            "all members are reached by {first}: when that fails this site hears nobody, and gives its tickets up"
+            "all members are reached by {first}: when that fails this site hears nobody, and \
+             gives its tickets up"
         );
         return Found::weak("ways", found, "a second line, to the arbitrator at least");
     }

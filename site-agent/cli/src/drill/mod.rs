@@ -66,7 +66,8 @@ const HELP: &str = "\
 Ctrl-C ends a drill and brings the ticket back, if that is safe; once more leaves it where it is.
 
 Exit codes: 0 passed, 1 failed or ended by something that went wrong, 78 file refused, 105 no such
-drill, 112 nobody can tell where the ticket is, 113 refused by the preflight, a blocked day or another
+drill, 112 nobody can tell where the ticket is, 113 refused by the preflight, a blocked day or \
+                    another
 drill (nothing was touched), 124 a step was not done in time, 130 interrupted.";
 
 const EXAMPLES: &str = "\

@@ -233,14 +233,14 @@ fn begin(scene: &Scene, drill: &Drill) -> Report {
     let hold = span(drill.hold());
     let hypothesis = if drill.level.moves() {
         format!(
-            "hypothesis: ticket {ticket} goes from {from} to {to}, stays there for {hold} and comes \
-             back; its service is away for {predicted} (allowed: {allowed}) each time and never \
-             runs twice"
+            "hypothesis: ticket {ticket} goes from {from} to {to}, stays there for {hold} and \
+             comes back; its service is away for {predicted} (allowed: {allowed}) each time and \
+             never runs twice"
         )
     } else {
         format!(
-            "hypothesis: ticket {ticket} could go from {from} to {to} now, with its service away for \
-             {predicted}; it is not moved, and serves from {from} without a break for {hold}"
+            "hypothesis: ticket {ticket} could go from {from} to {to} now, with its service away \
+             for {predicted}; it is not moved, and serves from {from} without a break for {hold}"
         )
     };
     report.scope = Some(Scope { ticket, from: from.to_owned(), to: to.to_owned(), hypothesis });

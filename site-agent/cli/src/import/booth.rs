@@ -235,8 +235,8 @@ fn sooner(tickets: &[Compared], profile: Profile) -> Option<Finding> {
         "a slower --profile"
     };
     let what = format!(
-        "a site that is cut off stops what depends on {} sooner than with booth: see LONGEST CUT below; {longer} \
-         gives more time",
+        "a site that is cut off stops what depends on {} sooner than with booth: see LONGEST CUT \
+         below; {longer} gives more time",
         names.join(", ")
     );
     (!names.is_empty()).then(|| Finding::new(None, "longest cut", Level::Warning, what))

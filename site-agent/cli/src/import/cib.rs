@@ -48,7 +48,8 @@ fn make(doc: &Document, profile: Option<&str>) -> Made {
         let (level, policy) = match loss_policy.unwrap_or("stop") {
             "freeze" => (
                 Warning,
-                "loss-policy freeze: it runs on without the ticket, and another site may run it, too",
+                "loss-policy freeze: it runs on without the ticket, and another site may run it, \
+                 too",
             ),
             "fence" => {
                 (Info, "loss-policy fence: its nodes are fenced; that stays in the constraint")
@@ -97,8 +98,8 @@ fn make(doc: &Document, profile: Option<&str>) -> Made {
             None => say(
                 Warning,
                 format!(
-                    "no stop-budget: {time_}, {how}, is more than {} gives; what takes longer is ended by force; lower \
-                     the stop timeouts to what is needed, or: {}",
+                    "no stop-budget: {time_}, {how}, is more than {} gives; what takes longer is \
+                     ended by force; lower the stop timeouts to what is needed, or: {}",
                     profile.map_or("any profile".to_owned(), |p| format!("the profile {p}")),
                     enough(time)
                 ),
@@ -137,7 +138,8 @@ mod tests {
     fn made(stop: &str, constraints: &str, profile: Option<&str>) -> Made {
         let op = |id: &str| {
             format!(
-                "<operations><op id='{id}-stop' name='stop' interval='0' timeout='{stop}'/></operations>"
+                "<operations><op id='{id}-stop' name='stop' interval='0' \
+                 timeout='{stop}'/></operations>"
             )
         };
         let primitive = |id: &str| {

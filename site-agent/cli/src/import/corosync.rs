@@ -118,8 +118,9 @@ impl Import<'_> {
             self.conf.entries.iter().any(|e| e.section == "nodelist.node" && e.key == "nodeid");
         let no_number =
             "made of its first address, as corosync makes it; compare with crm_node -l".to_owned();
-        let halves = "there is none: when half of the votes are lost, the other half stops everything, too; name the \
-                      tenant's arbitrator in [cluster] arbitrator; without one, see With two nodes, or four in docs/site.md"
+        let halves = "there is none: when half of the votes are lost, the other half stops \
+                      everything, too; name the tenant's arbitrator in [cluster] arbitrator; \
+                      without one, see With two nodes, or four in docs/site.md"
             .to_owned();
         [
             (!numbered, "nodeid", no_number),
@@ -180,7 +181,8 @@ impl Import<'_> {
             ),
             ("totem", "token") if token(conf).is_some() => (
                 Info,
-                "token-ms; without it the ring takes 600 ms and finds a dead node within a second: see the times below",
+                "token-ms; without it the ring takes 600 ms and finds a dead node within a \
+                 second: see the times below",
             ),
             ("totem", "ip_version") => {
                 (Info, "it has chosen among the addresses of a name; `nodes` has addresses")
@@ -206,12 +208,14 @@ impl Import<'_> {
             }
             ("totem" | "totem.interface", _) => (
                 Info,
-                "not needed: the ring finds its own way over all addresses, and all its times follow from token-ms",
+                "not needed: the ring finds its own way over all addresses, and all its times \
+                 follow from token-ms",
             ),
             ("quorum", "provider") => (Info, "votes of the nodes, always"),
             ("quorum", "expected_votes") if e.value.parse() != Ok(self.votes()) => (
                 Warning,
-                "the nodes have another number of votes together, and that is what counts here: is one missing?",
+                "the nodes have another number of votes together, and that is what counts here: \
+                 is one missing?",
             ),
             ("quorum", "expected_votes") => (Info, "the sum of the votes in `nodes`"),
             ("quorum", "two_node") if self.is_for_two() => {
@@ -229,22 +233,26 @@ impl Import<'_> {
                 } else {
                     (
                         Warning,
-                        "not carried over: of two halves only the one with the lowest number can go on (tie-breaker = true)",
+                        "not carried over: of two halves only the one with the lowest number can \
+                         go on (tie-breaker = true)",
                     )
                 }
             }
             ("quorum", "last_man_standing") if conf.is_on("last_man_standing") => (
                 Warning,
-                "not carried over: votes are never given up for lost nodes; below a majority the site stops",
+                "not carried over: votes are never given up for lost nodes; below a majority the \
+                 site stops",
             ),
             ("quorum", "allow_downscale" | "expected_votes_tracking") if conf.is_on(&e.key) => (
                 Warning,
-                "not carried over: take a node that has gone for good out of `nodes`, on all others",
+                "not carried over: take a node that has gone for good out of `nodes`, on all \
+                 others",
             ),
             ("quorum", _) => (Info, "off, or of no use without what it belongs to"),
             (section, _) if section.starts_with("quorum.device") => (
                 Warning,
-                "the tenant's arbitrator does this: name it in [cluster] arbitrator; it has a say while the votes are an even number",
+                "the tenant's arbitrator does this: name it in [cluster] arbitrator; it has a say \
+                 while the votes are an even number",
             ),
             (section, _) if section.starts_with("logging") => {
                 (Info, "not carried over; TIERCE_LOG says what is logged")

@@ -109,8 +109,9 @@ impl Export<'_> {
         self.say(
             "authfile",
             Warning,
-            "certificates mean nothing to booth, and without a shared key it takes orders from anybody: \
-             booth-keygen, the same file at all members, and a line authfile=\"/etc/booth/authkey\"",
+            "certificates mean nothing to booth, and without a shared key it takes orders from \
+             anybody: booth-keygen, the same file at all members, and a line \
+             authfile=\"/etc/booth/authkey\"",
         );
         for member in &config.members {
             page.line(&self.member(member)?);
@@ -123,13 +124,13 @@ impl Export<'_> {
         let said = format!("T = {}; renewed every half of it", show(self.timing.promise));
         self.say("expire", Info, said);
         if config.timing != TimingConfig::default() {
-            let what = "booth has no words for all of it: an import of this file takes a profile's times, so keep the \
-                        old agent.toml";
+            let what = "booth has no words for all of it: an import of this file takes a \
+                        profile's times, so keep the old agent.toml";
             self.say("timing", Warning, what);
         }
         if config.cluster.as_ref().is_some_and(|c| c.manager.as_deref() == Some("pacemaker")) {
-            let what = "these are the nodes' own addresses: if booth's address moved among a site's nodes, write that \
-                        one, as the old booth.conf had it";
+            let what = "these are the nodes' own addresses: if booth's address moved among a \
+                        site's nodes, write that one, as the old booth.conf had it";
             self.say("site", Warning, what);
         }
         for ticket in &config.tickets {
@@ -177,8 +178,8 @@ impl Export<'_> {
             self.value(page, name, "before-acquire-handler", &words);
         }
         if !by_itself {
-            let what = "manual: such a ticket never expires with booth; before a grant -F elsewhere, see that the \
-                        old site is down";
+            let what = "manual: such a ticket never expires with booth; before a grant -F \
+                        elsewhere, see that the old site is down";
             self.say("mode", Warning, what);
         }
         for (key, what) in lost(ticket) {

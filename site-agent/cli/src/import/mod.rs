@@ -261,7 +261,8 @@ fn is_comment(line: &str) -> bool {
 
 /// Comments speak of the other program's keys, and would be false in the new file.
 fn uncopied(text: &str) -> Option<Finding> {
-    let what = "comments are not copied, for they speak of the old file's keys; write what still holds yourself";
+    let what = "comments are not copied, for they speak of the old file's keys; write what still \
+                holds yourself";
     let any = text.lines().any(|line| line.trim().starts_with('#'));
     any.then(|| Finding::new(None, "#", Level::Info, what.to_owned()))
 }
@@ -320,7 +321,8 @@ fn enough(stop_budget: Duration) -> String {
     let with = |seconds| Timing { promise: Duration::from_secs(seconds), stop_budget, ..slow };
     match (60..=600).step_by(5).map(with).find(|timing| timing.check().is_ok()) {
         Some(Timing { promise, .. }) => format!(
-            "profile = \"cautious\" with timing = {{ promise = \"{}\", stop-budget = \"{}\" }} gives it",
+            "profile = \"cautious\" with timing = {{ promise = \"{}\", stop-budget = \"{}\" }} \
+             gives it",
             Span(promise),
             Span(stop_budget)
         ),

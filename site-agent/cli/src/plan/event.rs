@@ -10,10 +10,12 @@ pub(super) const HELP: &str = "Events:
   node NODE up | down | fails
   ticket TICKET granted | revoked | standby | active
   quorum lost | back
-  RESOURCE TASK [INTERVAL] on NODE returns CODE    an operation has given this result before the plan is made
+  RESOURCE TASK [INTERVAL] on NODE returns CODE    an operation has given this result before the \
+                               plan is made
   RESOURCE TASK [INTERVAL] on NODE fails           the operation fails when the plan comes to it
 
-TASK is start, stop, monitor, promote, demote, migrate_to or migrate_from; CODE an exit code of OCF agents (7: not running).
+TASK is start, stop, monitor, promote, demote, migrate_to or migrate_from; CODE an exit code of \
+                               OCF agents (7: not running).
 
 Example: tierce plan cib.xml --what-if 'node n1 fails' --what-if 'web start on n2 fails'";
 
@@ -148,7 +150,8 @@ pub(super) fn parse(text: &str) -> Result<Event, String> {
         [resource, task, rest @ ..] if TASKS.contains(task) => operation(resource, task, rest)?,
         _ => {
             return Err(format!(
-                "{text:?} is no event; as in 'node n1 fails', 'ticket T revoked', 'quorum lost', 'web start on n1 fails'"
+                "{text:?} is no event; as in 'node n1 fails', 'ticket T revoked', 'quorum lost', \
+                 'web start on n1 fails'"
             ));
         }
     })

@@ -150,7 +150,8 @@ fn ask(mut doc: Document, name: &str, request: &Request) -> Result<(String, Outc
     crate::simulate::valid(name, &doc)?;
     if assume_status(&mut doc) {
         eprintln!(
-            "note: this CIB has no status; assuming that all nodes are up and empty, and that all tickets are granted"
+            "note: this CIB has no status; assuming that all nodes are up and empty, and that all \
+             tickets are granted"
         );
     }
     let first = first_of_all(&doc);

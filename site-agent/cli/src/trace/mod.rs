@@ -143,7 +143,8 @@ fn recordings_in(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
 fn note_damage(file: &Path, recording: &Recording) {
     if recording.missing > 0 {
         eprintln!(
-            "{}, {}: {} records are missing (or another tenant's), {} damaged places were stepped over",
+            "{}, {}: {} records are missing (or another tenant's), {} damaged places were stepped \
+             over",
             file.display(),
             recording.process,
             recording.missing,

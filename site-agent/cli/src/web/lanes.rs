@@ -80,7 +80,8 @@ fn lane(out: &mut String, t: &TicketRow, sites: &[&str], window: Window) {
     let holder = t.view.site.as_deref().unwrap_or("nobody");
     let _ = write!(
         out,
-        "</ol><svg role=\"img\" aria-label=\"{} is held by {}\" width=\"100%\" height=\"{height}\">",
+        "</ol><svg role=\"img\" aria-label=\"{} is held by {}\" width=\"100%\" \
+         height=\"{height}\">",
         text(&t.view.name),
         text(holder)
     );
@@ -102,8 +103,9 @@ fn lane(out: &mut String, t: &TicketRow, sites: &[&str], window: Window) {
         let (x, width) = extent(window, o.from_ms, o.to_ms, NARROWEST_OVERLAP);
         let _ = write!(
             out,
-            "<rect class=\"double\" fill=\"url(#hatch)\" x=\"{x:.2}%\" y=\"0\" width=\"{width:.2}%\" \
-             height=\"{height}\"><title>OVERLAP: ran at several sites for {}</title></rect>",
+            "<rect class=\"double\" fill=\"url(#hatch)\" x=\"{x:.2}%\" y=\"0\" \
+             width=\"{width:.2}%\" height=\"{height}\"><title>OVERLAP: ran at several sites for \
+             {}</title></rect>",
             ms(o.to_ms - o.from_ms)
         );
     }

@@ -119,7 +119,8 @@ fn head(board: &Board, now: SystemTime) -> String {
     let (class, symbol) = (class(board.grade), board.grade.symbol());
     let _ = write!(
         out,
-        "<div class=\"verdict {class}\"><i aria-hidden=\"true\">{symbol}</i><div><h1>{sentence}</h1>"
+        "<div class=\"verdict {class}\"><i \
+         aria-hidden=\"true\">{symbol}</i><div><h1>{sentence}</h1>"
     );
     if !board.next.is_empty() {
         let _ = write!(out, "<p>Next: {step}</p>");
@@ -237,9 +238,9 @@ fn row(out: &mut String, t: &TicketRow, view: &View, now: SystemTime) {
     let idle = if t.next() == "nothing to do" { " class=\"dim\"" } else { "" };
     let _ = write!(
         out,
-        "<tr class=\"{}\"><th scope=\"row\"><a class=\"t\" id=\"t-{name}\" href=\"{address}\">{name}\
-         </a></th><td>{}</td><td>{site}{term}</td><td>{}</td><td class=\"w\">{}</td>\
-         <td class=\"w\"><span{idle}>{}</span></td></tr>",
+        "<tr class=\"{}\"><th scope=\"row\"><a class=\"t\" id=\"t-{name}\" \
+         href=\"{address}\">{name}</a></th><td>{}</td><td>{site}{term}</td><td>{}</td><td \
+         class=\"w\">{}</td><td class=\"w\"><span{idle}>{}</span></td></tr>",
         class(t.grade),
         mark(t.grade, t.state()),
         t.age(now).unwrap_or_default(),

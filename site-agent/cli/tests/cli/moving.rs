@@ -70,8 +70,10 @@ fn the_stop_timeouts_of_the_cib_count_for_the_times_after() {
     std::fs::write(&conf, BOOTH).unwrap();
     let import = |stop: &str| {
         let xml = format!(
-            "<cib><configuration><resources><primitive id='a' class='ocf' provider='heartbeat' type='Dummy'>
-<operations><op id='s' name='stop' interval='0' timeout='{stop}'/></operations></primitive></resources>
+            "<cib><configuration><resources><primitive id='a' class='ocf' provider='heartbeat' \
+             type='Dummy'>
+<operations><op id='s' name='stop' interval='0' \
+             timeout='{stop}'/></operations></primitive></resources>
 <constraints><rsc_ticket id='t' rsc='a' ticket='web'/></constraints></configuration></cib>"
         );
         std::fs::write(&cib, xml).unwrap();

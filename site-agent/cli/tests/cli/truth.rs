@@ -47,8 +47,8 @@ const MANUAL: ScenarioStep = Sh("paris", "tierce tickets set web --mode manual")
 const AUTO: ScenarioStep = Sh("paris", "tierce tickets set web --mode auto");
 const TO_PARIS: ScenarioStep = Sh("paris", "tierce tickets move web --to paris --yes");
 const REPAIR: ScenarioStep = Sh("client", "rm -f */service.broken");
-const CUT_BGP: &str = "nft 'add table ip t; add chain ip t c { type filter hook input priority 0; }; \
-                       add rule ip t c tcp sport 179 drop'";
+const CUT_BGP: &str = "nft 'add table ip t; add chain ip t c { type filter hook input priority 0; \
+                       }; add rule ip t c tcp sport 179 drop'";
 const HEAL_BGP: &str = "nft delete table ip t";
 const RESTORE: &str = "mv agent.kept $TIERCE_CONFIG && tierce config reload";
 
@@ -130,7 +130,8 @@ const CASES: &[Case] = &[
         what: "a fence device does not work",
         steps: &[Sh(
             "rome",
-            "cp $TIERCE_CONFIG agent.kept && cat fence.toml >>$TIERCE_CONFIG && tierce config reload",
+            "cp $TIERCE_CONFIG agent.kept && cat fence.toml >>$TIERCE_CONFIG && tierce config \
+             reload",
         )],
         at: BOTH,
         worst: (Severity::Degraded, Cause::Site),
@@ -312,7 +313,8 @@ impl World {
     fn sh(&self, node: &str, line: &str) -> (i32, String) {
         let dir = self.0.directory().display();
         let script = format!(
-            "tierce() {{ '{TIERCE}' --timeout 5s \"$@\"; }}; cd '{dir}'; ({line}) 2>&1; echo \" $?\""
+            "tierce() {{ '{TIERCE}' --timeout 5s \"$@\"; }}; cd '{dir}'; ({line}) 2>&1; echo \" \
+             $?\""
         );
         let mut sh = Command::new("sh");
         sh.args(["-c", &script]).env("TIERCE_CONFIG", self.0.path(node).join("agent.toml"));

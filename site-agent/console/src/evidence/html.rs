@@ -322,9 +322,10 @@ fn phases(out: &mut String, r: &Report) {
         let why = if p.wrong.is_empty() { String::new() } else { p.wrong.join("; ") };
         let _ = writeln!(
             out,
-            "<tr><td class=\"n\">{}</td><td>{}</td><td>{}, term {}</td><td class=\"n\">{:.0} ms\
-             </td><td class=\"n\">{:.0} ms</td><td class=\"n\">{:.0} ms</td><td class=\"n\">{:.0} ms</td>\
-             <td class=\"{class}\">{word} {}</td><td class=\"dim w\">{}</td></tr>",
+            "<tr><td class=\"n\">{}</td><td>{}</td><td>{}, term {}</td><td class=\"n\">{:.0} \
+             ms</td><td class=\"n\">{:.0} ms</td><td class=\"n\">{:.0} ms</td><td \
+             class=\"n\">{:.0} ms</td><td class=\"{class}\">{word} {}</td><td class=\"dim \
+             w\">{}</td></tr>",
             i + 1,
             escaped(&p.name),
             escaped(&p.site),

@@ -106,7 +106,8 @@ fn any_output_of_an_agent_is_read_to_its_end() {
         "Status: ON\n",
         "1,n1\n2,n2\n",
         "2026-01-01 ERROR: [credentials] no\n",
-        "<resource-agent name=\"a\" shortdesc=\"b\"><actions><action name=\"off\"/></actions></resource-agent>",
+        "<resource-agent name=\"a\" shortdesc=\"b\"><actions><action \
+         name=\"off\"/></actions></resource-agent>",
     ]
     .map(|text| text.as_bytes().to_vec())
     .into();

@@ -318,7 +318,8 @@ impl Lab {
         if !tierce.is_file() {
             let at = tierce.display();
             return Err(Trouble(format!(
-                "{at} is missing, which shows the page; build it (cargo build --bin tierce), or leave --web out"
+                "{at} is missing, which shows the page; build it (cargo build --bin tierce), or \
+                 leave --web out"
             )));
         }
         let mut command = own_group(&tierce);

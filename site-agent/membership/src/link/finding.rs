@@ -104,8 +104,8 @@ impl fmt::Display for Finding {
             ),
             Self::Double { node, source } => write!(
                 f,
-                "two processes say to be node {node}, the second one at {source}; only the first is \
-                 heard; stop one of them, or give it a number of its own"
+                "two processes say to be node {node}, the second one at {source}; only the first \
+                 is heard; stop one of them, or give it a number of its own"
             ),
             Self::Unknown { node, source } => write!(
                 f,
@@ -119,8 +119,8 @@ impl fmt::Display for Finding {
             ),
             Self::Crossed { node, theirs, ours } => write!(
                 f,
-                "path {theirs} of node {node} ends at this node's path {ours}; it is not used; list \
-                 the addresses of all nodes in the same order of networks"
+                "path {theirs} of node {node} ends at this node's path {ours}; it is not used; \
+                 list the addresses of all nodes in the same order of networks"
             ),
             Self::BlackHole { node, path, size } => write!(
                 f,

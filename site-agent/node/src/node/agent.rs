@@ -174,8 +174,8 @@ impl Node {
             match what {
                 what if kept => self.certain(what),
                 Unsure::Answer { number, .. } => {
-                    let why = "the site has lost its quorum at that moment: the change may be lost, or \
-                               come back; look at the CIB when all nodes are there";
+                    let why = "the site has lost its quorum at that moment: the change may be \
+                               lost, or come back; look at the CIB when all nodes are there";
                     self.answer(number, Err(why.to_owned()));
                 }
                 // An agent waits until the site has gone on, with this node or without it.

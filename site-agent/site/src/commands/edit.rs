@@ -199,12 +199,15 @@ fn is_promotable(rsc: Element<'_>) -> bool {
 mod tests {
     use super::*;
 
-    const CIB: &str = "<cib><configuration><nodes><node id='1' uname='n1'/><node id='2' uname='n2'/>
+    const CIB: &str =
+        "<cib><configuration><nodes><node id='1' uname='n1'/><node id='2' uname='n2'/>
         </nodes><resources><group id='g'><meta_attributes id='m'>
         <nvpair id='r' name='target-role' value='Stopped'/></meta_attributes><primitive id='web'/>
-        </group><master id='copies'><primitive id='db'/></master><primitive id='bmc' class='stonith'>
+        </group><master id='copies'><primitive id='db'/></master><primitive id='bmc' \
+                       class='stonith'>
         <instance_attributes><nvpair name='pcmk_host_list' value='n2'/></instance_attributes>
-        </primitive></resources><constraints><rsc_location id='l' rsc='bmc' node='n1'/></constraints>
+        </primitive></resources><constraints><rsc_location id='l' rsc='bmc' \
+                       node='n1'/></constraints>
         </configuration><status><node_state uname='n2' expected='down'/></status></cib>";
 
     fn after(edits: &[Edit<'_>]) -> Result<String, CommandError> {

@@ -106,8 +106,8 @@ pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, Comma
     let grants = attribute == "granted";
     if grants && !args.force {
         return Err(CommandError::Forbidden(format!(
-            "no other site would know of it, and two could run the same; nothing was changed; \
-             to move it: tierce tickets move {ticket} --to SITE (or --force, if no other site exists)"
+            "no other site would know of it, and two could run the same; nothing was changed; to \
+             move it: tierce tickets move {ticket} --to SITE (or --force, if no other site exists)"
         )));
     }
     let change = |attribute: &str, value| Change::Ticket {

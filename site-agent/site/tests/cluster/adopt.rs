@@ -118,7 +118,8 @@ fn the_last_resort_kill_ends_a_daemon_of_a_frozen_node() {
                   stop) exec sleep 1000;;\nstatus) test -e /run/on || exit 3;;\nesac";
     for n in machines(0).chain(machines(1)) {
         let line = format!(
-            "mount -t tmpfs none /etc/init.d && echo '{script}' >/etc/init.d/d && chmod +x /etc/init.d/d"
+            "mount -t tmpfs none /etc/init.d && echo '{script}' >/etc/init.d/d && chmod +x \
+             /etc/init.d/d"
         );
         sites.shell(n, &line).unwrap();
     }

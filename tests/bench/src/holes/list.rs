@@ -82,10 +82,10 @@ pub(crate) const HOLES: [Hole; 18] = [
     Hole {
         number: 1,
         name: "lost-updates",
-        words: "the voters are told of a renewal and the holder is not, or the other way round; then \
-                the holder is cut off",
-        guard: "R12: a lease counts from the sending of the renewal, for a majority that answered; R1: \
-                a voter counts from receipt",
+        words: "the voters are told of a renewal and the holder is not, or the other way round; \
+                then the holder is cut off",
+        guard: "R12: a lease counts from the sending of the renewal, for a majority that \
+                answered; R1: a voter counts from receipt",
         pace: Pace::Usual,
         ours: faults::lost_updates,
         peer: Peer::Do(one_second, faults::peer_lost_updates),
@@ -93,10 +93,10 @@ pub(crate) const HOLES: [Hole; 18] = [
     Hole {
         number: 2,
         name: "old-answers",
-        words: "the holder is cut off, in one direction at ours; old answers are played to it again and \
-                again; at ours, all datagrams also come twice and up to 200 ms late",
-        guard: "R1, R12: an answer names the renewal that it answers; QUIC drops a packet that it has \
-                seen",
+        words: "the holder is cut off, in one direction at ours; old answers are played to it \
+                again and again; at ours, all datagrams also come twice and up to 200 ms late",
+        guard: "R1, R12: an answer names the renewal that it answers; QUIC drops a packet that it \
+                has seen",
         pace: Pace::Usual,
         ours: messages::old_answers,
         peer: Peer::Do(one_second, messages::peer_old_answers),
@@ -105,8 +105,8 @@ pub(crate) const HOLES: [Hole; 18] = [
         number: 3,
         name: "whole-seconds",
         words: "T = 10 s, all times whole seconds; the holder is cut off",
-        guard: "I1: nanoseconds everywhere, and the holder's lease is shorter than the voters' by both \
-                clocks' errors and the slack",
+        guard: "I1: nanoseconds everywhere, and the holder's lease is shorter than the voters' by \
+                both clocks' errors and the slack",
         pace: Pace::Slow,
         ours: clocks::cut_off,
         peer: Peer::Do(booth::Options::ten_seconds, clocks::peer_cut_off),
@@ -133,7 +133,8 @@ pub(crate) const HOLES: [Hole; 18] = [
         number: 5,
         name: "restart-in-minority",
         words: "the holder is cut off, and its daemon killed and started again",
-        guard: "R12, R13: no lease outlives the process that has it; R17: what runs is adopted or stopped",
+        guard: "R12, R13: no lease outlives the process that has it; R17: what runs is adopted or \
+                stopped",
         pace: Pace::Usual,
         ours: faults::restarted,
         peer: Peer::Do(one_second, faults::peer_restarted),
@@ -150,10 +151,10 @@ pub(crate) const HOLES: [Hole; 18] = [
     Hole {
         number: 6,
         name: "stop-hangs",
-        words: "what stops the service hangs: at ours with the holder cut off, at booth for 3 s a call \
-                with the network whole",
-        guard: "R14, L2: the guard ends what still runs at D - W; no action is waited for in the daemon's \
-                loop",
+        words: "what stops the service hangs: at ours with the holder cut off, at booth for 3 s a \
+                call with the network whole",
+        guard: "R14, L2: the guard ends what still runs at D - W; no action is waited for in the \
+                daemon's loop",
         pace: Pace::Usual,
         ours: writes::stop_hangs,
         peer: Peer::Do(one_second, writes::peer_write_hangs),
@@ -179,10 +180,10 @@ pub(crate) const HOLES: [Hole; 18] = [
     Hole {
         number: 7,
         name: "grant-repeated",
-        words: "the holder is cut off, both others were killed and started again; the ticket is granted \
-                there, and again a moment later; at ours also revoked by force",
-        guard: "R9: granted only when its last session has released it or is expired; R2: a voter that \
-                was started again waits for T",
+        words: "the holder is cut off, both others were killed and started again; the ticket is \
+                granted there, and again a moment later; at ours also revoked by force",
+        guard: "R9: granted only when its last session has released it or is expired; R2: a voter \
+                that was started again waits for T",
         pace: Pace::Usual,
         ours: operators::grant_repeated,
         peer: Peer::Do(four_seconds, operators::peer_grant_repeated),
@@ -199,9 +200,9 @@ pub(crate) const HOLES: [Hole; 18] = [
     Hole {
         number: 8,
         name: "forged",
-        words: "a stranger on the network: booth gets one forged datagram; ours old packets with true \
-                addresses, garbage, and a whole agent with another authority's certificate; then the \
-                holder is cut off and he goes on",
+        words: "a stranger on the network: booth gets one forged datagram; ours old packets with \
+                true addresses, garbage, and a whole agent with another authority's certificate; \
+                then the holder is cut off and he goes on",
         guard: "mutual TLS with the tenant's own authority; there is no mode without",
         pace: Pace::Usual,
         ours: messages::forged,
@@ -211,8 +212,8 @@ pub(crate) const HOLES: [Hole; 18] = [
         number: 9,
         name: "unequal-files",
         words: "one site's file has other lease times than the others'; then the holder is cut off",
-        guard: "the ledger's lease times count, and the largest promise is durable (R1); files are compared \
-                by digest and a difference is said; times without a unit are refused",
+        guard: "the ledger's lease times count, and the largest promise is durable (R1); files \
+                are compared by digest and a difference is said; times without a unit are refused",
         pace: Pace::Usual,
         ours: operators::unequal_files,
         peer: Peer::Do(unequal, operators::peer_unequal_files),
@@ -220,10 +221,10 @@ pub(crate) const HOLES: [Hole; 18] = [
     Hole {
         number: 10,
         name: "arbitrator-forgets",
-        words: "the holder is cut off; during the takeover the arbitrator is killed and started again, \
-                four times",
-        guard: "R2, R3: votes are durable before anybody hears of them; R4: a voter that was started waits \
-                for T",
+        words: "the holder is cut off; during the takeover the arbitrator is killed and started \
+                again, four times",
+        guard: "R2, R3: votes are durable before anybody hears of them; R4: a voter that was \
+                started waits for T",
         pace: Pace::Usual,
         ours: restarts::arbitrator_forgets,
         peer: Peer::Do(one_second, restarts::peer_arbitrator_forgets),
@@ -231,9 +232,10 @@ pub(crate) const HOLES: [Hole; 18] = [
     Hole {
         number: 11,
         name: "wall-clock",
-        words: "the holder is cut off, its wall clock goes back by an hour, its daemon is killed and \
-                started again",
-        guard: "wall-clock time decides nothing: CLOCK_BOOTTIME at holders, CLOCK_MONOTONIC at voters",
+        words: "the holder is cut off, its wall clock goes back by an hour, its daemon is killed \
+                and started again",
+        guard: "wall-clock time decides nothing: CLOCK_BOOTTIME at holders, CLOCK_MONOTONIC at \
+                voters",
         pace: Pace::Usual,
         ours: clocks::wall_clock,
         peer: Peer::Do(one_second, clocks::peer_wall_clock),
@@ -241,9 +243,10 @@ pub(crate) const HOLES: [Hole; 18] = [
     Hole {
         number: 12,
         name: "slow-stop",
-        words: "a service takes 200 ms to stop; the holder is cut off (booth: acquire-after = 10 s, given \
-                for all tickets)",
-        guard: "R14: stopping begins a stop budget before the end; I2 refuses a budget that does not fit",
+        words: "a service takes 200 ms to stop; the holder is cut off (booth: acquire-after = 10 \
+                s, given for all tickets)",
+        guard: "R14: stopping begins a stop budget before the end; I2 refuses a budget that does \
+                not fit",
         pace: Pace::Usual,
         ours: writes::slow_stop,
         peer: Peer::Do(waiting_by_default, writes::peer_slow_stop),

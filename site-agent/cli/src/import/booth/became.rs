@@ -36,7 +36,8 @@ impl Import<'_> {
         match entry.key {
             "site" | "arbitrator" => self.of_member(entry),
             "port" => info(format!(
-                "this agent listens on {}: booth can run on beside it; open UDP {} between the members",
+                "this agent listens on {}: booth can run on beside it; open UDP {} between the \
+                 members",
                 self.port(),
                 self.port()
             )),
@@ -75,7 +76,8 @@ impl Import<'_> {
         let more = match (entry.key, self.args.manager) {
             ("arbitrator", _) => "; it runs tierce-arbitrator, which needs no such file",
             (_, Manager::Pacemaker) => {
-                "; one node's agent acts for the site: if this address moves among nodes, write that node's own"
+                "; one node's agent acts for the site: if this address moves among nodes, write \
+                 that node's own"
             }
             _ => "",
         };
@@ -87,12 +89,13 @@ impl Import<'_> {
         match entry.key {
             "ticket" => info("a [[ticket]]; it is free until somebody grants it, as with booth"),
             "mode" if self.freezes(ticket) => info(
-                "mode = \"manual\" and loss-policy = \"freeze\": the holder keeps it through a cut, as \
-                 with booth; if its agent restarts while it is alone, it needs a forced grant",
+                "mode = \"manual\" and loss-policy = \"freeze\": the holder keeps it through a \
+                 cut, as with booth; if its agent restarts while it is alone, it needs a forced \
+                 grant",
             ),
             "mode" if ticket.manual => warning(
-                "mode = \"manual\"; with booth such a ticket never expires, here a site that is cut off from \
-                 the majority stops what depends on it",
+                "mode = \"manual\"; with booth such a ticket never expires, here a site that is \
+                 cut off from the majority stops what depends on it",
             ),
             "mode" if entry.value != "auto" => {
                 warning(format!("mode = \"auto\": that is how booth reads {:?}", entry.value))
@@ -108,8 +111,8 @@ impl Import<'_> {
             "acquire-after" => self.of_stopping(ticket),
             "attr-prereq" => self.of_prerequisite(entry, ticket),
             _ => info(
-                "a [[ticket.gate]], with booth's environment; asked every 10 s and given 5 s to answer, unless its \
-                 `interval` and `timeout` say otherwise",
+                "a [[ticket.gate]], with booth's environment; asked every 10 s and given 5 s to \
+                 answer, unless its `interval` and `timeout` say otherwise",
             ),
         }
     }
@@ -122,7 +125,8 @@ impl Import<'_> {
         sites.sort_by_key(|n| std::cmp::Reverse(weight(*n)));
         let names: Vec<&str> = sites.iter().map(|n| self.members[*n].name.as_str()).collect();
         info(format!(
-            "not carried over: booth never used them; what they were meant for is prefer = {names:?}"
+            "not carried over: booth never used them; what they were meant for is prefer = \
+             {names:?}"
         ))
     }
 
@@ -138,8 +142,8 @@ impl Import<'_> {
             return info(format!("the profile {} gives {} to stop", self.profile, show(most)));
         }
         warning(format!(
-            "not carried over: {} is more than the profile {} gives to stop, {}; what takes longer is ended by \
-             force; {}",
+            "not carried over: {} is more than the profile {} gives to stop, {}; what takes \
+             longer is ended by force; {}",
             show(time),
             self.profile,
             show(most),
@@ -154,7 +158,8 @@ impl Import<'_> {
         let gate = "a [[ticket.gate]] with a program can ask for it";
         if !p.equal {
             return warning(format!(
-                "not carried over: `require` knows no \"not\", so a site where {} is {} may get the ticket; {gate}",
+                "not carried over: `require` knows no \"not\", so a site where {} is {} may get \
+                 the ticket; {gate}",
                 p.name, p.value
             ));
         }
@@ -165,7 +170,8 @@ impl Import<'_> {
         }
         let when = if p.by_hand { "takeovers" } else { "grants by people" };
         info(format!(
-            "require, for {when}, too; set it at each site: tierce sites set SITE --attribute {}={} --ticket {}",
+            "require, for {when}, too; set it at each site: tierce sites set SITE --attribute \
+             {}={} --ticket {}",
             p.name, p.value, ticket.name
         ))
     }
@@ -179,8 +185,8 @@ impl Import<'_> {
             let cut = if self.file.tickets.iter().all(|t| self.freezes(t)) {
                 "the holder keeps running through a cut"
             } else {
-                "each cut stops the tickets without loss-policy freeze: make all tickets manual, or \
-                 run an arbitrator at a third place"
+                "each cut stops the tickets without loss-policy freeze: make all tickets manual, \
+                 or run an arbitrator at a third place"
             };
             let what = format!(
                 "there is none, so nothing fails over by itself; {cut}; when a site is lost: \
@@ -210,10 +216,11 @@ impl Import<'_> {
             Manager::Pacemaker => say(
                 "--manager",
                 warning(
-                    "pacemaker: when it starts, the agent takes tickets away that it has not granted itself; revoke \
-                     them with booth and end booth first; to look on beside booth: --manager none. Every other node \
-                     needs this file, too, with follows = true under [cluster]. A stop that hangs until the lease \
-                     ends resets its node (last-resort)",
+                    "pacemaker: when it starts, the agent takes tickets away that it has not \
+                     granted itself; revoke them with booth and end booth first; to look on \
+                     beside booth: --manager none. Every other node needs this file, too, with \
+                     follows = true under [cluster]. A stop that hangs until the lease ends \
+                     resets its node (last-resort)",
                 ),
             ),
             Manager::Tierce => {
@@ -226,8 +233,8 @@ impl Import<'_> {
                 say(
                     "--manager",
                     info(
-                        "none: the tickets are decided, and nothing is started or stopped by them until the file \
-                         has [cluster] with manager = \"pacemaker\"",
+                        "none: the tickets are decided, and nothing is started or stopped by them \
+                         until the file has [cluster] with manager = \"pacemaker\"",
                     ),
                 );
             }
@@ -237,8 +244,8 @@ impl Import<'_> {
             say("--cib", (level, format!("{}: {what}", ticket.name)));
         }
         if self.args.cib.is_none() {
-            let what = "not given: the time to stop is a guess out of acquire-after; cibadmin --query > cib.xml, then \
-                        --cib cib.xml";
+            let what = "not given: the time to stop is a guess out of acquire-after; cibadmin \
+                        --query > cib.xml, then --cib cib.xml";
             say("--cib", info(what));
         }
         let sudden = |t: &Ticket| {
@@ -249,7 +256,8 @@ impl Import<'_> {
         if self.file.tickets.iter().any(sudden) {
             let most = show(self.timing.stop_budget);
             let what = format!(
-                "too short with booth, so another site could start before this one had stopped; here it gets {most}"
+                "too short with booth, so another site could start before this one had stopped; \
+                 here it gets {most}"
             );
             say("acquire-after", info(what));
         }
@@ -263,7 +271,8 @@ fn of_defaults(entry: &Entry) -> Said {
         "weights" => info("not carried over: booth never used them; `prefer` does it"),
         key if HANDED_ON.contains(&key) => info("it counts for the tickets below, as with booth"),
         _ => warning(
-            "booth ignores it in __defaults__, and so it is here: write it below each ticket that it is for",
+            "booth ignores it in __defaults__, and so it is here: write it below each ticket that \
+             it is for",
         ),
     }
 }

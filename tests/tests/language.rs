@@ -1,4 +1,5 @@
-//! Code and pages use the words of docs/glossary.md, and their prose fits into 100 columns.
+//! Code and pages use the words of docs/glossary.md, fit into 100 columns, and name only files and
+//! headings that exist.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,6 +10,7 @@ const RETIRED: &[(&str, &str)] = &[
     ("desk", "dispatcher"),
     ("docket", "registry"),
     ("door", "endpoint"),
+    ("planted", "mutant"),
     ("roster", "tenants, or node list"),
     ("shelf", "retransmit buffer, or library"),
     ("steward", "failover controller"),
@@ -18,16 +20,29 @@ const RETIRED: &[(&str, &str)] = &[
 ];
 const COLUMNS: usize = 100;
 
-/// The name and text of each Rust file and page, but for this file.
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the root")
+}
+
+/// The tracked files that fit one of git's patterns.
+fn tracked(patterns: &[&str]) -> Vec<String> {
+    let listed = Command::new("git").arg("ls-files").args(patterns).current_dir(root()).output();
+    let names = String::from_utf8(listed.expect("git").stdout).expect("UTF-8");
+    names.lines().map(str::to_owned).collect()
+}
+
+/// The name and text of each Rust file, script and page, except for this file.
 fn sources() -> Vec<(String, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the root");
-    let mut git = Command::new("git");
-    let listed = git.args(["ls-files", "*.rs", "*.md"]).current_dir(root).output().expect("git");
-    let names = String::from_utf8(listed.stdout).expect("UTF-8");
-    let read = |name: &str| Some((name.to_owned(), std::fs::read_to_string(root.join(name)).ok()?));
-    let all: Vec<_> = names.lines().filter(|name| *name != file!()).filter_map(read).collect();
+    let read =
+        |name: String| Some((name.clone(), std::fs::read_to_string(root().join(name)).ok()?));
+    let names = tracked(&["*.rs", "*.md", "*.sh", "*.toml", "tests/run", "deploy/lsb"]);
+    let all: Vec<_> = names.into_iter().filter(|name| name != file!()).filter_map(read).collect();
     assert!(all.len() > 500, "git lists only {} files", all.len());
     all
+}
+
+fn is_page(name: &str) -> bool {
+    Path::new(name).extension().is_some_and(|end| end == "md")
 }
 
 /// The words of a text in lower case. Names in snake case and camel case count as several words.
@@ -63,24 +78,62 @@ fn no_retired_word_is_in_code_or_pages() {
     assert!(found.is_empty(), "{found:#?}");
 }
 
-/// Tables, examples and generated pages keep their lines.
+/// Tables and the examples in pages keep their lines.
 #[test]
-fn comments_and_pages_fit_into_100_columns() {
-    let generated = ["docs/commands.md", "docs/files.md", "docs/metrics.md"];
+fn code_and_pages_fit_into_100_columns() {
+    let generated = ["docs/files.md", "docs/metrics.md"];
     let mut found = Vec::new();
     for (name, text) in sources().iter().filter(|(name, _)| !generated.contains(&name.as_str())) {
-        let is_page = Path::new(name).extension().is_some_and(|end| end == "md");
         let mut in_example = false;
         for (at, line) in text.lines().enumerate() {
-            let prose = if is_page { Some(line) } else { line.trim_start().strip_prefix("//") };
-            let Some(prose) = prose.map(|p| p.trim_start_matches(['/', '!', ' '])) else {
-                continue;
-            };
-            in_example ^= prose.starts_with("```");
-            if !in_example && !prose.starts_with('|') && line.chars().count() > COLUMNS {
+            in_example ^= is_page(name) && line.trim_start().starts_with("```");
+            let is_table = line.trim_start_matches(['/', '!', ' ']).starts_with("| ");
+            if !in_example && !is_table && line.chars().count() > COLUMNS {
                 found.push(format!("{name}:{}", at + 1));
             }
         }
     }
     assert!(found.is_empty(), "{found:#?}");
+}
+
+/// A heading as the anchor of a link.
+fn anchor(heading: &str) -> String {
+    let kept = heading.trim_start_matches(['#', ' ']).chars();
+    let kept = kept.filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    kept.collect::<String>().to_lowercase().replace(' ', "-")
+}
+
+/// Every word that ends in `.rs` or `.md` is the end of a tracked path, and its anchor a heading.
+#[test]
+fn no_reference_is_dead() {
+    let (files, sources) = (tracked(&["*.rs", "*.md"]), sources());
+    let exists = |word: &str| {
+        let (path, heading) = word.split_once('#').unwrap_or((word, ""));
+        let path = format!("/{}", path.trim_start_matches(['.', '/']));
+        let mut found = files.iter().filter(|file| format!("/{file}").ends_with(&path));
+        found.any(|file| {
+            let text = || std::fs::read_to_string(root().join(file)).unwrap_or_default();
+            heading.is_empty() || text().lines().any(|l| l.starts_with('#') && anchor(l) == heading)
+        })
+    };
+    assert!(exists("site.md#day-by-day") && !exists("site.md#night") && !exists("ite.md"));
+    let mut dead = Vec::new();
+    for (name, text) in &sources {
+        for line in text.lines() {
+            // In code, `a.rs` may be a field or a pattern. A page of the book never is.
+            let is_prose = is_page(name) || line.trim_start().starts_with("//");
+            let words = line.split(|c: char| !c.is_alphanumeric() && !"/._-#*".contains(c));
+            for word in words.map(|word| word.trim_end_matches('.')) {
+                let path = word.split('#').next().unwrap_or_default();
+                let end = Path::new(path).extension().and_then(|end| end.to_str());
+                let is_ours = !path.starts_with('/') && !path.contains('*');
+                let named =
+                    matches!(end, Some("rs" | "md")) && (is_prose || path.starts_with("docs/"));
+                if named && is_ours && !exists(word) {
+                    dead.push(format!("{name}: {word}"));
+                }
+            }
+        }
+    }
+    assert!(dead.is_empty(), "{dead:#?}");
 }

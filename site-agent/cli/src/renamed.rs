@@ -176,6 +176,19 @@ mod tests {
     }
 
     #[test]
+    fn no_page_and_no_message_names_an_old_command() {
+        let mut grep = std::process::Command::new("git");
+        grep.current_dir(env!("CARGO_MANIFEST_DIR")).args(["grep", "-nwF"]);
+        for (old, _) in RENAMED {
+            let words =
+                old.split(' ').take_while(|w| !is_placeholder(w.as_ref()) && !w.starts_with('-'));
+            grep.arg("-e").arg(format!("tierce {}", words.collect::<Vec<_>>().join(" ")));
+        }
+        let found = grep.args(["--", ":/", ":!src/renamed.rs"]).output().unwrap();
+        assert_eq!(found.status.code(), Some(1), "{}", String::from_utf8_lossy(&found.stdout));
+    }
+
+    #[test]
     fn present_commands_are_left_alone() {
         for line in ["tickets show list", "lab exec paris tierce web", "dns web", "-o web status"] {
             assert_eq!(now(line), None, "{line}");

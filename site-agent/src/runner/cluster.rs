@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Concern;
 use super::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK};
 use super::machine::{Action, Verdict};
-use super::pacemaker::{self, Look, Place, Seen};
+use super::pacemaker::{self, Look, PacemakerPlace, Seen};
 use crate::config::Cluster;
 use crate::format::cure;
 
@@ -36,7 +36,7 @@ pub(super) fn held(ticket: &str, term: Term, until: HolderTime, rest: Duration) 
 /// Carries an action out on all that depends on the ticket.
 pub(super) async fn act(
     cluster: &Cluster,
-    place: &Place,
+    place: &PacemakerPlace,
     action: Action,
     held: Held,
     time: Duration,

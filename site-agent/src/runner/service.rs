@@ -27,7 +27,7 @@ use super::limits::{MAX_HANDLERS, MAX_STOPS};
 use super::machine::{Input, Machine, Verdict};
 use super::memory::{Memory, grace};
 use super::nodes::Nodes;
-use super::pacemaker::Place;
+use super::pacemaker::PacemakerPlace;
 use super::processes::{Owner, Process};
 use super::readiness::Checks;
 use super::settings::Setting;
@@ -176,7 +176,7 @@ pub(super) struct Service {
     /// Until then what runs is left alone.
     pub(super) grace: HolderTime,
     /// What an action on a Pacemaker cluster needs.
-    pub(super) place: Place,
+    pub(super) place: PacemakerPlace,
     pub(super) watched: Watched,
 }
 
@@ -194,7 +194,7 @@ impl Service {
         let grace = grace(config.cluster().as_ref(), &timing, now, before);
         let watched = Watched::new(config, nodes);
         Self {
-            place: Place::new(config, watched.nodes()),
+            place: PacemakerPlace::new(config, watched.nodes()),
             watched,
             timing,
             site: config.site.clone(),

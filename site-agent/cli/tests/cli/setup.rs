@@ -1,4 +1,5 @@
-//! `init`, `invite` and `join` with real agents and nodes on loopback, and the one service of a node.
+//! `init`, `invite` and `join` with real agents and nodes on loopback,
+//! and the one service of a node.
 
 use std::net::UdpSocket;
 use std::os::unix::net::{UnixDatagram, UnixStream};

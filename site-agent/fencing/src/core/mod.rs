@@ -82,7 +82,7 @@ pub(crate) enum Effect {
     /// The answer is no longer wanted, but one must still be sent.
     Stop(Id),
     /// Something that whoever asked may want to see.
-    FenceStep(Id, FenceStep),
+    Step(Id, FenceStep),
     /// The answer to a request.
     Verdict(Id, Outcome),
     /// The answer to a question about a device.

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
 use tierce_rig::{Proc, directory};
 
-use super::lab::{Daemon, Load, Place, address};
+use super::lab::{Daemon, LabPlace, Load, address};
 
 const DAEMON: &str = "/usr/sbin/corosync";
 
@@ -48,7 +48,7 @@ impl Corosync {
         Self { tuned: true, ..self.clone() }
     }
 
-    fn configuration(&self, place: &Place<'_>) -> anyhow::Result<String> {
+    fn configuration(&self, place: &LabPlace<'_>) -> anyhow::Result<String> {
         let mut text = String::from("totem {\n  version: 2\n  cluster_name: bench\n");
         text += "  transport: knet\n  crypto_cipher: aes256\n  crypto_hash: sha256\n";
         writeln!(text, "  keyfile: {}", place.file("authkey").display())?;
@@ -69,7 +69,7 @@ impl Corosync {
 }
 
 impl Daemon for Corosync {
-    fn start(&self, place: &Place<'_>) -> anyhow::Result<Vec<Proc>> {
+    fn start(&self, place: &LabPlace<'_>) -> anyhow::Result<Vec<Proc>> {
         let configuration = place.file("conf");
         std::fs::write(&configuration, self.configuration(place)?)?;
         std::fs::write(place.file("authkey"), [7; 256])?;
@@ -87,7 +87,7 @@ impl Daemon for Corosync {
         Ok(vec![daemon, place.machine.start("the client", watch, &place.views())?])
     }
 
-    fn load(&self, place: &Place<'_>, load: Load) -> anyhow::Result<String> {
+    fn load(&self, place: &LabPlace<'_>, load: Load) -> anyhow::Result<String> {
         let mut client = Command::new(&self.client);
         client.args(load.words().split(' '));
         Ok(String::from_utf8_lossy(&place.machine.run(client)?.stdout).into_owned())

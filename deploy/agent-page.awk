@@ -1,4 +1,5 @@
-# The manual page of a resource agent or fence agent, from its own meta-data: awk -v page=NAME -v section=N
+# Makes the manual page of a resource agent or fence agent from its meta-data.
+# Usage: awk -v page=NAME -v section=N
 
 function attribute(name,    found) {
     found = $0
@@ -7,7 +8,8 @@ function attribute(name,    found) {
     return found
 }
 function plain(text) {
-    gsub(/&lt;/, "<", text); gsub(/&gt;/, ">", text); gsub(/&quot;/, "\"", text); gsub(/&amp;/, "\\&", text)
+    gsub(/&lt;/, "<", text); gsub(/&gt;/, ">", text)
+    gsub(/&quot;/, "\"", text); gsub(/&amp;/, "\\&", text)
     gsub(/\\/, "\\e", text); gsub(/-/, "\\-", text)
     gsub(/\n\n/, "\n.PP\n", text); gsub(/\n[.']/, "\n\\\\&&", text)
     gsub(/^\n+|\n+$/, "", text)
@@ -30,8 +32,13 @@ tag == "resource-agent" { short = attribute("shortdesc") }
 tag == "longdesc" { long = text }
 tag == "shortdesc" { short = text }
 tag == "parameters" {
-    printf ".TH %s %s\n.SH NAME\n%s \\- %s\n.SH DESCRIPTION\n%s\n.SH PARAMETERS\n", page, section, page, plain(short), plain(long)
+    printf ".TH %s %s\n.SH NAME\n%s \\- %s\n.SH DESCRIPTION\n%s\n.SH PARAMETERS\n",
+        page, section, page, plain(short), plain(long)
 }
-tag == "parameter" { parameter = attribute("name"); required = attribute("required"); short = long = value = "" }
+tag == "parameter" {
+    parameter = attribute("name")
+    required = attribute("required")
+    short = long = value = ""
+}
 tag == "content" { value = attribute("default") }
 tag == "/parameter" { end() }

@@ -10,19 +10,28 @@ mkdir -p "$out"
 [ -e "$out/package.json" ] || echo '{ "private": true }' >"$out/package.json"
 npm install --prefix "$out" --silent --no-fund --no-audit typescript @grafana/schema
 
+types=./node_modules/@grafana/schema/dist/types/raw
 kinds=(bargauge row stat state-timeline table timeseries)
 {
-	echo "import type { Dashboard, Panel, RowPanel } from './node_modules/@grafana/schema/dist/types/raw/dashboard/x/types.gen';"
+	echo "import type { Dashboard, Panel, RowPanel } from '$types/dashboard/x/types.gen';"
 	for kind in "${kinds[@]}"; do
-		[ "$kind" = row ] || echo "import type * as ${kind//-/} from './node_modules/@grafana/schema/dist/types/raw/composable/${kind//-/}/panelcfg/x/types.gen';"
+		[ "$kind" = row ] ||
+			echo "import type * as ${kind//-/}" \
+				"from '$types/composable/${kind//-/}/panelcfg/x/types.gen';"
 	done
 	cat <<-'END'
 		// As the file has them: enums are their texts, and what has a default may be left out.
-		type Text<T> = T extends (infer U)[] ? Text<U>[] : T extends object ? { [K in keyof T]?: Text<T[K]> } : T extends string ? `${T}` : T;
+		type Text<T> = T extends (infer U)[] ? Text<U>[]
+		  : T extends object ? { [K in keyof T]?: Text<T[K]> }
+		  : T extends string ? `${T}` : T;
 		type Of<Kind, Options, Custom> = Omit<Text<Panel>, 'type' | 'options' | 'fieldConfig'> & {
 		  type: Kind;
 		  options?: Text<Options>;
-		  fieldConfig?: { defaults: Omit<Text<Panel['fieldConfig'] & {}>['defaults'] & {}, 'custom'> & { custom?: Text<Custom> }; overrides: unknown[] };
+		  fieldConfig?: {
+		    defaults: Omit<Text<Panel['fieldConfig'] & {}>['defaults'] & {}, 'custom'>
+		      & { custom?: Text<Custom> };
+		    overrides: unknown[];
+		  };
 		};
 	END
 	echo "type Any = (Omit<Text<RowPanel>, 'type'> & { type: 'row' })"
@@ -36,6 +45,7 @@ kinds=(bargauge row stat state-timeline table timeseries)
 	echo "const board: Omit<Text<Dashboard>, 'panels'> & { panels: Any[] } ="
 	cat deploy/grafana/tierce.json
 } >"$out/board.ts"
-"$out/node_modules/.bin/tsc" --noEmit --strict --skipLibCheck --moduleResolution bundler --module esnext --target es2022 "$out/board.ts"
+"$out/node_modules/.bin/tsc" --noEmit --strict --skipLibCheck \
+	--moduleResolution bundler --module esnext --target es2022 "$out/board.ts"
 version=$(sed -n 's/^  "version": "\(.*\)",/\1/p' "$out/node_modules/@grafana/schema/package.json")
 echo "the board is one that Grafana $version knows"

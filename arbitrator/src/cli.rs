@@ -49,7 +49,11 @@ pub enum TenantVerb {
         data: PathBuf,
         /// Join string from `tierce invite` at the tenant's authority. Write - and paste it:
         /// the process list shows a string that stands here to every user of this machine.
-        #[arg(long, value_name = "STRING", required_unless_present_any = ["join_file", "member_dir"])]
+        #[arg(
+            long,
+            value_name = "STRING",
+            required_unless_present_any = ["join_file", "member_dir"]
+        )]
         join: Option<String>,
         /// Or: file with the join string, which others may not read.
         #[arg(long, value_name = "FILE", conflicts_with = "join")]

@@ -255,8 +255,18 @@ fn run(args: &RunArgs, ground: Ground) -> Result<ExitCode, Trouble> {
         .build()
         .map_err(Trouble::io("starting a runtime in", &args.data))?;
     let code = runtime.block_on(async {
-        let Ground { data, lock, target, control, control_path, metrics, memory, status, mut steps, marks } =
-            ground;
+        let Ground {
+            data,
+            lock,
+            target,
+            control,
+            control_path,
+            metrics,
+            memory,
+            status,
+            mut steps,
+            marks,
+        } = ground;
         let options = HostOptions { listen: args.listen, link: link_settings(), marks };
         let host = Host::start(options)?;
         steps.push(become_user(target.as_ref())?);
@@ -291,7 +301,12 @@ fn run(args: &RunArgs, ground: Ground) -> Result<ExitCode, Trouble> {
         let http_at = metrics.as_ref().and_then(|m| m.local_addr().ok());
         let shown = |a: Option<SocketAddr>| a.map_or("none".to_owned(), |a| a.to_string());
         let control_at = control_path.display();
-        tracing::info!(listen = shown(listen), metrics = shown(http_at), control = %control_at, "listening");
+        tracing::info!(
+            listen = shown(listen),
+            metrics = shown(http_at),
+            control = %control_at,
+            "listening"
+        );
         if let Some(listener) = metrics {
             let known = shared.clone();
             let answer = move |request| http::answer(known.clone(), request);

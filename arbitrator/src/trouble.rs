@@ -67,7 +67,11 @@ pub enum Trouble {
     #[error("{0}")]
     Quota(&'static str),
     /// The data directory is in use.
-    #[error("{} is in use{}", dir.display(), pid.map_or(String::new(), |p| format!(" by process {p}")))]
+    #[error(
+        "{} is in use{}",
+        dir.display(),
+        pid.map_or(String::new(), |p| format!(" by process {p}"))
+    )]
     InUse {
         /// The directory.
         dir: PathBuf,

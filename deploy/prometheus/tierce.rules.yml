@@ -11,7 +11,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          effect: "Its vote is missing; an agent that has ended holds no ticket for longer than its lease."
+          effect: >-
+            Its vote is missing; an agent that has ended holds no ticket for longer than its lease.
           next: "systemctl status 'tierce*'; journalctl -u 'tierce*' -n 50"
 
       - alert: TierceNoMajority
@@ -19,7 +20,8 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ or $labels.site $labels.instance }} reaches no majority of {{ $labels.tenant }}"
+          summary: >-
+            {{ or $labels.site $labels.instance }} reaches no majority of {{ $labels.tenant }}
           effect: "It decides nothing, and what it holds stops with the lease."
           next: "tierce sites"
 
@@ -40,7 +42,8 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "Ticket {{ $labels.ticket }} of {{ $labels.tenant }} was revoked or never granted"
+          summary: >-
+            Ticket {{ $labels.ticket }} of {{ $labels.tenant }} was revoked or never granted
           effect: "Its service is down until somebody grants it."
           next: "tierce status"
 
@@ -49,7 +52,9 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.tenant }} is degraded: {{ $labels.cause }}{{ with $labels.ticket }} ({{ . }}){{ end }}"
+          summary: >-
+            {{ $labels.tenant }} is degraded: {{ $labels.cause }}{{ with $labels.ticket }}
+            ({{ . }}){{ end }}
           effect: "The next fault may stop a service."
           next: "tierce status"
 
@@ -59,8 +64,12 @@ groups:
         for: 3m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} sites say that they hold ticket {{ $labels.ticket }} of {{ $labels.tenant }}"
-          effect: "This must never be: data may diverge. Stop the service at the site that should not have it."
+          summary: >-
+            {{ $value }} sites say that they hold ticket {{ $labels.ticket }} of
+            {{ $labels.tenant }}
+          effect: >-
+            This must never be: data may diverge. Stop the service at the site that should not have
+            it.
           next: "tierce tickets show {{ $labels.ticket }}; tierce trace"
 
       - alert: TierceLeaseShort
@@ -70,7 +79,9 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Leases of {{ $labels.site }} are renewed late: {{ $value | humanizeDuration }} left on average"
+          summary: >-
+            Leases of {{ $labels.site }} are renewed late: {{ $value | humanizeDuration }} left on
+            average
           effect: "The next fault on the way to the voters stops what runs there."
           next: "tierce status; tierce config advise"
 
@@ -82,7 +93,8 @@ groups:
         for: 2m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.member }} answers less than 80 % of the renewals of {{ $labels.site }}"
+          summary: >-
+            {{ $labels.member }} answers less than 80 % of the renewals of {{ $labels.site }}
           effect: "Nothing yet, while a majority answers; the loss of another member is felt."
           next: "tierce sites --name {{ $labels.member }}"
 
@@ -92,7 +104,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "The node guard of {{ $labels.site }} does not answer ({{ $labels.instance }})"
-          effect: "Nothing new is started there, and a hung agent is stopped by nobody but the kernel."
+          effect: >-
+            Nothing new is started there, and a hung agent is stopped by nobody but the kernel.
           next: "tierce status; journalctl -u 'tierce*' -n 50"
 
       - alert: TierceNamesWrong
@@ -102,7 +115,9 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "Name server {{ $labels.server }} does not send clients of ticket {{ $labels.ticket }} to {{ $labels.site }}"
+          summary: >-
+            Name server {{ $labels.server }} does not send clients of ticket {{ $labels.ticket }} to
+            {{ $labels.site }}
           effect: "Those who ask it go to a site where the service does not run."
           next: "tierce dns {{ $labels.ticket }}"
 
@@ -112,18 +127,21 @@ groups:
         for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: "The certificate of {{ or $labels.site $labels.instance }} for {{ $labels.tenant }} ends in {{ $value | humanizeDuration }}"
+          summary: >-
+            The certificate of {{ or $labels.site $labels.instance }} for {{ $labels.tenant }} ends
+            in {{ $value | humanizeDuration }}
           effect: "It was not renewed by itself; once it has ended, peers refuse new connections."
           next: "tierce pki rotate --help"
 
       - alert: TierceDrillOverdue
-        expr: |
-          time() - max by (tenant, ticket) (tierce_drill_last_success_timestamp_seconds) > 90 * 86400
-          and on (tenant, ticket) tierce_ticket_held == 1
+        expr: "time() - max by (tenant, ticket) (tierce_drill_last_success_timestamp_seconds)
+          > 90 * 86400\nand on (tenant, ticket) tierce_ticket_held == 1\n"
         for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: "No switch-over of ticket {{ $labels.ticket }} of {{ $labels.tenant }} was tried within 90 days"
+          summary: >-
+            No switch-over of ticket {{ $labels.ticket }} of {{ $labels.tenant }} was tried within
+            90 days
           effect: "Whether the other site can run it is a guess."
           next: "tierce drill run switch-over --check --ticket {{ $labels.ticket }}"
 
@@ -143,11 +161,13 @@ groups:
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.tenant }} uses more of the arbitrator {{ $labels.instance }} than it may"
+          summary: >-
+            {{ $labels.tenant }} uses more of the arbitrator {{ $labels.instance }} than it may
           effect: "At twice its store it is served no more."
           next: "tierce-arbitrator tenant list --data DIR"
 
-  # Sites of many nodes. The names are ha_cluster_exporter's: these work for a Pacemaker that it watches, too.
+  # Sites with several nodes. The metric names are those of ha_cluster_exporter, so these rules also
+  # work for a Pacemaker cluster that it monitors.
   - name: tierce-site
     rules:
       - alert: TierceNodeWithoutQuorum
@@ -173,7 +193,9 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "Resource {{ $labels.resource }} is {{ $labels.status }}{{ with $labels.node }} on {{ . }}{{ end }}"
+          summary: >-
+            Resource {{ $labels.resource }} is {{ $labels.status }}{{ with $labels.node }} on
+            {{ . }}{{ end }}
           effect: "It is down, or stays where it is whatever happens."
           next: "tierce cluster"
 
@@ -182,6 +204,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} does not reach all nodes over {{ $value }} of its networks"
+          summary: >-
+            {{ $labels.instance }} does not reach all nodes over {{ $value }} of its networks
           effect: "The loss of another network splits the site."
           next: "tierce nodes"

@@ -1,4 +1,4 @@
-# Called by deploy/package, which says where the project (tierce) and its built programs (binaries) are.
+# deploy/package calls this. It defines tierce (the project) and binaries (the built programs).
 Name: tierce
 Version: %{version}
 Release: 1
@@ -20,8 +20,11 @@ before it has a configuration.
 DESTDIR=%{buildroot} %{tierce}/deploy/install %{binaries}
 cd %{buildroot}
 find .%{_mandir} -type f -exec gzip -9n {} +
-find .%{_mandir} -type l | while read -r page; do ln -sf "$(readlink "$page").gz" "$page.gz" && rm "$page"; done
-find . -type f -o -type l | sed -e 's/^\.//' -e 's/^.etc.[ln]/%%config(noreplace) &/' >%{_builddir}/files
+find .%{_mandir} -type l | while read -r page; do
+	ln -sf "$(readlink "$page").gz" "$page.gz" && rm "$page"
+done
+find . -type f -o -type l |
+	sed -e 's/^\.//' -e 's/^.etc.[ln]/%%config(noreplace) &/' >%{_builddir}/files
 
 %files -f %{_builddir}/files
 %dir /etc/tierce
@@ -38,9 +41,13 @@ if [ "$1" = 1 ]; then systemctl enable tierce-agent tierce-gate tierce-arbitrato
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
 	# A drill that is under way takes its ticket home while there are agents.
 	systemctl stop tierce-drill.timer tierce-drill.service || exit 1
-	for service in tierce-agent tierce-guard tierce-arbitrator; do systemctl stop $service || exit 1; done
+	for service in tierce-agent tierce-guard tierce-arbitrator; do
+		systemctl stop $service || exit 1
+	done
 fi
-if [ "$1" = 0 ]; then systemctl disable tierce-agent tierce-gate tierce-guard tierce-arbitrator tierce-drill.timer || :; fi
+if [ "$1" = 0 ]; then
+	systemctl disable tierce-agent tierce-gate tierce-guard tierce-arbitrator tierce-drill.timer || :
+fi
 
 %changelog
 * Tue Dec 22 2026 Tierce <tierce@localhost> - %{version}-1

@@ -33,7 +33,8 @@ findif() {
 	END
 	nic=${nic:-$dev} bits=${bits:-$net}
 	if [ -z "$ip" ] || [ -z "$nic" ] || [ -z "$bits" ]; then
-		ocf_log err "findif: no network of this node has the address '$ip'${nic:+ on $nic}; give nic and cidr_netmask"
+		ocf_log err "findif: no network of this node has the address '$ip'${nic:+ on $nic};\
+ give nic and cidr_netmask"
 		return "$OCF_ERR_GENERIC"
 	fi
 	if [ -z "$broadcast" ] && [ "$family" = inet ] && [ -n "$source" ]; then
@@ -75,7 +76,8 @@ __ocf_network_of() { # TABLE FAMILY ADDRESS[/BITS] NIC
 				network=${rest%% *}
 			fi
 			case "$network $rest" in
-			default* | *" via "* | broadcast* | multicast* | anycast* | unreachable* | blackhole* | prohibit* | throw*)
+			default* | *" via "* | broadcast* | multicast* | anycast* | \
+				unreachable* | blackhole* | prohibit* | throw*)
 				continue
 				;;
 			esac

@@ -162,7 +162,7 @@ fn a_router_has_the_route_with_the_terms_metric_until_its_keeper_is_gone() {
 }
 
 /// The node's own BIRD: what the agent asks for, and a session with the router.
-const OWN_BIRD: &str = r#"
+const OWN_BIRD: &str = "
 protocol device { }
 protocol bgp upstream {
     local 127.0.0.2 as 65001;
@@ -170,10 +170,11 @@ protocol bgp upstream {
     multihop 2; connect retry time 1; connect delay time 1; error wait time 1, 1;
     ipv4 {
         import none; next hop address 127.0.0.2;
-        export filter { if proto = "tierce4_kernel" then { bgp_med = krt_window; accept; } reject; };
+        export filter { if proto = \"tierce4_kernel\" then { bgp_med = krt_window; accept; \
+    } reject; };
     };
 }
-"#;
+";
 
 #[test]
 fn a_routing_daemon_that_runs_already_announces_until_the_stop_has_proved_the_end() {

@@ -19,7 +19,8 @@ logging { to_stderr: yes; to_syslog: no }
 ";
 
 const CIB: &str = r#"
-<cib crm_feature_set="3.0.0" validate-with="pacemaker-3.9" epoch="1" num_updates="0" admin_epoch="0">
+<cib crm_feature_set="3.0.0" validate-with="pacemaker-3.9" epoch="1" num_updates="0"
+  admin_epoch="0">
  <configuration>
   <crm_config><cluster_property_set id="options">
    <nvpair id="options-1" name="stonith-enabled" value="false"/>
@@ -72,7 +73,8 @@ const CIB: &str = r#"
    </primitive>
   </clone></resources>
   <constraints>
-   <rsc_ticket id="routes-need-it-too" rsc="routes" rsc-role="Promoted" ticket="shop" loss-policy="demote"/>
+   <rsc_ticket id="routes-need-it-too" rsc="routes" rsc-role="Promoted" ticket="shop"
+  loss-policy="demote"/>
    <rsc_ticket id="shop-needs-its-ticket" rsc="shop" ticket="shop" loss-policy="stop"/>
   </constraints>
  </configuration>

@@ -12,7 +12,7 @@
 //! | `node_process` | starts and watches the node process of a site with many nodes |
 //! | `agent` | the main loop between member and runner |
 //! | [`runner`] | everything that happens on this node because of orders |
-//! | [`routes`] | what announces the routes of tickets: own speakers, or a daemon that runs already |
+//! | [`routes`] | announces the routes of tickets through built-in speakers or a running daemon |
 //! | `facts`, `view` | what the member knows, and what an operator reads of it |
 //! | `control` | the control socket |
 //! | `history` | decisions, kept for questions |

@@ -229,14 +229,18 @@ mod tests {
     }
 
     /// What operators write into the agent's file; `§` and a number is a secret.
-    const FILE: &str = r#"
+    const FILE: &str = concat!(
+        r#"
 [[ticket.resource]]
 id = "db"
 agent = "ocf:heartbeat:pgsql"
-params = { passwd = "§1", config = "§2", monitor_password = "§3", environ = "PGPASSWORD=§4 LANG=C", ip = "10.0.0.9", conninfo = "postgres://repl:§5@db/shop?sslkey=§6", note = "ask adm, §7" }
+params = { passwd = "§1", config = "§2", monitor_password = "§3", "#,
+        r#"environ = "PGPASSWORD=§4 LANG=C", ip = "10.0.0.9", "#,
+        r#"conninfo = "postgres://repl:§5@db/shop?sslkey=§6", note = "ask adm, §7" }
 start-timeout = "25s"
 [[ticket.gate]]
-handler = ["/usr/bin/curl", "-u", "adm:§8", "-H", "Authorization: Bearer §9", "--token", "§10", "https://hooks.example/§11/x"]
+handler = ["/usr/bin/curl", "-u", "adm:§8", "-H", "Authorization: Bearer §9", "--token", "§10", "#,
+        r#""https://hooks.example/§11/x"]
 [[ticket.gate]]
 handler = ["/bin/sh", "-c", "mysql -p§12 -e 'show replica status'"]
 [[fence]]
@@ -244,31 +248,54 @@ site = "rome"
 [[fence.device]]
 machine = "rome-n1"
 agent = "fence_ipmilan"
-params = { ipaddr = "10.1.0.9", login = "operator", password = "§13", hexadecimal_kg = "§14", snmp_priv_passwd = "§15", ssh_options = "-i /root/k -o ProxyCommand=§16" }
-"#;
+params = { ipaddr = "10.1.0.9", login = "operator", password = "§13", hexadecimal_kg = "§14", "#,
+        r#"snmp_priv_passwd = "§15", ssh_options = "-i /root/k -o ProxyCommand=§16" }
+"#,
+    );
 
     /// The same for a CIB.
-    const CIB: &str = r#"<?xml version="1.0"?><!-- was §17 --><cib epoch="7" validate-with="pacemaker-3.9"><!-- old password §18 --><configuration>
-<crm_config/><nodes><node id="1" uname="n1"><instance_attributes id="na"><nvpair id="na-1" name="ipmi" value="§19"/></instance_attributes></node></nodes>
-<resources><primitive id="vip" class="ocf" provider="heartbeat" type="IPaddr2" description="login with §20"><instance_attributes id="ia">
-<nvpair id="ia-1" name="ip" value="192.0.2.10"/><nvpair id="ia-2" name="passwd" value="§21"/><nvpair id="ia-3" name="config" value="§22"/><nvpair id="ia-4" name="extra" value="-D §23 --secret &quot;§24&quot;"/>
-</instance_attributes><meta_attributes id="ma"><nvpair id="ma-1" name="target-role" value="Started"/><nvpair id="ma-2" name="owner" value="§25"/></meta_attributes></primitive>
-<bundle id="b"><podman image="shop:1" options="--env DB=§26" run-command="/app --key §27"/></bundle></resources><constraints/>
-<alerts><alert id="al" path="/usr/bin/alert"><recipient id="al-1" value="https://chat.example/hooks/§28"/></alert></alerts></configuration>
-<status><node_state id="1" uname="n1"><lrm id="1"><lrm_resources><lrm_resource id="vip"><lrm_rsc_op id="vip_last_0" operation="start" rc-code="1" op-digest="f2317cad3d54cec5d7d7aa7d0bf35cf8" exit-reason="login failed: password=§29"/></lrm_resource></lrm_resources></lrm></node_state></status></cib>"#;
+    const CIB: &str = concat!(
+        r#"<?xml version="1.0"?><!-- was §17 --><cib epoch="7" validate-with="pacemaker-3.9">"#,
+        r#"<!-- old password §18 --><configuration>
+<crm_config/><nodes><node id="1" uname="n1"><instance_attributes id="na">"#,
+        r#"<nvpair id="na-1" name="ipmi" value="§19"/></instance_attributes></node></nodes>
+<resources><primitive id="vip" class="ocf" provider="heartbeat" type="IPaddr2" "#,
+        r#"description="login with §20"><instance_attributes id="ia">
+<nvpair id="ia-1" name="ip" value="192.0.2.10"/><nvpair id="ia-2" name="passwd" value="§21"/>"#,
+        r#"<nvpair id="ia-3" name="config" value="§22"/>"#,
+        r#"<nvpair id="ia-4" name="extra" value="-D §23 --secret &quot;§24&quot;"/>
+</instance_attributes><meta_attributes id="ma"><nvpair id="ma-1" name="target-role" "#,
+        r#"value="Started"/><nvpair id="ma-2" name="owner" value="§25"/></meta_attributes>"#,
+        r#"</primitive>
+<bundle id="b"><podman image="shop:1" options="--env DB=§26" run-command="/app --key §27"/>"#,
+        r#"</bundle></resources><constraints/>
+<alerts><alert id="al" path="/usr/bin/alert"><recipient id="al-1" "#,
+        r#"value="https://chat.example/hooks/§28"/></alert></alerts></configuration>
+<status><node_state id="1" uname="n1"><lrm id="1"><lrm_resources><lrm_resource id="vip">"#,
+        r#"<lrm_rsc_op id="vip_last_0" operation="start" rc-code="1" "#,
+        r#"op-digest="f2317cad3d54cec5d7d7aa7d0bf35cf8" "#,
+        r#"exit-reason="login failed: password=§29"/></lrm_resource></lrm_resources></lrm>"#,
+        "</node_state></status></cib>",
+    );
 
     /// The same for logs. The last lines have secrets that only the configurations tell.
-    const LOG: &str = r#"2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: {"level":"WARN","fields":{"message":"db: start failed","said":"cannot log in with password '§30'"}}
-2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: GET https://adm:§31@web.example/health?token=§32
+    const LOG: &str = concat!(
+        r#"2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: {"level":"WARN","#,
+        r#""fields":{"message":"db: start failed","said":"cannot log in with password '§30'"}}
+2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: GET "#,
+        "https://adm:§31@web.example/health?token=§32
 2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: > X-Api-Key: §33
-2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: nsupdate -y hmac-sha256:site:§34 failed, secret "§35";
+2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: nsupdate -y hmac-sha256:site:§34 failed, ",
+        r#"secret "§35";
 2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: AWS_SECRET_ACCESS_KEY=§36
-2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: db: FATAL: no entry for §1, §2, §13, §21 and §28
+2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: db: FATAL: no entry for §1, §2, §13, §21 "#,
+        "and §28
     Command Line: /usr/bin/lag --user adm --password §37 --verbose
 -----BEGIN EC PRIVATE KEY-----
 §38
 -----END EC PRIVATE KEY-----
-"#;
+",
+    );
 
     /// Three kinds of secrets by turns: all letters, a password, a key.
     fn planted(text: &str) -> String {
@@ -282,12 +309,15 @@ params = { ipaddr = "10.1.0.9", login = "operator", password = "§13", hexadecim
 
     #[test]
     fn a_password_is_removed_from_the_wrong_line_and_where_it_is_a_common_word() {
-        let resource = r#"
+        let resource = concat!(
+            r#"
 [[ticket.resource]]
 id = "db"
 agent = "ocf:heartbeat:pgsql"
-params = { login = "root:toor", user = "AKIAIOSFODNN7", port = "Tr0ub4dor", pass = "paris", token = "web", secret = "42", username = "db_admin", ipport = "5432" }
-"#;
+params = { login = "root:toor", user = "AKIAIOSFODNN7", port = "Tr0ub4dor", pass = "paris", "#,
+            r#"token = "web", secret = "42", username = "db_admin", ipport = "5432" }
+"#,
+        );
         let config = Config::parse(&format!("{SOUND}{resource}"), Path::new("x.toml")).unwrap();
         let file = shown::file(&config, &mut Redactor::default());
         for secret in ["toor", "AKIA", "Tr0ub", "pass = \"paris", "token = \"web", "\"42\""] {

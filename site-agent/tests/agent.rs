@@ -316,7 +316,12 @@ fn many_tickets_are_made_from_the_file_and_the_agent_stays_small_and_quick() {
     until(&cluster, rome, "all tickets are made", all);
     eprintln!("{MANY} tickets made {} ms after the start", begun.elapsed().as_millis());
     for n in 0..MANY {
-        let ask = serde_json::json!({"ask": "grant", "name": format!("t{n:04}"), "to": rome, "wait_ms": 20_000});
+        let ask = serde_json::json!({
+            "ask": "grant",
+            "name": format!("t{n:04}"),
+            "to": rome,
+            "wait_ms": 20_000,
+        });
         must(&cluster, rome, &ask, "done");
     }
     eprintln!(
@@ -397,8 +402,10 @@ fn a_scraper_hears_all_that_is_listed_of_a_ticket_its_route_and_its_names() {
         }
         text.replace("profile =", &format!("metrics = \"{port}\"\nprofile ="))
             + &format!(
-                "[ticket.dns]\nserver = \"{names}\"\nzone = \"demo.test\"\nname = \"www.demo.test\"\n\
-                 addresses = [\"192.0.2.10\"]\n[ticket.bgp]\nlocal-as = 65001\nrouter-id = \"10.0.0.1\"\n\
+                "[ticket.dns]\nserver = \"{names}\"\nzone = \"demo.test\"\n\
+                 name = \"www.demo.test\"\n\
+                 addresses = [\"192.0.2.10\"]\n[ticket.bgp]\nlocal-as = 65001\n\
+                 router-id = \"10.0.0.1\"\n\
                  prefix = \"192.0.2.10/32\"\nnext-hop = \"192.0.2.1\"\n[[ticket.bgp.peer]]\n\
                  address = \"{router}\"\nas = 65000\n"
             )

@@ -393,7 +393,8 @@ fn a_site_whose_handler_hangs_is_not_granted_anything_and_says_why() {
     let mut cluster = Cluster::new(|site, text| match site {
         "rome" => {
             let gate = format!(
-                "[[ticket.gate]]\nhandler = [\"{}/hang\"]\ntimeout = \"300ms\"\ninterval = \"400ms\"\n",
+                "[[ticket.gate]]\nhandler = [\"{}/hang\"]\ntimeout = \"300ms\"\n\
+                 interval = \"400ms\"\n",
                 dir_in(&text)
             );
             text + &gate
@@ -436,7 +437,8 @@ meta-data) cat <<'END'
 <?xml version="1.0"?>
 <resource-agent name="stubborn" version="1.0"><version>1.0</version>
 <parameters/><actions><action name="start" timeout="20s"/><action name="stop" timeout="20s"/>
-<action name="monitor" timeout="20s" interval="10s"/><action name="meta-data" timeout="5s"/></actions>
+<action name="monitor" timeout="20s" interval="10s"/><action name="meta-data" timeout="5s"/>
+</actions>
 </resource-agent>
 END
 ;;
@@ -445,8 +447,7 @@ esac"#
 }
 
 #[test]
-fn a_resource_that_does_not_stop_keeps_its_ticket_until_the_guard_has_ended_it_and_the_lease_is_over()
- {
+fn a_resource_that_does_not_stop_keeps_its_ticket_until_the_guard_ends_it_and_the_lease_is_over() {
     if !may_run() {
         return;
     }

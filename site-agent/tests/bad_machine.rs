@@ -204,7 +204,8 @@ fn a_full_disk_ends_the_voter_behind_a_shut_gate_with_a_recording_and_its_code()
     let [paris, rome] = SITES;
     let mut cluster = Cluster::new(|site, text| match site {
         "rome" => {
-            text + "[ticket.address]\nip = \"192.0.2.10\"\ninterface = \"lo\"\ngate = \"required\"\n"
+            text + "[ticket.address]\nip = \"192.0.2.10\"\ninterface = \"lo\"\n\
+                gate = \"required\"\n"
         }
         _ => text,
     });

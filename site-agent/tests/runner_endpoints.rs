@@ -276,7 +276,8 @@ fn bird(place: &RunnerPlace, needed: &str, edge: SocketAddr) -> std::process::Ch
          multihop; graceful restart off; connect delay time 1; connect retry time 1;\n \
          error wait time 1, 1;\n \
          ipv4 {{ import none; next hop address 127.0.0.2; export filter {{\n  \
-         if proto = \"tierce4_kernel\" then {{ bgp_med = krt_window; accept; }} reject; }}; }};\n}}\n",
+         if proto = \"tierce4_kernel\" then {{ bgp_med = krt_window; accept; }} reject; }}; }};\n\
+         }}\n",
         edge.port()
     );
     std::fs::write(place.path("bird.conf"), config).unwrap();

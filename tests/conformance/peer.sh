@@ -18,7 +18,8 @@ if [ -x "$dir/crm_simulate" ]; then exit 0; fi
 mirror=$(apt-get indextargets --format '$(REPO_URI) $(LABEL) $(COMPONENT)' |
 	awk '$2 == "Debian" && $3 == "main" && !seen { print $1; seen = 1 }')
 if [ -z "$mirror" ]; then
-	echo "peer.sh: apt on this machine knows no Debian mirror (apt-get indextargets lists what it knows)" >&2
+	echo "peer.sh: apt on this machine knows no Debian mirror" \
+		"(apt-get indextargets lists what it knows)" >&2
 	exit 69
 fi
 
@@ -26,7 +27,8 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work"/state/lists/partial "$work"/cache/archives/partial "$work"/parts
 touch "$work/state/status"
-echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $RELEASE main" >"$work/sources.list"
+echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $RELEASE main" \
+	>"$work/sources.list"
 cat >"$work/apt.conf" <<END
 Dir::State "$work/state";
 Dir::State::status "$work/state/status";
@@ -42,8 +44,10 @@ echo "fetching $PACKAGE of Debian $RELEASE and what it needs (some 60 MB, once)"
 # Resolve dependencies as on an empty machine, so that its own C library is included.
 if ! { apt-get update -qq &&
 	apt-get install -qq -y --no-install-recommends --download-only "$PACKAGE" >/dev/null; }; then
-	echo "peer.sh: $PACKAGE of Debian $RELEASE could not be had from $mirror, see above; nothing was changed." >&2
-	echo "An installed one can stand in: target/release/tierce-conformance --peer crm_simulate (2.1.5 differs more)" >&2
+	echo "peer.sh: $PACKAGE of Debian $RELEASE could not be had from $mirror, see above;" \
+		"nothing was changed." >&2
+	echo "An installed one can stand in:" \
+		"target/release/tierce-conformance --peer crm_simulate (2.1.5 differs more)" >&2
 	exit 69
 fi
 
@@ -61,7 +65,8 @@ exec $(echo "$libraries"/ld-linux-*.so.*) \
 END
 chmod +x "$dir/crm_simulate.new"
 if ! "$dir/crm_simulate.new" --version >/dev/null; then
-	echo "peer.sh: what was fetched does not run, see above; it lies in $dir, and is fetched anew the next time" >&2
+	echo "peer.sh: what was fetched does not run, see above;" \
+		"it lies in $dir, and is fetched anew the next time" >&2
 	echo "Look for a library that is missing there: ldd $dir/root/usr/sbin/crm_simulate" >&2
 	exit 69
 fi

@@ -29,11 +29,13 @@ make_root() {
 
 case "${TIERCE_DEPLOY_LAB:-}" in
 "")
-	exec unshare --mount --pid --fork --kill-child --mount-proc env TIERCE_DEPLOY_LAB=mirror "$0" "$(realpath "$1")"
+	exec unshare --mount --pid --fork --kill-child --mount-proc \
+		env TIERCE_DEPLOY_LAB=mirror "$0" "$(realpath "$1")"
 	;;
 mirror)
 	if ! said=$(make_root 2>&1); then
-		printf 'SKIPPED: deploy: no clean system can be made from the mirror that apt has here: %s\n' "$(tail -3 <<<"$said")"
+		printf 'SKIPPED: deploy: no clean system can be made from the mirror that apt has here: %s\n' \
+			"$(tail -3 <<<"$said")"
 		exit 0
 	fi
 	exec unshare --net env TIERCE_DEPLOY_LAB=none "$0" "$1"
@@ -62,7 +64,8 @@ test_install() {
 	for example in /usr/share/doc/tierce/examples/{agent,nodes}.toml; do
 		inside tierce config check "$example" >/mnt/said 2>&1 || fail "$example: $(cat /mnt/said)"
 	done
-	[ "$(inside stat -c %U:%a /var/lib/tierce-arbitrator)" = tierce:700 ] || fail "the arbitrator's folder is not its own"
+	[ "$(inside stat -c %U:%a /var/lib/tierce-arbitrator)" = tierce:700 ] ||
+		fail "the arbitrator's folder is not its own"
 }
 
 # Units name programs and pages that are there.
@@ -78,7 +81,8 @@ test_units() {
 
 # A cluster of its own: a holder dies, another site takes over, never two at once.
 test_demo() {
-	inside tierce drill run lab --fault kill >/mnt/said 2>&1 || fail "tierce drill run lab: $(cat /mnt/said)"
+	inside tierce drill run lab --fault kill >/mnt/said 2>&1 ||
+		fail "tierce drill run lab: $(cat /mnt/said)"
 }
 
 configure() {
@@ -122,14 +126,16 @@ configure() {
 # Exit codes of one daemon's life, as the LSB has them.
 life() {
 	local service=$1 shell=$2 action codes=
-	for action in status start status start reload try-restart status kill status stop stop status force-reload nonsense; do
+	for action in status start status start reload try-restart status kill status \
+		stop stop status force-reload nonsense; do
 		if [ "$action" = kill ]; then
 			kill -KILL "$(cat "$ROOT/run/$service.pid")"
 			sleep 0.2
 			continue
 		fi
 		# shellcheck disable=SC2086 # busybox sh
-		inside $shell "/etc/init.d/$service" "$action" >>"/mnt/said-$service" 2>&1 && codes+="0 " || codes+="$? "
+		inside $shell "/etc/init.d/$service" "$action" >>"/mnt/said-$service" 2>&1 &&
+			codes+="0 " || codes+="$? "
 	done
 	echo "$codes"
 }
@@ -163,12 +169,15 @@ test_services() {
 # Before there is a network: what the unit does, done by an initramfs that dracut has made.
 test_early() {
 	mkdir /mnt/early
-	inside dracut --force --gzip --no-kernel --no-hostonly --modules "base tierce" /tmp/early.img 0 >/mnt/said 2>&1 ||
+	inside dracut --force --gzip --no-kernel --no-hostonly --modules "base tierce" \
+		/tmp/early.img 0 >/mnt/said 2>&1 ||
 		fail "dracut: $(cat /mnt/said)"
 	zcat "$ROOT/tmp/early.img" | (cd /mnt/early && cpio --extract --quiet)
-	unshare --net sh -c 'chroot /mnt/early sh -c ". /usr/lib/dracut/hooks/pre-udev/10-shut.sh" && nft list table inet tierce' \
+	unshare --net sh -c 'chroot /mnt/early sh -c ". /usr/lib/dracut/hooks/pre-udev/10-shut.sh" &&
+		nft list table inet tierce' \
 		>/mnt/said 2>&1 || fail "out of an initramfs: $(cat /mnt/said)"
-	grep -q '192\.0\.2\.77' /mnt/said || fail "the service address is not shut at boot: $(cat /mnt/said)"
+	grep -q '192\.0\.2\.77' /mnt/said ||
+		fail "the service address is not shut at boot: $(cat /mnt/said)"
 }
 
 # What runs, with its process numbers.
@@ -188,8 +197,10 @@ test_upgrade() {
 	before="$(running) $(term)"
 	grep -q 'sleep 1000.*term' <<<"${before//$'\n'/ }" || fail "nothing runs under the ticket: $before"
 	inside dpkg -i /tmp/tierce.deb >/mnt/said 2>&1 || fail "the upgrade: $(cat /mnt/said)"
-	grep -q 'daemons still run' /mnt/said || fail "nobody is told that older programs run: $(cat /mnt/said)"
-	[ "$(running) $(term)" = "$before" ] || fail "an upgrade changes what runs: $before; $(running) $(term)"
+	grep -q 'daemons still run' /mnt/said ||
+		fail "nobody is told that older programs run: $(cat /mnt/said)"
+	[ "$(running) $(term)" = "$before" ] ||
+		fail "an upgrade changes what runs: $before; $(running) $(term)"
 }
 
 test_remove() {
@@ -200,7 +211,8 @@ test_remove() {
 		sleep 0.1
 	done
 	if running; then fail "something runs on without its package"; fi
-	inside ls /etc/tierce/agent.toml /var/lib/tierce/pki/key.pem >/dev/null || fail "a removal takes configuration or data"
+	inside ls /etc/tierce/agent.toml /var/lib/tierce/pki/key.pem >/dev/null ||
+		fail "a removal takes configuration or data"
 	inside dpkg -P tierce >/mnt/said 2>&1 || fail "dpkg -P: $(cat /mnt/said)"
 	# What the administrator had made, and where agents of all clusters keep their state.
 	rm -r "$ROOT/usr/lib/ocf" "$ROOT"/etc/default/tierce-* "$ROOT/run/resource-agents"

@@ -7,7 +7,7 @@
 #
 # The table of the first page lists the machines: name, address, and perhaps the address of a BMC.
 # A block names its machines in its first line ("# at paris, third") or in a comment above it
-# ("<!-- at paris -->"). "home" is where this test runs, and "home/paris" is a node of the lab there.
+# ("<!-- at paris -->"). "home" is where this test runs; "home/paris" is a node of the lab there.
 # "<!-- tests/run PART -->" names the part of the tests that runs the block instead.
 # With TIERCE_SHOW=1, the output of each block is shown.
 # INVITATION stands for the invitation that an earlier block has printed for that machine.
@@ -52,7 +52,8 @@ make_machine() { # make_machine NAME ADDRESS
 	# Its first process: it mounts /proc, waits for what others leave, and ends with this test.
 	# shellcheck disable=SC2016 # words for the machine's own shell
 	ip netns exec "$1" unshare --mount --pid --uts --fork --kill-child chroot "$root" \
-		sh -c 'hostname "$1"; mount -t proc none /proc; mount -t sysfs none /sys; echo $$ >/run/first; while sleep 1; do :; done' sh "$1" &
+		sh -c 'hostname "$1"; mount -t proc none /proc; mount -t sysfs none /sys;
+			echo $$ >/run/first; while sleep 1; do :; done' sh "$1" &
 	until [ -s "$root/run/first" ]; do sleep 0.05; done
 	echo $! >"$lab/$1/pid"
 	disown # a BMC may kill it
@@ -62,7 +63,8 @@ on() { # on NAME WORD..: runs it there
 	local first
 	# A lab makes machines of its own, which a changed root would not let it enter.
 	if [ "$1" = home ]; then
-		env -i --chdir=$lab/home PATH="$lab/desk/root/usr/bin:/usr/sbin:/usr/bin:/sbin:/bin" HOME=$lab/home LC_ALL=C.UTF-8 "${@:2}"
+		env -i --chdir=$lab/home PATH="$lab/desk/root/usr/bin:/usr/sbin:/usr/bin:/sbin:/bin" \
+			HOME=$lab/home LC_ALL=C.UTF-8 "${@:2}"
 		return
 	fi
 	first=$(pgrep --parent "$(cat "$lab/$1/pid")")
@@ -98,7 +100,11 @@ at() { # at PLACE FILE..: runs the files there as one
 
 # Blocks as files, numbered; the machine in the first line.
 awk -v lab=$lab '/^<!-- .* -->$/ { above = substr($0, 6, length($0) - 9) }
-	/^```sh$/ { inside = 1; file = sprintf("%s/block-%02d", lab, ++count); if (above) print "# reader " above > file; next }
+	/^```sh$/ {
+		inside = 1; file = sprintf("%s/block-%02d", lab, ++count)
+		if (above) print "# reader " above > file
+		next
+	}
 	/^```$/ { inside = 0; above = "" } inside { print > file }' "$@"
 
 # run_block MACHINE BLOCK

@@ -8,7 +8,7 @@ tierce() {
 	"top --web") timeout --preserve-status --signal INT 2 tierce top --web ;;
 	"cib diff "*) command tierce "$@" || [ $? = 1 ] ;;                  # they differ
 	"cluster try "*) command tierce "$@" || [ $? = 1 ] ;;              # it does not run
-	"drill run switch-over"*) command tierce "$@" --allowance 5000 ;; # all machines share two processors
+	"drill run switch-over"*) command tierce "$@" --allowance 5000 ;; # the machines share two CPUs
 	*) command tierce "$@" ;;
 	esac
 }
@@ -31,7 +31,8 @@ has_drill() {
 
 has_configurations() {
 	cat >cib.xml <<-END
-		<cib crm_feature_set="3.16.2" validate-with="pacemaker-3.9" admin_epoch="0" epoch="5" num_updates="0">
+		<cib crm_feature_set="3.16.2" validate-with="pacemaker-3.9"
+			admin_epoch="0" epoch="5" num_updates="0">
 		  <configuration>
 		    <crm_config>
 		      <cluster_property_set id="options">

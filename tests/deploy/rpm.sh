@@ -8,7 +8,8 @@ set -euo pipefail
 
 if [ -z "${TIERCE_RPM:-}" ]; then
 	rpmlint --strict --config "$(dirname "$0")/../../deploy/rpm/rpmlint.toml" "$1"
-	exec unshare --mount --pid --net --fork --kill-child --mount-proc env TIERCE_RPM=1 "$0" "$(realpath "$1")"
+	exec unshare --mount --pid --net --fork --kill-child --mount-proc \
+		env TIERCE_RPM=1 "$0" "$(realpath "$1")"
 fi
 
 ip link set lo up
@@ -26,7 +27,8 @@ inside() { chroot $root env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_
 # links to init scripts.
 files() {
 	find /mnt/new ! -type d -printf '%P\n' |
-		grep -vE '^var/lib/rpm/|^root/\.rpmdb/|^etc/(\.pwd\.lock|(g?shadow|group|passwd)-?)$|^tmp/|^etc/rc[0-6]\.d/' | sort
+		grep -vE '^var/lib/rpm/|^root/\.rpmdb/|^etc/(\.pwd\.lock|(g?shadow|group|passwd)-?)$' |
+		grep -vE '^tmp/|^etc/rc[0-6]\.d/' | sort
 }
 
 inside rpm --install --nodeps /run/tierce.rpm

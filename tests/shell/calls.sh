@@ -79,7 +79,8 @@ says 1 '' have_binary /etc
 says 1 '' have_binary ''
 says 1 '' OCF_TESTER_FAIL_HAVE_BINARY=1 have_binary ip
 says 0 '' check_binary ip
-ours 5 'ocf-exit-reason:no-such-command: not found; install it on this node' check_binary no-such-command
+ours 5 'ocf-exit-reason:no-such-command: not found; install it on this node' \
+	check_binary no-such-command
 
 says 0 '' HA_LOGFACILITY=daemon ocf_run true
 says 3 '' HA_LOGFACILITY=daemon ocf_run sh -c 'exit 3'
@@ -160,14 +161,16 @@ ours 1 'ERROR: /srv/state: not made, as it is not below /var/run' ocf_mkstatedir
 says 0 "$HA_VARRUN/$OCF_RESOURCE_INSTANCE" ocf_unique_rundir
 
 says 0 'eth9 netmask 24 broadcast 192.0.2.255' OCF_RESKEY_ip=192.0.2.50 findif
-says 0 'eth9 netmask 32 broadcast 192.0.2.255' OCF_RESKEY_ip=192.0.2.50 OCF_RESKEY_cidr_netmask=32 findif
+says 0 'eth9 netmask 32 broadcast 192.0.2.255' \
+	OCF_RESKEY_ip=192.0.2.50 OCF_RESKEY_cidr_netmask=32 findif
 says 0 'eth9 netmask 25 broadcast 192.0.2.9' OCF_RESKEY_ip=192.0.2.50 OCF_RESKEY_cidr_netmask=25 \
 	OCF_RESKEY_broadcast=192.0.2.9 findif
 says 0 'eth9 netmask 64 broadcast ' OCF_RESKEY_ip=2001:db8::50 findif
 says 0 'lo netmask 8 broadcast ' OCF_RESKEY_ip=127.0.0.9 findif
 ours 0 'eth9 netmask 24 broadcast 192.0.2.255' OCF_RESKEY_ip=192.0.2.50 \
 	OCF_RESKEY_cidr_netmask=255.255.255.0 findif # there with a warning
-ours 1 "ERROR: findif: no network of this node has the address '198.51.100.1'; give nic and cidr_netmask" \
+ours 1 "ERROR: findif: no network of this node has the address '198.51.100.1';\
+ give nic and cidr_netmask" \
 	OCF_RESKEY_ip=198.51.100.1 findif # behind the gateway
 says 0 '' ipcheck_ipv4 192.0.2.1
 for value in '' 192.0.2 192.0.2.256 192.0.2.1.1 0.0.0.0; do says 1 '' ipcheck_ipv4 "$value"; done

@@ -120,7 +120,8 @@ life() {
 		if [ "$action" = probe ]; then action=monitor interval=0; fi
 		# shellcheck disable=SC2086 # busybox sh
 		run "$library" OCF_RESKEY_CRM_meta_interval=$interval "${@/#/OCF_RESKEY_}" \
-			timeout 20 $shell "$AGENTS/$agent" "$action" >>"/run/lab/${agent##*/}.log" 2>&1 && codes+=' 0' || codes+=" $?"
+			timeout 20 $shell "$AGENTS/$agent" "$action" >>"/run/lab/${agent##*/}.log" 2>&1 &&
+				codes+=' 0' || codes+=" $?"
 	done
 	echo "${codes# }"
 }
@@ -155,7 +156,8 @@ local_agents() {
 	lives "$WELL" heartbeat/anything binfile=/bin/sleep cmdline_options=1000
 	truncate -s 16M /run/lab/disk
 	mkfs.ext4 -q /run/lab/disk
-	lives "$WELL" heartbeat/Filesystem device=/run/lab/disk directory=/run/lab/mount fstype=ext4 options=loop
+	lives "$WELL" heartbeat/Filesystem device=/run/lab/disk directory=/run/lab/mount \
+		fstype=ext4 options=loop
 }
 
 redis_agent() {
@@ -187,7 +189,10 @@ test_rarun() {
 		small_meta_data() { echo meta-data; }
 		small_usage() { echo usage; }
 		small_getconfig() { echo getconfig; }
-		small_validate_all() { if [ "$__OCF_ACTION" != validate-all ]; then echo validate; fi; return ${VALID:-0}; }
+		small_validate_all() {
+			if [ "$__OCF_ACTION" != validate-all ]; then echo validate; fi
+			return ${VALID:-0}
+		}
 		small_start() { echo start; }
 		small_stop() { echo stop; return 1; }
 		small_monitor() { echo monitor; return 7; }
@@ -218,10 +223,14 @@ test_cluster() {
 	mount -t tmpfs none /var/lib/pacemaker
 	mkdir -p /run/crm /var/lib/pacemaker/cib
 	cat >/var/lib/pacemaker/cib/cib.xml <<-END
-		<cib validate-with="pacemaker-3.8" crm_feature_set="3.16.2" admin_epoch="1" epoch="1" num_updates="0">
-		<configuration><crm_config/><nodes><node id="1" uname="paris"/></nodes><resources/><constraints/></configuration>
-		<status><node_state id="1" uname="paris"><transient_attributes id="1"><instance_attributes id="scores">
-		<nvpair id="score" name="master-lab" value="7"/></instance_attributes></transient_attributes></node_state></status></cib>
+		<cib validate-with="pacemaker-3.8" crm_feature_set="3.16.2"
+			admin_epoch="1" epoch="1" num_updates="0">
+		<configuration><crm_config/><nodes><node id="1" uname="paris"/></nodes>
+		<resources/><constraints/></configuration>
+		<status><node_state id="1" uname="paris"><transient_attributes id="1">
+		<instance_attributes id="scores">
+		<nvpair id="score" name="master-lab" value="7"/></instance_attributes>
+		</transient_attributes></node_state></status></cib>
 	END
 	chown -R hacluster:haclient /run/crm /var/lib/pacemaker/cib
 	chmod 600 /var/lib/pacemaker/cib/cib.xml
@@ -289,9 +298,11 @@ test_traces() {
 	for shell in "${SHELLS[@]}"; do
 		rm -rf /run/lab/trace
 		# shellcheck disable=SC2086 # busybox sh
-		run "$OURS" OCF_RESKEY_trace_ra=1 OCF_RESKEY_trace_dir=/run/lab/trace OCF_RESKEY_program=no-such-command \
+		run "$OURS" OCF_RESKEY_trace_ra=1 OCF_RESKEY_trace_dir=/run/lab/trace \
+			OCF_RESKEY_program=no-such-command \
 			$shell ras/shell/example validate-all 2>/run/lab/said && fail "no-such-command is there"
-		grep -q '^ocf-exit-reason:.*no-such-command' /run/lab/said || fail "no reason in $shell: $(cat /run/lab/said)"
+		grep -q '^ocf-exit-reason:.*no-such-command' /run/lab/said ||
+			fail "no reason in $shell: $(cat /run/lab/said)"
 		trace=$(echo /run/lab/trace/example/lab.validate-all.*)
 		grep -q '^+.*no-such-command' "$trace" || fail "no trace in $shell"
 		[ "$(stat -c %a "$trace")" = 600 ] || fail "others may read traces of $shell"

@@ -436,7 +436,11 @@ impl Task {
                 LinkRole::Arbitrator => Role::Arbitrator,
             };
             if h.role != certified {
-                tracing::warn!(peer = %from, "says it is a {}, its certificate says {certified}", h.role);
+                tracing::warn!(
+                    peer = %from,
+                    "says it is a {}, its certificate says {certified}",
+                    h.role
+                );
                 return;
             }
         }

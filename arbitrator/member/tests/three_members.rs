@@ -129,10 +129,14 @@ async fn node(member: MemberHandle, mut events: mpsc::Receiver<MemberEvent>, eve
             },
             _ = alive.tick() => {
                 let _ = member.input(Input::Able(Able::Runner));
-                let session = member.read(|m, _| m.holder().and_then(Holder::session)).await.flatten();
+                let session =
+                    member.read(|m, _| m.holder().and_then(Holder::session)).await.flatten();
                 if session.is_some() && session != told {
                     told = session;
-                    let report = Readiness { session: session.unwrap_or_default(), ..Readiness::default() };
+                    let report = Readiness {
+                        session: session.unwrap_or_default(),
+                        ..Readiness::default()
+                    };
                     let _ = member.input(Input::Readiness(report));
                 }
             }

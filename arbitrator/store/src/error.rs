@@ -59,7 +59,10 @@ pub enum StoreError {
         what: String,
     },
     /// Another process has it open.
-    #[error("the store is in use{}", .pid.map_or(String::new(), |pid| format!(" by process {pid}")))]
+    #[error(
+        "the store is in use{}",
+        .pid.map_or(String::new(), |pid| format!(" by process {pid}"))
+    )]
     Locked {
         /// Which process, if it left its number.
         pid: Option<u32>,

@@ -13,12 +13,12 @@
 //! append-only log with `fdatasync` did neither, and a ledger is a log anyway.
 //!
 //! # Files of a store
-//! | file | what |
-//! |---|---|
-//! | `segment-000000000007` | a header block, then batches of records; one is live, older ones are kept for audits |
-//! | `control.0`, `control.1` | who owns the store, which segment is live, how often it was opened |
-//! | `pulse` | the lock, a test that the disk still takes durable writes, the newest known acknowledgement |
-//! | `creating` | exists only during [`Store::create`]; a store with this file counts as not existing |
+//! - `segment-000000000007`: a header block, then batches of records. One segment is live; older
+//!   ones are kept for audits.
+//! - `control.0`, `control.1`: who owns the store, which segment is live, how often it was opened.
+//! - `pulse`: the lock, a test that the disk still takes durable writes, and the newest known
+//!   acknowledgement.
+//! - `creating`: exists only during [`Store::create`]. A store with this file counts as missing.
 //!
 //! # Invariants
 //! - **acknowledged-is-durable**: `append` returns only after `fdatasync`.

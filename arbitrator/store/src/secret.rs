@@ -28,7 +28,8 @@ pub fn make(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     if written.is_err() {
-        let _ = std::fs::remove_file(path); // half a key is none, and would be in the way of the next
+        // A partial key is useless, and would block the next attempt.
+        let _ = std::fs::remove_file(path);
     }
     written
 }

@@ -308,7 +308,11 @@ fn recover_live(dir: &Path, control: &Control, acknowledged: Seq) -> Result<Reco
         return Err(damaged(&path, tail.end, what));
     }
     if tail.torn > 0 {
-        tracing::warn!(file = %path.display(), bytes = tail.torn, "cutting an unacknowledged batch");
+        tracing::warn!(
+            file = %path.display(),
+            bytes = tail.torn,
+            "cutting an unacknowledged batch"
+        );
         let to = (tail.end + tail.torn).next_multiple_of(limits::BLOCK_BYTES);
         write_zeros(&file, &path, tail.end, to)?;
         file.sync_all().map_err(|e| failed("syncing", &path, e))?;

@@ -44,7 +44,11 @@ const TOLD: &[&str] = &[
 
 /// Lines of real logs and commands.
 const HARMLESS: &[&str] = &[
-    r#"{"time":"2026-12-24T07:58:26.123456Z","level":"INFO","process":"agent@paris","target":"tierce_agent::runner","fields":{"message":"web starts","term":6,"took":"593ms"}}"#,
+    concat!(
+        r#"{"time":"2026-12-24T07:58:26.123456Z","level":"INFO","process":"agent@paris","#,
+        r#""target":"tierce_agent::runner","fields":{"message":"web starts","#,
+        r#""term":6,"took":"593ms"}}"#,
+    ),
     "2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: the ticket web is granted to rome, \
      term 8",
     "    inet 192.0.2.10/32 scope global eth0",

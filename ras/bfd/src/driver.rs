@@ -155,9 +155,16 @@ impl Driver {
         self.publish.send_if_modified(|before| {
             if before.state != now.state {
                 let (peer, state) = (self.peer, now.state);
-                tracing::info!(%peer, %state, ours = %now.diagnostic, theirs = %now.remote_diagnostic, "bfd");
+                tracing::info!(
+                    %peer,
+                    %state,
+                    ours = %now.diagnostic,
+                    theirs = %now.remote_diagnostic,
+                    "bfd"
+                );
             }
-            for finding in now.findings.iter().filter(|finding| !before.findings.contains(finding)) {
+            for finding in now.findings.iter().filter(|finding| !before.findings.contains(finding))
+            {
                 tracing::warn!(peer = %self.peer, %finding, "bfd finding");
             }
             let news = *before != now;

@@ -163,13 +163,23 @@ async fn a_wrong_as_number_is_refused_by_both_sides_with_its_name() {
     };
     let collector = Collector::bind(config).await.unwrap().spawn();
     let stranger = Speaker::spawn(site(9, collector.local_addr())).unwrap();
-    let told = |status: &tierce_bgp::SpeakerStatus| matches!(&status.last_down, Some(Down::PeerEnded(n)) if (n.code, n.subcode) == (2, 2));
+    let told = |status: &tierce_bgp::SpeakerStatus| {
+        matches!(
+            &status.last_down,
+            Some(Down::PeerEnded(n)) if (n.code, n.subcode) == (2, 2)
+        )
+    };
     until(&stranger, told).await;
 
     let mut wrong = site(1, collector.local_addr());
     wrong.peer_as = Asn(64_999);
     let misled = Speaker::spawn(wrong).unwrap();
-    let refused = |status: &tierce_bgp::SpeakerStatus| matches!(&status.last_down, Some(Down::Refused(n)) if (n.code, n.subcode) == (2, 2));
+    let refused = |status: &tierce_bgp::SpeakerStatus| {
+        matches!(
+            &status.last_down,
+            Some(Down::Refused(n)) if (n.code, n.subcode) == (2, 2)
+        )
+    };
     until(&misled, refused).await;
     assert!(collector.peers().is_empty());
 }
@@ -184,7 +194,12 @@ async fn a_second_connection_of_the_same_peer_takes_over_from_the_first() {
     new.announce(prefix(), BgpTerm(1_002)).unwrap();
     let newer = |best: Option<tierce_bgp::Route>| best.is_some_and(|r| r.med.0 == u32::MAX - 2);
     assert!(collector.wait_best(&prefix(), soon(), newer).await);
-    let told = |status: &tierce_bgp::SpeakerStatus| matches!(&status.last_down, Some(Down::PeerEnded(n)) if (n.code, n.subcode) == (6, 7));
+    let told = |status: &tierce_bgp::SpeakerStatus| {
+        matches!(
+            &status.last_down,
+            Some(Down::PeerEnded(n)) if (n.code, n.subcode) == (6, 7)
+        )
+    };
     until(&old, told).await;
     old.kill();
 }
@@ -247,7 +262,12 @@ async fn garbage_from_a_router_ends_the_session_and_never_the_speaker() {
         let _ = peer.read_to_end(&mut said).await;
         assert!(said.len() > 29, "{said:?}");
     }
-    let refused = |status: &tierce_bgp::SpeakerStatus| matches!(&status.last_down, Some(Down::Refused(n)) if n.code == 1);
+    let refused = |status: &tierce_bgp::SpeakerStatus| {
+        matches!(
+            &status.last_down,
+            Some(Down::Refused(n)) if n.code == 1
+        )
+    };
     until(&speaker, refused).await;
 }
 

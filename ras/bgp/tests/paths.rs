@@ -44,7 +44,8 @@ fn bird(neighbours: u8, more: &str) -> Link {
     };
     let all: String = (1..=neighbours).map(neighbour).collect();
     link.bird(&format!(
-        "protocol direct {{ ipv4; }}\nprotocol bfd {{ interface \"eth0\" {{ min rx interval 100 ms; \
+        "protocol direct {{ ipv4; }}\n\
+         protocol bfd {{ interface \"eth0\" {{ min rx interval 100 ms; \
          min tx interval 100 ms; multiplier 3; }}; }}\n{all}"
     ));
     link

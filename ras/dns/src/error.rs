@@ -152,7 +152,10 @@ pub enum DnsError {
         serves: String,
     },
     /// The name server did not accept our signature.
-    #[error("{server} did not accept the signature: {fault}; nothing was written; {}", fault.next_step())]
+    #[error(
+        "{server} did not accept the signature: {fault}; nothing was written; {}",
+        fault.next_step()
+    )]
     Signature {
         /// Name server asked.
         server: SocketAddr,

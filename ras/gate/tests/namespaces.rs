@@ -242,7 +242,10 @@ fn connection_tracking_forgets_what_was_an_address_of_ours_and_nothing_else() {
     }
     let lab = Lab::new();
     // Without a rule that asks for it, nothing is tracked.
-    lab.nft("add table inet t; add chain inet t c { type filter hook input priority 0; }; add rule inet t c ct state new accept");
+    lab.nft(
+        "add table inet t; add chain inet t c { type filter hook input priority 0; }; \
+        add rule inet t c ct state new accept",
+    );
     let probers = [V4, V6, OTHER].map(|address| Prober::start(&lab, address));
     settle();
     for prober in probers {

@@ -11,10 +11,10 @@
 //!
 //! | daemon | how | call | until the neighbour has it |
 //! |---|---|---|---|
-//! | BIRD, BGP | a route in a kernel table of its own, whose window the filter makes the metric | 0.11 ms | 0.23 ms |
+//! | BIRD, BGP | a kernel route; a filter turns its window into the metric | 0.11 ms | 0.23 ms |
 //! | BIRD, OSPF | the same | 0.24 ms | 0.42 ms |
 //! | FRR, BGP | a `network` line with a route map of its own, over `bgpd.vty` | 1.1 ms | 52 ms |
-//! | FRR, OSPF | an entry in the route map of `redistribute connected`, over `ospfd.vty` | 1.2 ms | 1.9 ms |
+//! | FRR, OSPF | the route map of `redistribute connected`, over `ospfd.vty` | 1.2 ms | 1.9 ms |
 //! | GoBGP | `AddPath` over gRPC | 0.32 ms | 0.42 ms |
 //! | ExaBGP | `announce route` over its pipes | 0.38 ms | 0.86 ms |
 //!

@@ -40,7 +40,8 @@ fn any_answer_of_bird_is_read_to_its_end() {
 #[test]
 fn any_answer_of_frr_is_read_to_its_end() {
     let samples = samples(&[
-        "router ospf\n redistribute connected route-map tierce\nexit\nroute-map tierce permit 1234\n \
+        "router ospf\n redistribute connected route-map tierce\nexit\n\
+         route-map tierce permit 1234\n \
          match ip address prefix-list tierce-192.0.2.10/32\nexit\n\0\0\0\0",
         r#"{"10.9.0.2":{"bgpState":"Established","addressFamilyInfo":{"ipv4Unicast":{}}}}"#,
         r#"{"advertisedRoutes":{"192.0.2.10/32":{"metric":7}}}"#,

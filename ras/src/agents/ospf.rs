@@ -21,9 +21,12 @@ pub(crate) const ABOUT: About = About {
     name: "ospf",
     short: "Announces a service's prefix in an OSPF area, the newest grant first",
     long: "\
-Joins the OSPF area of an interface as a host that passes nothing on, and announces the service's IPv4 \
-prefixes there, with a metric that is made from the term of the grant. Routers prefer the newest one \
-by themselves: a stale route of a site that was cut off is overruled as soon as the new one is heard. \
+Joins the OSPF area of an interface as a host that passes nothing on, and announces the \
+service's IPv4 \
+prefixes there, with a metric that is made from the term of the grant. Routers prefer the \
+newest one \
+by themselves: a stale route of a site that was cut off is overruled as soon as the new one \
+is heard. \
 Without backend, \
 no routing daemon is needed, and none that speaks OSPF may run on the same interface.
 
@@ -61,7 +64,8 @@ When the node freezes, its routers drop the route after dead_interval. When only
             "point-to-point or broadcast, as the routers have it.",
         )
         .default("point-to-point"),
-        Parameter::new("hello_interval", "Hello interval", "As the routers have it.").default("10s"),
+        Parameter::new("hello_interval", "Hello interval", "As the routers have it.")
+            .default("10s"),
         Parameter::new(
             "dead_interval",
             "Dead interval",

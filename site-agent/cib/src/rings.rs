@@ -325,7 +325,8 @@ mod tests {
             (order("1", "a", "b", "") + &order("2", "a", "b", stops), 2),
             (order("1", "t", "c", "") + &order("2", "c", "b", ""), 2),
             (
-                "\n<rsc_order id='1'><resource_set id='s'><resource_ref id='a'/><resource_ref id='b'/>\
+                "\n<rsc_order id='1'><resource_set id='s'><resource_ref \
+                 id='a'/><resource_ref id='b'/>\
                  </resource_set></rsc_order>"
                     .to_owned()
                     + &order("2", "b", "a", ""),

@@ -10,7 +10,8 @@ use tierce_tests::memory::peak;
 fn cib(nodes: usize, resources: usize) -> String {
     let mut text = String::from(
         "<cib validate-with=\"pacemaker-3.9\" admin_epoch=\"0\" epoch=\"5\" num_updates=\"9\">\n\
-         <configuration><crm_config/><nodes/><resources/><constraints/></configuration>\n<status>\n",
+         <configuration><crm_config/><nodes/><resources/><constraints/></configuration>\n\
+         <status>\n",
     );
     for node in 0..nodes {
         let _ = writeln!(

@@ -234,7 +234,13 @@ fn check_json(
         .iter()
         .zip(lines)
         .map(|(f, line)| {
-            json!({ "level": f.level, "line": line, "where": f.place, "what": f.what, "next": f.next })
+            json!({
+                "level": f.level,
+                "line": line,
+                "where": f.place,
+                "what": f.what,
+                "next": f.next,
+            })
         })
         .collect();
     json!({

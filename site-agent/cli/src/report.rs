@@ -35,9 +35,10 @@ use crate::table::{Cell, Paint, Table};
 /// Who is asked, and where it goes.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "The report shows what is known to be harmless. [removed 1], [removed 2] and so on stand for everything \
-                  else; in the files of one member, equal numbers are equal values. Look into it before you give it \
-                  away all the same: it has names, addresses and logs."
+    after_help = "The report shows what is known to be harmless. [removed 1], [removed 2] and \
+                  so on stand for everything else; in the files of one member, equal numbers \
+                  are equal values. Look into it before you give it away all the same: it has \
+                  names, addresses and logs."
 )]
 pub(crate) struct ReportArgs {
     /// This site's file [default: /etc/tierce/agent.toml].
@@ -226,13 +227,17 @@ fn timeline(report: &Parcel) -> String {
 fn readme(name: &str, told: &[Told]) -> String {
     let mut text = format!(
         "{name}, made by tierce {}\n\n\
-         timeline.txt        the last {REPORT_RECORDS} records of all members, causes before effects\n\
+         timeline.txt        the last {REPORT_RECORDS} records of all members, causes before \
+         effects\n\
          MEMBER/status.json  what that member knows of the cluster\n\
          MEMBER/agent.toml   its file, without secrets\n\
-         MEMBER/cib.xml      the configuration and state of its site's nodes: tierce plan FILE, tierce plan --explain\n\
+         MEMBER/cib.xml      the configuration and state of its site's nodes: tierce plan FILE, \
+         tierce plan --explain\n\
          MEMBER/recorder     its flight recordings: tierce trace THE-WHOLE-REPORT.tar.gz\n\
-         MEMBER/*.txt        its log, core dumps with their stacks, addresses, routes, processes\n\n\
-         [removed 3] stands for what may be secret. In the files of one member equal numbers are equal values.\n\n",
+         MEMBER/*.txt        its log, core dumps with their stacks, addresses, routes, processes\n\
+         \n\
+         [removed 3] stands for what may be secret. In the files of one member equal numbers are \
+         equal values.\n\n",
         env!("CARGO_PKG_VERSION")
     );
     for one in told {

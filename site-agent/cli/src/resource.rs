@@ -286,9 +286,11 @@ mod tests {
     fn a_resource_is_tried_with_what_the_cib_says_of_it_and_its_template() {
         let text = r#"<cib><configuration><resources>
 <template id="t" class="ocf" provider="heartbeat" type="Dummy"><instance_attributes id="ti">
-<nvpair id="ti-1" name="state" value="/run/t"/><nvpair id="ti-2" name="fake" value="t"/></instance_attributes></template>
+<nvpair id="ti-1" name="state" value="/run/t"/><nvpair id="ti-2" name="fake" value="t"/>
+</instance_attributes></template>
 <group id="g"><primitive id="web" template="t"><instance_attributes id="wi">
-<nvpair id="wi-1" name="state" value="/run/web"/></instance_attributes></primitive></group></resources></configuration></cib>"#;
+<nvpair id="wi-1" name="state" value="/run/web"/></instance_attributes></primitive></group>
+</resources></configuration></cib>"#;
         let doc = Document::parse(text.to_owned()).unwrap();
         let spec = described(&doc, "web").unwrap();
         assert_eq!(spec.agent.to_string(), "ocf:heartbeat:Dummy");

@@ -114,7 +114,7 @@ that no node read. Use `cluster push`.
         }
     }
 
-    /// The commands below one that have an entry of their own. A flattened help shows its forms itself.
+    /// The subcommands that have an entry of their own. A flattened help shows its forms itself.
     fn below(command: &Command) -> impl Iterator<Item = &Command> {
         command
             .get_subcommands()

@@ -85,7 +85,9 @@ impl Declared {
 
 /// One setting of a site.
 #[derive(Clone, Debug, Args)]
-#[command(group(ArgGroup::new("what").required(true).args(["state", "attribute", "unset", "upgraded"])))]
+#[command(
+    group(ArgGroup::new("what").required(true).args(["state", "attribute", "unset", "upgraded"]))
+)]
 struct SetArgs {
     /// The site.
     #[arg(required_unless_present = "upgraded")]
@@ -94,7 +96,12 @@ struct SetArgs {
     #[arg(long, value_enum)]
     state: Option<Declared>,
     /// Why the state changes, for the history.
-    #[arg(long, value_name = "TEXT", default_value = "", conflicts_with_all = ["attribute", "unset", "upgraded"])]
+    #[arg(
+        long,
+        value_name = "TEXT",
+        default_value = "",
+        conflicts_with_all = ["attribute", "unset", "upgraded"]
+    )]
     note: String,
     /// Set an attribute, which a ticket may require.
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]

@@ -167,7 +167,13 @@ pub(crate) struct SetArgs {
     #[arg(long, value_name = "DURATION")]
     stop_budget: Option<String>,
     /// Remove the ticket. It must be free.
-    #[arg(long, conflicts_with_all = ["mode", "regrant", "loss_policy", "prefer", "one_move_per", "require", "max_lag", "stop_budget"])]
+    #[arg(
+        long,
+        conflicts_with_all = [
+            "mode", "regrant", "loss_policy", "prefer", "one_move_per", "require", "max_lag",
+            "stop_budget",
+        ]
+    )]
     remove: bool,
 }
 
@@ -280,8 +286,10 @@ fn approve_force(ctx: &Ctx, client: &Client, ticket: &str, to: &str) -> Result<(
     let other = status.members.iter().find(|m| m.role == Role::Site && m.name != to);
     let other = other.map_or("the other site", |m| &m.name);
     let risk = format!(
-        "Risk: {to} cannot tell whether {other} is down or only cut off. If {other} runs {ticket},\n\
-         it runs at two sites until they connect again, and their data diverges. Exclude it first:\n\
+        "Risk: {to} cannot tell whether {other} is down or only cut off. If {other} runs \
+         {ticket},\n\
+         it runs at two sites until they connect again, and their data diverges. Exclude \
+         it first:\n\
          - switch {other} off, or\n\
          - at {other}: tierce tickets revoke {ticket} --force\n\
          A forced grant does not check gates, required attributes or replication lag."

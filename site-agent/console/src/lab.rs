@@ -42,7 +42,8 @@ pub struct DemoArgs {
     /// Keeps the demo's directory (files, logs, stores, recordings).
     #[arg(long)]
     pub keep: bool,
-    /// Shows tickets, sites and who held what on a page, as long as the demo runs: `tierce top --web`.
+    /// Shows tickets, sites and who held what on a page, as long as the demo runs: `tierce top
+    /// --web`.
     #[arg(long)]
     pub web: bool,
     /// Events and report as JSON, one object a line.

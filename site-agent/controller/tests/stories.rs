@@ -14,11 +14,13 @@ use tierce_scheduler::history::{Change, Presence};
 fn site(more: &str, constraints: &str) -> Site {
     let state = |n: u32| {
         format!(
-            r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member" expected="member"/>"#
+            r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member"
+                 expected="member"/>"#
         )
     };
     let text = format!(
-        r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="1" num_updates="0" have-quorum="1"><configuration>
+        r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="1" num_updates="0"
+  have-quorum="1"><configuration>
 <crm_config><cluster_property_set id="o"><nvpair id="o1" name="stonith-enabled" value="true"/>
 <nvpair id="o2" name="placement-strategy" value="utilization"/></cluster_property_set></crm_config>
 <nodes><node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>
@@ -167,8 +169,10 @@ fn nothing_begins_that_was_planned_before_a_change_and_what_is_never_answered_co
     assert!(matches!(effects.last(), Some(Effect::Plan { .. })), "{effects:?}");
 }
 
-const COPIES: &str = r#"<clone id="copies"><meta_attributes id="m"><nvpair id="m1" name="promotable" value="true"/>
-<nvpair id="m2" name="notify" value="true"/></meta_attributes><primitive id="db" class="ocf" provider="pacemaker" type="Stateful"/></clone>"#;
+const COPIES: &str = r#"<clone id="copies"><meta_attributes id="m">
+<nvpair id="m1" name="promotable" value="true"/>
+<nvpair id="m2" name="notify" value="true"/></meta_attributes>
+<primitive id="db" class="ocf" provider="pacemaker" type="Stateful"/></clone>"#;
 
 /// Two copies run, and this node's is being promoted.
 fn promoting(best: &str) -> Site {

@@ -134,7 +134,8 @@ impl Orphan {
         tracing::warn!(
             resource = %self.resource,
             pid = self.pid.as_raw(),
-            "an action of the process before this one still runs; nothing else is done with the resource until it ends"
+            "an action of the process before this one still runs; nothing else is done with the \
+             resource until it ends"
         );
         let cancelled = tokio::select! {
             _ = exit.readable() => return false,

@@ -72,7 +72,8 @@ async fn a_hanging_agent_that_ignores_term_dies_with_its_whole_group_within_the_
     let node = node();
     let spec = node.agent(
         "Hang",
-        "trap '' TERM\necho $$ >> $dir/pids\nfor i in 1 2 3; do\n  (trap '' TERM; while :; do sleep \
+        "trap '' TERM\necho $$ >> $dir/pids\n\
+         for i in 1 2 3; do\n  (trap '' TERM; while :; do sleep \
          1; done) & echo $! >> $dir/pids\ndone\necho waiting >&2\nwhile :; do sleep 1; done",
     );
     let start = Instant::now();
@@ -141,7 +142,8 @@ async fn a_flood_of_output_neither_blocks_the_agent_nor_fills_the_memory() {
     let node = node();
     let spec = node.agent(
         "Flood",
-        "head -c 30000000 /dev/zero | tr '\\0' x; echo; head -c 30000000 /dev/zero | tr '\\0' y >&2\n\
+        "head -c 30000000 /dev/zero | tr '\\0' x; echo; head -c 30000000 /dev/zero | tr \
+         '\\0' y >&2\n\
          echo last words; echo last error >&2; exit 0",
     );
     let outcome = node.executor.run(&spec, Action::Monitor, &Context::default()).await;

@@ -155,7 +155,8 @@ impl Program {
         let Self { name, about, .. } = self;
         let mut out = format!(
             "<?xml version=\"1.0\" ?>\n<resource-agent name=\"{name}\" shortdesc=\"{about}\">\n\
-             <longdesc>{about}. It succeeds only when the power was seen to have changed.</longdesc>\n\
+             <longdesc>{about}. It succeeds only when the power was seen to have \
+             changed.</longdesc>\n\
              <vendor-url></vendor-url>\n<parameters>\n"
         );
         for (name, kind, default, about) in COMMON.iter().chain(self.parameters) {
@@ -166,7 +167,8 @@ impl Program {
             let _ = write!(
                 out,
                 "\t<parameter name=\"{name}\" unique=\"0\" required=\"{required}\">\n\
-                 \t\t<getopt mixed=\"--{name}=[{name}]\"/>\n\t\t<content type=\"{kind}\"{default}/>\n\
+                 \t\t<getopt mixed=\"--{name}=[{name}]\"/>\n\
+                 \t\t<content type=\"{kind}\"{default}/>\n\
                  \t\t<shortdesc lang=\"en\">{about}</shortdesc>\n\t</parameter>\n"
             );
         }
@@ -292,7 +294,8 @@ mod tests {
 
     #[test]
     fn options_are_read_as_other_agents_read_them() {
-        let text = "# a comment\nipaddr=a\nip=\"b\"\n passwd=x=y \nnew_one=1\naction=off\nlogin-timeout=3\n";
+        let text = "# a comment\nipaddr=a\nip=\"b\"\n passwd=x=y \n\
+            new_one=1\naction=off\nlogin-timeout=3\n";
         let options = PROGRAM.of_lines(text);
         assert_eq!((options.get("ip"), options.get("password")), ("b", "x=y "));
         assert_eq!((options.get("action"), options.port()), ("off", Ok(7)));

@@ -55,13 +55,18 @@ impl Service {
         let hash = Command::new(bin.join("python")).args(["-c", hash]).output().unwrap();
         std::fs::write(path("htpasswd"), hash.stdout).unwrap();
         let systems = SYSTEMS[..systems].iter().enumerate().map(|(n, uuid)| {
-            format!("{{'uuid':'{uuid}','name':'n{n}','power_state':'On','external_notifier':False,'nics':[]}}")
+            format!(
+                "{{'uuid':'{uuid}','name':'n{n}','power_state':'On',\
+                'external_notifier':False,'nics':[]}}"
+            )
         });
         // The emulator lets power changes take a random number of seconds; here it is one.
         let config = format!(
             "import random\nrandom.randint = lambda a, b: 1\nSUSHY_EMULATOR_LISTEN_IP='127.0.0.1'\n\
-             SUSHY_EMULATOR_LISTEN_PORT=443\nSUSHY_EMULATOR_SSL_CERT='{}'\nSUSHY_EMULATOR_SSL_KEY='{}'\n\
-             SUSHY_EMULATOR_AUTH_FILE='{}'\nSUSHY_EMULATOR_STATE_DIR='{}'\nSUSHY_EMULATOR_FAKE_SYSTEMS=[{}]\n",
+             SUSHY_EMULATOR_LISTEN_PORT=443\nSUSHY_EMULATOR_SSL_CERT='{}'\n\
+             SUSHY_EMULATOR_SSL_KEY='{}'\n\
+             SUSHY_EMULATOR_AUTH_FILE='{}'\nSUSHY_EMULATOR_STATE_DIR='{}'\n\
+             SUSHY_EMULATOR_FAKE_SYSTEMS=[{}]\n",
             path("cert.pem"),
             path("key.pem"),
             path("htpasswd"),

@@ -2,12 +2,15 @@
 //!
 //! It is chosen by name, never by default, because two of the four reset the machine:
 //!
-//! | name | what it does | protects against | not against |
-//! |---|---|---|---|
-//! | `watchdog[:DEV]` | resets the node at once through sysrq where there is one, else lets the hardware fire; hardware also fires if the guard itself stops petting | hung stop, frozen or killed guard, hung kernel | a host that pauses the guest from outside |
-//! | `sysrq[:FILE]` | immediate reset by the kernel | hung stop, hung disks | a frozen or killed guard, a hung kernel |
-//! | `kill` | SIGKILL to the process groups that the agent registered | a hung stop of ordinary processes | kernel services (mounts, addresses, exports), processes in uninterruptible sleep, groups never registered, a frozen guard |
-//! | `record:FILE` | appends a line to the file and does nothing | nothing: for tests | everything |
+//! - `watchdog[:DEV]` resets the node at once through sysrq if it can, and otherwise lets the
+//!   hardware fire. The hardware also fires if the guard stops petting it. This covers a hung stop,
+//!   a frozen or killed guard and a hung kernel, but not a host that pauses the guest.
+//! - `sysrq[:FILE]` has the kernel reset the node at once. This covers a hung stop and hung disks,
+//!   but not a frozen or killed guard, or a hung kernel.
+//! - `kill` sends SIGKILL to the process groups that the agent registered. This covers a hung stop
+//!   of ordinary processes. It does not cover kernel services (mounts, addresses, exports),
+//!   processes in uninterruptible sleep, groups that were never registered, or a frozen guard.
+//! - `record:FILE` only appends a line to the file. It is for tests and protects against nothing.
 
 use crate::core::{Reason, Term, Ticket};
 use crate::limits::MAX_GROUPS;

@@ -12,7 +12,8 @@ use crate::limits::{MAX_KEYS, MAX_PATHS, SECRET};
 pub enum MembershipError {
     /// The site's secret is too short, or no secret.
     #[error(
-        "a site key has {} to {} octets, and this one {octets}; the membership does not start; make \
+        "a site key has {} to {} octets, and this one {octets}; the membership does not \
+         start; make \
          one with `tierce pki rotate --ring-key FILE`",
         SECRET.start(),
         SECRET.end()
@@ -56,7 +57,8 @@ pub enum MembershipError {
     },
     /// The file of the ring's number cannot be read.
     #[error(
-        "{} is damaged ({why}); the node does not join, for it might take part in a ring twice; when \
+        "{} is damaged ({why}); the node does not join, for it might take part in a ring \
+         twice; when \
          the disk is healthy, remove the file while the other nodes of the site run",
         path.display()
     )]
@@ -68,7 +70,8 @@ pub enum MembershipError {
     },
     /// It cannot be read or written.
     #[error(
-        "{} cannot be {what} ({why}); the node does not join; check the disk and the folder's rights",
+        "{} cannot be {what} ({why}); the node does not join; check the disk and the \
+         folder's rights",
         path.display()
     )]
     Store {

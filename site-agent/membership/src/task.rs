@@ -145,7 +145,9 @@ impl Task {
             () = self.sockets.readable() => Woken::Datagrams,
             Some(kept) = self.kept.recv() => Woken::Kept(kept),
             order = self.orders.recv(), if !leaving => Woken::Order(order),
-            Some((tag, message)) = self.submitted.recv(), if room => Woken::Submission(tag, message),
+            Some((tag, message)) = self.submitted.recv(), if room => {
+                Woken::Submission(tag, message)
+            }
             () = self.alarm.rings() => Woken::Time,
         }
     }
@@ -254,7 +256,13 @@ impl Task {
             }
             Effect::View(view) => {
                 let (members, quorum) = (view.ids(), &view.quorum);
-                tracing::info!(ring = %view.ring, ?members, quorate = quorum.quorate, why = %quorum.why, "view");
+                tracing::info!(
+                    ring = %view.ring,
+                    ?members,
+                    quorate = quorum.quorate,
+                    why = %quorum.why,
+                    "view"
+                );
                 self.tell_quorum(now());
                 self.view = Some(view.clone());
                 self.events.push(Event::View(view));

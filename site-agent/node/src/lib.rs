@@ -16,7 +16,7 @@
 //! | `node_list` | who is a node of the site, and a CIB that says so |
 //! | `spare` | who is not switched off, whatever the plan says |
 //! | `node/tickets` | tickets that are held for a time, and given back |
-//! | `node/agent`, `journal` | which node's agent acts for the site, and the journal that it acts by |
+//! | `node/agent`, `journal` | which node's agent acts for the site, and the agent's journal |
 //! | `lease` | how much of that time is left here |
 //!
 //! Invariants:

@@ -420,7 +420,8 @@ fn whatever_is_killed_and_cut_nothing_runs_twice_and_nothing_acknowledged_is_los
 #[test]
 fn a_resource_moves_only_from_the_node_that_is_restarted() {
     // What a new site has: without it, resources move for balance.
-    let sticky = r#"<constraints/><rsc_defaults><meta_attributes id="d"><nvpair id="d1" name="resource-stickiness" value="1"/></meta_attributes></rsc_defaults>"#;
+    let sticky = r#"<constraints/><rsc_defaults><meta_attributes id="d">
+        <nvpair id="d1" name="resource-stickiness" value="1"/></meta_attributes></rsc_defaults>"#;
     let disk = cib(3, 1).replace("<constraints/>", sticky);
     for pause in [100, 200, 300, 500, 1_000, 3_000] {
         let mut site = World::with(3, &disk);

@@ -193,7 +193,9 @@ mod tests {
     proptest! {
         /// A twin that tries all sets.
         #[test]
-        fn the_first_part_is_the_best_of_all_sets(cuts in proptest::collection::vec((1..=7u32, 1..=7u32), 0..14)) {
+        fn the_first_part_is_the_best_of_all_sets(
+            cuts in proptest::collection::vec((1..=7u32, 1..=7u32), 0..14)
+        ) {
             let rows = rows(7, &cuts.into_iter().filter(|(a, b)| a != b).collect::<Vec<_>>(), &[]);
             let graph = Graph::new(&rows);
             let whole = |set: &u32| bits(*set).all(|i| set & !(1 << i) & !graph.paths[i] == 0);

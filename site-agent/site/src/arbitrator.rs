@@ -92,7 +92,10 @@ async fn ask(
             Ok(Verdict::No(time)) => *time.min(&(LEASE / 3)),
             Err(why) => {
                 if !silent {
-                    tracing::warn!(%why, "half of the site is here, and nobody says whether it goes on");
+                    tracing::warn!(
+                        %why,
+                        "half of the site is here, and nobody says whether it goes on"
+                    );
                 }
                 ARBITRATOR_AGAIN
             }

@@ -160,8 +160,14 @@ impl Look<'_> {
         for id in &untied(self.doc) - &disabled {
             self.say(
                 format!("{id} runs under no ticket, so it may run at two sites"),
-                &format!("tierce cluster set {id} --ticket {ticket} (or --no-ticket, if that is meant)"),
-                &format!("pcs constraint ticket add {ticket} {id}, or pcs resource meta {id} {TICKET}=none"),
+                &format!(
+                    "tierce cluster set {id} --ticket {ticket} \
+                    (or --no-ticket, if that is meant)"
+                ),
+                &format!(
+                    "pcs constraint ticket add {ticket} {id}, \
+                    or pcs resource meta {id} {TICKET}=none"
+                ),
             );
         }
     }

@@ -138,13 +138,17 @@ mod tests {
 
     #[test]
     fn devices_and_levels_are_read_and_what_is_not_understood_is_named() {
-        let text = r#"<cib><configuration><crm_config/><resources>
+        let text = concat!(
+            r#"<cib><configuration><crm_config/><resources>
 <primitive id="ipmi1" class="stonith" type="fence_ipmilan"><instance_attributes id="a">
-<nvpair id="b" name="ip" value="10.0.0.9"/><nvpair id="c" name="pcmk_host_list" value="n1"/></instance_attributes></primitive>
+<nvpair id="b" name="ip" value="10.0.0.9"/><nvpair id="c" name="pcmk_host_list" value="n1"/>"#,
+            r#"</instance_attributes></primitive>
 <primitive id="odd" class="stonith" type="/bin/sh"/></resources>
 <fencing-topology><fencing-level id="l" target="n1" index="1" devices="ipmi1"/>
-<fencing-level id="m" target-attribute="rack" target-value="1" index="1" devices="ipmi1"/></fencing-topology>
-</configuration></cib>"#;
+<fencing-level id="m" target-attribute="rack" target-value="1" index="1" devices="ipmi1"/>"#,
+            "</fencing-topology>
+</configuration></cib>",
+        );
         let doc = Document::parse(text).unwrap();
         let (devices, levels, wrong) = of(&doc);
         assert_eq!(devices.iter().map(Device::name).collect::<Vec<_>>(), ["ipmi1"]);

@@ -33,7 +33,10 @@ pub enum SiteError {
     #[error("the guard: {0}; nothing was started")]
     Guard(std::io::Error),
     /// The commands that agents call cannot be made.
-    #[error("{}: {source}; agents could not speak to the cluster, so nothing was started", .folder.display())]
+    #[error(
+        "{}: {source}; agents could not speak to the cluster, so nothing was started",
+        .folder.display()
+    )]
     Commands {
         /// Where they should be.
         folder: PathBuf,

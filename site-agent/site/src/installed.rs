@@ -116,8 +116,10 @@ mod tests {
     async fn agents_are_found_by_their_files_and_asked_for_their_parameters() {
         let dir = tempfile::tempdir().unwrap();
         let (ocf, fence) = (dir.path().join("ocf"), dir.path().join("fence"));
-        let said = r#"<resource-agent name="x"><parameters><parameter name="ip" required="1" obsoletes="old"/>
-<parameter name="port" required="1"><content default="80"/></parameter></parameters></resource-agent>"#;
+        let said = r#"<resource-agent name="x"><parameters>
+<parameter name="ip" required="1" obsoletes="old"/>
+<parameter name="port" required="1"><content default="80"/></parameter></parameters>
+</resource-agent>"#;
         agent(&ocf.join("resource.d/acme/turbine"), said);
         agent(&ocf.join("resource.d/acme/mute"), "");
         agent(&fence.join("fence_acme"), said);

@@ -10,7 +10,7 @@
 //! | `task` | carries the node's effects out, and brings it the answers |
 //! | `actions` | operations through the executor; recurring ones until they are cancelled |
 //! | `guard` | has the node's guard stop in time what tickets allow, if this process does not |
-//! | `ticket_resources` | notes what runs under tickets, so that it can be stopped without this process |
+//! | `ticket_resources` | records what runs under tickets, so that another process can stop it |
 //! | `devices` | fence devices and topology, as the CIB has them |
 //! | [`agent`], `journal` | lets the site's agent act, and keeps its journal |
 //! | `arbitrator` | has it decided whether this half of the site goes on |

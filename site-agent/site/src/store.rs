@@ -35,7 +35,10 @@ const LOCK: &str = "cib.lock";
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// A file could not be read or written.
-    #[error("{}: {error}; the CIB on disk is as it was; see to the disk and try again", path.display())]
+    #[error(
+        "{}: {error}; the CIB on disk is as it was; see to the disk and try again",
+        path.display()
+    )]
     Io {
         /// The file.
         path: PathBuf,

@@ -128,7 +128,9 @@ impl Task {
             tokio::select! {
                 event = events.next() => match event {
                     Some(event) => self.event(event),
-                    None => return tracing::error!("the ring has ended, or this node was too slow for it"),
+                    None => return tracing::error!(
+                        "the ring has ended, or this node was too slow for it"
+                    ),
                 },
                 Some(done) = self.work.join_next() => match done {
                     Ok(Done::AgentEnded { number }) => self.agent_has_ended(number).await,
@@ -139,7 +141,9 @@ impl Task {
                     Some(Ask::Membership(tell)) => {
                         // Its thread waits for nobody.
                         if let Ok(status) = self.membership.status().await {
-                            let _ = tell.send(MembershipView::new(&self.file.node, &self.file.nodes, &status));
+                            let _ = tell.send(
+                                MembershipView::new(&self.file.node, &self.file.nodes, &status),
+                            );
                         }
                     }
                     Some(Ask::Agent(tell, number)) => self.agent_is_here(tell, number).await,
@@ -173,7 +177,13 @@ impl Task {
                 Input::Delivered(delivery)
             }
             Event::View(view) => {
-                tracing::info!(ring = %view.ring, members = view.members.len(), quorate = view.quorum.quorate, why = %view.quorum.why, "view");
+                tracing::info!(
+                    ring = %view.ring,
+                    members = view.members.len(),
+                    quorate = view.quorum.quorate,
+                    why = %view.quorum.why,
+                    "view"
+                );
                 self.arbitrator.viewed(&view);
                 self.view = Some(view.clone());
                 Input::View(view)

@@ -181,8 +181,10 @@ mod tests {
 
     fn operation(rsc: &str, task: &str, ticket: &str) -> Operation {
         let record = serde_json::json!({
-            "node": "a", "node_id": "1", "remote": false, "rsc": rsc, "instance": rsc, "class": "ocf",
-            "provider": "heartbeat", "agent": "redis", "container": null, "task": task, "interval": 0,
+            "node": "a", "node_id": "1", "remote": false, "rsc": rsc, "instance": rsc,
+            "class": "ocf",
+            "provider": "heartbeat", "agent": "redis", "container": null, "task": task,
+            "interval": 0,
             "rc": 0, "target_rc": 0, "ended": null, "extra": [], "digest": null, "now": 0,
         });
         let operation = serde_json::json!({

@@ -14,9 +14,11 @@ const SOON: Duration = Duration::from_mins(1);
 
 /// A service that only n1 may have: both nodes share this machine, and its state.
 const SERVICE: &str = r#"<primitive id="web" class="ocf" provider="heartbeat" type="Dummy">
-<instance_attributes id="web-p"><nvpair id="web-state" name="state" value="STATE"/></instance_attributes>
+<instance_attributes id="web-p"><nvpair id="web-state" name="state" value="STATE"/>
+</instance_attributes>
 <operations><op id="web-m" name="monitor" interval="1s" timeout="20s"/></operations></primitive>"#;
-const ONLY_N1: &str = r#"<rsc_location id="not-n2" rsc="web" node="n2" score="-INFINITY" resource-discovery="never"/>"#;
+const ONLY_N1: &str = r#"<rsc_location id="not-n2" rsc="web" node="n2" score="-INFINITY"
+      resource-discovery="never"/>"#;
 const NO_FENCING: &str = r#"<cluster_property_set id="o">
 <nvpair id="o-s" name="stonith-enabled" value="false"/></cluster_property_set>"#;
 
@@ -40,7 +42,8 @@ impl Node {
         let (root, home) = (dir.display(), folder.display());
         let [first, second] = ports;
         let text = format!(
-            "node = \"n{n}\"\nfolder = \"{home}\"\ncontrol = \"{home}/site.sock\"\nkeys = [\"{root}/key\"]\n\
+            "node = \"n{n}\"\nfolder = \"{home}\"\ncontrol = \"{home}/site.sock\"\n\
+             keys = [\"{root}/key\"]\n\
              metrics = \"{metrics}\"\nguard = {{ last-resort = \"off\" }}\n\
              [[nodes]]\nname = \"n1\"\nid = 1\naddresses = [\"127.0.0.1:{first}\"]\n\
              [[nodes]]\nname = \"n2\"\nid = 2\naddresses = [\"127.0.0.1:{second}\"]\n"
@@ -132,10 +135,16 @@ fn a_board_for_pacemaker_finds_nodes_resources_and_votes_under_the_names_it_know
     let wanted = [
         r#"ha_cluster_pacemaker_nodes{node="n2",type="member",status="online"} 1"#,
         r#"ha_cluster_pacemaker_nodes{node="n2",type="member",status="unclean"} 0"#,
-        r#"ha_cluster_pacemaker_resources{node="n1",resource="web",role="started",managed="true",status="active",agent="ocf:heartbeat:Dummy",group="",clone=""} 1"#,
+        concat!(
+            r#"ha_cluster_pacemaker_resources{node="n1",resource="web",role="started","#,
+            r#"managed="true",status="active",agent="ocf:heartbeat:Dummy",group="",clone=""} 1"#,
+        ),
         r#"ha_cluster_pacemaker_fail_count{node="n1",resource="web"} 0"#,
         r#"ha_cluster_pacemaker_migration_threshold{node="n1",resource="web"} 1000000"#,
-        r#"ha_cluster_pacemaker_location_constraints{constraint="not-n2",node="n2",resource="web",role=""} -Inf"#,
+        concat!(
+            r#"ha_cluster_pacemaker_location_constraints{constraint="not-n2",node="n2","#,
+            r#"resource="web",role=""} -Inf"#,
+        ),
         "ha_cluster_pacemaker_stonith_enabled 0",
         "ha_cluster_corosync_quorate 1",
         r#"ha_cluster_corosync_quorum_votes{type="total_votes"} 2"#,

@@ -73,10 +73,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (ca, data) = (dir.path().join("ca"), dir.path().join("data"));
         let text = format!(
-            "tenant = \"acme\"\nsite = \"paris\"\ndata = \"{}\"\nlisten = \"127.0.0.1:9930\"\nca = \"{}\"\n\
+            "tenant = \"acme\"\nsite = \"paris\"\ndata = \"{}\"\nlisten = \"127.0.0.1:9930\"\n\
+             ca = \"{}\"\n\
              [[member]]\nname = \"paris\"\nrole = \"site\"\naddresses = [\"127.0.0.1:9930\"]\n\
              [[member]]\nname = \"rome\"\nrole = \"site\"\naddresses = [\"127.0.0.1:9931\"]\n\
-             [[member]]\nname = \"third\"\nrole = \"arbitrator\"\naddresses = [\"127.0.0.1:9932\"]\n",
+             [[member]]\nname = \"third\"\nrole = \"arbitrator\"\n\
+             addresses = [\"127.0.0.1:9932\"]\n",
             data.display(),
             ca.display()
         );

@@ -179,7 +179,10 @@ fn equal_files(member: &Member, registry: &Registry) -> bool {
 async fn set_timing(shared: &Arc<Shared>, timing: Timing) -> bool {
     match shared.member.command(Command::SetTiming(timing)).await {
         Outcome::Done { .. } => {
-            tracing::info!(promise = ?timing.promise, "all files have new lease times: they are in force");
+            tracing::info!(
+                promise = ?timing.promise,
+                "all files have new lease times: they are in force"
+            );
             true
         }
         Outcome::Refused(r) if r.code == RefusalCode::Unsafe => {

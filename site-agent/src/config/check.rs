@@ -470,7 +470,8 @@ mod tests {
 
     #[test]
     fn what_is_allowed_and_costs_something_is_a_warning_with_its_effect() {
-        let zurich = "[[member]]\nname = \"zurich\"\nrole = \"arbitrator\"\naddresses = [\"zurich.example:7801\"]\n";
+        let zurich = "[[member]]\nname = \"zurich\"\nrole = \"arbitrator\"\n\
+            addresses = [\"zurich.example:7801\"]\n";
         let fourth = format!(
             "{zurich}\n[[member]]\nname = \"oslo\"\nrole = \"site\"\naddresses = [\"o:1\"]\n"
         );

@@ -84,7 +84,8 @@ pub fn explain_timing(t: &Timing) -> String {
         "\nA site renews every {}. A cut shorter than {} never moves a ticket (blip budget).\n\
          Without renewals a site stops its dependents after {} (H - W - B), counted from the last \
          one answered; deadline D comes after {} (H).\n\
-         After a crash another site takes over within {} and two syncs of a disk (T + 2 RTT_max).\n",
+         After a crash another site takes over within {} and two syncs of a disk (T + 2 \
+         RTT_max).\n",
         show(t.renew_every),
         show(blip),
         show(stops),

@@ -28,12 +28,14 @@ pub(crate) fn now() -> HolderTime {
 }
 
 /// T 3 s, W 300 ms, B 1 s, P 200 ms: a lease of 2.9 s of which 1.6 s are free.
-const HEAD: &str = r#"tenant = "TENANT"
+const HEAD: &str = concat!(
+    r#"tenant = "TENANT"
 site = "paris"
 data = "."
 listen = "127.0.0.1:7800"
 profile = "lan"
-timing = { promise = "3s", watchdog = "300ms", stop-budget = "1s", renew-every = "200ms", rtt-max = "50ms", election = "500ms" }
+timing = { promise = "3s", watchdog = "300ms", stop-budget = "1s", renew-every = "200ms", "#,
+    r#"rtt-max = "50ms", election = "500ms" }
 
 [[member]]
 name = "paris"
@@ -49,7 +51,8 @@ addresses = ["127.0.0.1:7801"]
 name = "zurich"
 role = "arbitrator"
 addresses = ["127.0.0.1:7802"]
-"#;
+"#,
+);
 
 /// Where everything of one test lies; outlives runners.
 pub(crate) struct RunnerPlace {

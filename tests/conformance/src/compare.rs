@@ -316,9 +316,14 @@ mod tests {
     fn graph(triggers: &str) -> Answer {
         let graph = format!(
             r#"<transition_graph>
-<synapse id="0"><action_set><rsc_op id="1" operation="stop" operation_key="a:0_stop_0" on_node="n1"><attributes CRM_meta_clone="0" CRM_meta_globally_unique="false"/></rsc_op></action_set><inputs/></synapse>
-<synapse id="1"><action_set><pseudo_event id="2" operation="stopped" operation_key="c_stopped_0"/></action_set><inputs><trigger><rsc_op id="1"/></trigger></inputs></synapse>
-<synapse id="2"><action_set><rsc_op id="3" operation="start" operation_key="a:1_start_0" on_node="n2"><attributes CRM_meta_clone="1"/></rsc_op></action_set><inputs>{triggers}</inputs></synapse>
+<synapse id="0"><action_set><rsc_op id="1" operation="stop" operation_key="a:0_stop_0" on_node="n1">
+<attributes CRM_meta_clone="0" CRM_meta_globally_unique="false"/></rsc_op></action_set><inputs/>
+</synapse>
+<synapse id="1"><action_set><pseudo_event id="2" operation="stopped" operation_key="c_stopped_0"/>
+</action_set><inputs><trigger><rsc_op id="1"/></trigger></inputs></synapse>
+<synapse id="2"><action_set><rsc_op id="3" operation="start" operation_key="a:1_start_0"
+  on_node="n2"><attributes CRM_meta_clone="1"/></rsc_op></action_set><inputs>{triggers}</inputs>
+</synapse>
 </transition_graph>"#
         );
         let text = "Revised Cluster Status:\n  * Online: [ n1 ]\n".to_owned();

@@ -167,13 +167,15 @@ mod tests {
         let twice = order("one", "b") + &order("two", "b");
         let changed = without(Known::OrderedTwice, &cib("", &twice)).unwrap();
         assert!(changed.contains("one") && !changed.contains("two"), "{changed}");
-        let set = r#"<rsc_order id="two"><resource_set id="s"><resource_ref id="a"/><resource_ref id="b"/></resource_set></rsc_order>"#;
+        let set = r#"<rsc_order id="two"><resource_set id="s"><resource_ref id="a"/>
+            <resource_ref id="b"/></resource_set></rsc_order>"#;
         let changed = without(Known::OrderedTwice, &cib("", &(order("one", "b") + set))).unwrap();
         assert!(!changed.contains("one") && changed.contains("two"), "{changed}");
         assert_eq!(without(Known::OrderedTwice, &cib("", &(order("one", "c") + set))), None);
         let clone = |id: &str| {
             format!(
-                r#"<clone id="{id}"><meta_attributes id="{id}-m"><nvpair id="{id}-i" name="interleave" value="true"/></meta_attributes></clone>"#
+                r#"<clone id="{id}"><meta_attributes id="{id}-m">
+                   <nvpair id="{id}-i" name="interleave" value="true"/></meta_attributes></clone>"#
             )
         };
         let both = clone("k") + &clone("l");

@@ -101,11 +101,19 @@ mod tests {
 
     #[test]
     fn what_does_not_matter_goes_and_what_names_it_goes_with_it() {
-        let text = r#"<cib><configuration><resources><primitive id="a"><operations><op id="m"/></operations></primitive><primitive id="b"/><primitive id="c"/></resources><constraints><rsc_order id="o" first="b" then="c"/></constraints></configuration><status/></cib>"#;
+        let text = concat!(
+            r#"<cib><configuration><resources><primitive id="a"><operations><op id="m"/>"#,
+            r#"</operations></primitive><primitive id="b"/><primitive id="c"/></resources>"#,
+            r#"<constraints><rsc_order id="o" first="b" then="c"/></constraints></configuration>"#,
+            "<status/></cib>",
+        );
         let small = shrink(text, |t| Ok(t.contains(r#"<primitive id="a""#))).unwrap();
         assert_eq!(
             small,
-            r#"<cib><configuration><resources><primitive id="a"></primitive></resources><constraints></constraints></configuration><status/></cib>"#
+            concat!(
+                r#"<cib><configuration><resources><primitive id="a"></primitive></resources>"#,
+                "<constraints></constraints></configuration><status/></cib>",
+            )
         );
     }
 }

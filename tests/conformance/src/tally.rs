@@ -224,7 +224,8 @@ impl Tally {
             json!({
                 "name": name, "unit": "%", "ours": ours, "bar": bar, "ok": ok,
                 "compared": sum.all(), "known": sum.known, "unsafe": sum.unsafely,
-                "second primaries": sum.primaries, "missing fences": sum.fences, "missing stops": sum.stops,
+                "second primaries": sum.primaries, "missing fences": sum.fences,
+                "missing stops": sum.stops,
                 "seconds": took.as_secs_f64(),
             })
         );

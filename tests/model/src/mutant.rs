@@ -4,7 +4,10 @@
 use crate::scopes::AnyScope;
 
 macro_rules! mutants {
-    ($($(#[doc = $doc:literal])+ $name:ident = $word:literal in $scope:literal, $rule:literal;)+) => {
+    ($(
+        $(#[doc = $doc:literal])+
+        $name:ident = $word:literal in $scope:literal, $rule:literal;
+    )+) => {
         /// One mutant.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Mutant { $($(#[doc = $doc])+ $name,)+ }
@@ -63,7 +66,8 @@ mutants! {
     /// The guard extends a pinned ticket with all others.
     PinIgnored = "pin-ignored" in "forced-revoke", "PINNED";
     /// A voter does not count a new session as promised from its opening.
-    OpeningNotPromised = "opening-not-promised" in "coordinator", "A session that a minority has fenced";
+    OpeningNotPromised = "opening-not-promised" in "coordinator",
+        "A session that a minority has fenced";
     /// Power-off is reported of a node that runs.
     FalseProof = "false-proof" in "device-proof", "R2";
     /// Voters change again without waiting T.

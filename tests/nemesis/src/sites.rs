@@ -193,9 +193,13 @@ pub(crate) fn run(
         if let Some(silent) = silent {
             println!("{:>13} the database took nothing for {silent} ms", "");
         }
-        note(
-            json!({ "round": rounds, "database_away_ms": silent, "fault": kind.to_string(), "away_ms": took.as_millis() as u64, "failed": said }),
-        )?;
+        note(json!({
+            "round": rounds,
+            "database_away_ms": silent,
+            "fault": kind.to_string(),
+            "away_ms": took.as_millis() as u64,
+            "failed": said,
+        }))?;
         away.entry(kind).or_default().push(took);
         if said.is_some() {
             failed += 1;

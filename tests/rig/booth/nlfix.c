@@ -16,7 +16,8 @@ static size_t held_len;
 __attribute__((constructor)) static void init(void)
 {
 	real_recvmsg = dlsym(RTLD_NEXT, "recvmsg");
-	if (!strncmp(program_invocation_short_name, "booth", 5) || !strcmp(program_invocation_short_name, "geostore"))
+	if (!strncmp(program_invocation_short_name, "booth", 5) ||
+		!strcmp(program_invocation_short_name, "geostore"))
 		unsetenv("LD_PRELOAD"); /* children (sh, crm_ticket) run clean */
 }
 

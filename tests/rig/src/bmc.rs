@@ -193,7 +193,8 @@ fn write_files(dir: &Path, at: SocketAddrV4) -> std::io::Result<()> {
     let (user, password) = USER;
     let lan = format!(
         "name \"n\"\nset_working_mc 0x20\n  startlan 1\n    addr {} {}\n    priv_limit admin\n\
-         {}    guid a123456789abcdefa123456789ab{:04x}\n  endlan\n  chassis_control \"{}/chassis.sh 0x20\"\n\
+         {}    guid a123456789abcdefa123456789ab{:04x}\n  endlan\n  chassis_control \
+         \"{}/chassis.sh 0x20\"\n\
          \x20 user 1 true \"\" \"none\" user 10 none md2 md5 straight\n\
          \x20 user 2 true \"{user}\" \"{password}\" admin 10 none md2 md5 straight\n",
         at.ip(),

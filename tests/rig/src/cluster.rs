@@ -61,28 +61,30 @@ impl Cluster {
 /// Fence devices of these machines, whose BMCs are at that place of the network.
 pub(crate) fn fence_devices(nodes: Range<usize>, place: usize, agent: &str) -> String {
     nodes.fold(String::new(), |mut text, n| {
-            let (at, id) = (bmc(place, n), format!("power-{n}"));
-            let (ip, port, name) = (at.ip().to_string(), at.port().to_string(), Cluster::name(n));
-            let pairs = [
-                ("ip", ip.as_str()),
-                ("ipport", &port),
-                ("username", USER.0),
-                ("password", USER.1),
-                ("lanplus", "1"),
-                ("cipher", "3"),
-                ("pcmk_host_list", &name),
-            ];
-            let pairs = pairs.map(|(name, value)| {
-                format!(r#"<nvpair id="{id}-{name}" name="{name}" value="{value}"/>"#)
-            });
-            let _ = write!(
-                text,
-                r#"<primitive id="{id}" class="stonith" type="{agent}"><instance_attributes id="{id}-p">{}</instance_attributes>
-<operations><op id="{id}-monitor" name="monitor" interval="60s" timeout="20s"/></operations></primitive>"#,
-                pairs.concat()
-            );
-            text
-        })
+        let (at, id) = (bmc(place, n), format!("power-{n}"));
+        let (ip, port, name) = (at.ip().to_string(), at.port().to_string(), Cluster::name(n));
+        let pairs = [
+            ("ip", ip.as_str()),
+            ("ipport", &port),
+            ("username", USER.0),
+            ("password", USER.1),
+            ("lanplus", "1"),
+            ("cipher", "3"),
+            ("pcmk_host_list", &name),
+        ];
+        let pairs = pairs.map(|(name, value)| {
+            format!(r#"<nvpair id="{id}-{name}" name="{name}" value="{value}"/>"#)
+        });
+        let _ = write!(
+            text,
+            r#"<primitive id="{id}" class="stonith" type="{agent}">
+<instance_attributes id="{id}-p">{}</instance_attributes>
+<operations><op id="{id}-monitor" name="monitor" interval="60s" timeout="20s"/></operations>
+</primitive>"#,
+            pairs.concat()
+        );
+        text
+    })
 }
 
 /// Where the BMC of a machine listens.

@@ -12,20 +12,21 @@ use crate::machine::Machine;
 
 /// Places that they write to are each machine's own. What Pacemaker keeps is on its disk;
 /// the rest is fresh.
-const START: &str = r#"
+const START: &str = "
 set -e
 for place in /dev/shm /var/lib/corosync /var/log; do mount -t tmpfs own $place; done
-mkdir -p /var/log/pacemaker /run/crm /run/resource-agents "$1"
-mount --bind "$1" /var/lib/pacemaker
+mkdir -p /var/log/pacemaker /run/crm /run/resource-agents \"$1\"
+mount --bind \"$1\" /var/lib/pacemaker
 cd /var/lib/pacemaker
 mkdir -p cib pengine blackbox cores
 chown -R hacluster:haclient . /run/crm /var/log/pacemaker
-mount --bind "$0" /etc/corosync
-if [ -e "$0/witness" ]; then mount --bind "$0/witness" /usr/lib/ocf/resource.d/heartbeat/anything; fi
+mount --bind \"$0\" /etc/corosync
+if [ -e \"$0/witness\" ]; \
+    then mount --bind \"$0/witness\" /usr/lib/ocf/resource.d/heartbeat/anything; fi
 corosync -f &
 until corosync-cmapctl totem.version >/dev/null 2>&1; do sleep 0.05; done
 exec pacemakerd
-"#;
+";
 
 /// Programs that must be installed.
 pub const PROGRAMS: [&str; 3] = ["/usr/sbin/pacemakerd", "/usr/sbin/corosync", "/usr/sbin/crm_mon"];
@@ -47,7 +48,8 @@ pub fn configure(folder: &Path, nodes: Range<usize>) -> Result<()> {
     let _ = write!(
         text,
         "}}\nquorum {{\n  provider: corosync_votequorum\n  two_node: {two}\n}}\nsystem {{\n  \
-         move_to_root_cgroup: no\n}}\nlogging {{\n  to_stderr: yes\n  to_syslog: no\n  to_logfile: no\n}}\n"
+         move_to_root_cgroup: no\n}}\n\
+         logging {{\n  to_stderr: yes\n  to_syslog: no\n  to_logfile: no\n}}\n"
     );
     let write = || {
         std::fs::create_dir_all(folder)?;

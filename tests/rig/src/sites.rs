@@ -42,14 +42,16 @@ const TENANT: &str = "rig";
 
 /// Runs the agent as a service manager does. Every boot but the first takes time.
 /// An earlier release has a second service for the node, until the upgrade removes it.
-const BOOT: &str = r#"cd "$1" || exit 1
-mkdir -p data; ln -sfn "$1/data" /run/data
+const BOOT: &str = "cd \"$1\" || exit 1
+mkdir -p data; ln -sfn \"$1/data\" /run/data
 # What the kernel of a real machine does when its guard resets it, but for the new start.
 : > /run/tierce/sysrq
-(while [ ! -s /run/tierce/sysrq ]; do sleep 0.05; done; echo "the guard resets this machine"; kill -9 -1) >> node.log 2>&1 &
-[ -e booted ] && sleep "$2"; touch booted
-(while [ -e two-services ]; do "$0/tierce-site-node" run site.toml; sleep 0.2; done) >> node.log 2>&1 &
-while :; do "$0/tierce-agent" run --config agent.toml; sleep 0.2; done >> agent.log 2>&1"#;
+(while [ ! -s /run/tierce/sysrq ]; do sleep 0.05; done; echo \"the guard resets this machine\"; \
+    kill -9 -1) >> node.log 2>&1 &
+[ -e booted ] && sleep \"$2\"; touch booted
+(while [ -e two-services ]; do \"$0/tierce-site-node\" run site.toml; sleep 0.2; \
+    done) >> node.log 2>&1 &
+while :; do \"$0/tierce-agent\" run --config agent.toml; sleep 0.2; done >> agent.log 2>&1";
 
 /// In a machine's folder: the node has a service of its own.
 const TWO_SERVICES: &str = "two-services";
@@ -58,8 +60,9 @@ const TWO_SERVICES: &str = "two-services";
 const PROGRAMS: &str = "programs";
 
 /// What it has acknowledged is on its disk; a copy that hears nothing says so soon.
-const REDIS: &str = "port 6379\nbind 0.0.0.0\nprotected-mode no\ndir /run/data\nsave \"\"\nappendonly yes\n\
-                     appendfsync always\nrepl-timeout 5\nrepl-ping-replica-period 1\n";
+const REDIS: &str = "port 6379\nbind 0.0.0.0\nprotected-mode no\ndir /run/data\nsave \"\"\n\
+                     appendonly yes\nappendfsync always\nrepl-timeout 5\n\
+                     repl-ping-replica-period 1\n";
 
 /// See the module. Everything of it ends when it is dropped.
 #[derive(Debug)]
@@ -363,7 +366,8 @@ impl Sites {
             format!(r#"<nvpair id="slow-{name}" name="{name}" value="{value}"/>"#)
         };
         format!(
-            r#"<primitive id="slow" class="ocf" provider="heartbeat" type="Delay"><instance_attributes id="slow-p">{}{}{}
+            r#"<primitive id="slow" class="ocf" provider="heartbeat" type="Delay">
+<instance_attributes id="slow-p">{}{}{}
 </instance_attributes><meta_attributes id="slow-m">{}</meta_attributes><operations>
 <op id="slow-s" name="start" interval="0" timeout="120s"/></operations></primitive>"#,
             value("startdelay", &seconds.to_string()),
@@ -465,7 +469,8 @@ impl Sites {
             Manager::Pacemaker => ("heartbeat", "anything"), // see `pacemaker::witness`
         };
         let resource = format!(
-            r#"<primitive id="{ticket}" class="ocf" provider="{provider}" type="{agent}"><instance_attributes id="{ticket}-p">
+            r#"<primitive id="{ticket}" class="ocf" provider="{provider}" type="{agent}">
+<instance_attributes id="{ticket}-p">
 <nvpair id="{ticket}-log" name="log" value="{log}"/></instance_attributes><operations>
 <op id="{ticket}-m" name="monitor" interval="1s" timeout="20s"/></operations></primitive>"#
         );
@@ -482,18 +487,25 @@ impl Sites {
         std::fs::write(&file, REDIS).map_err(RigError::system("writing the file of Redis"))?;
         let (file, last) = (file.display(), Cluster::name(machines(site).end - 1));
         let resource = format!(
-            r#"<clone id="copies"><meta_attributes id="copies-m"><nvpair id="copies-p" name="promotable" value="true"/>
-<nvpair id="copies-n" name="notify" value="true"/><nvpair id="copies-c" name="clone-max" value="2"/></meta_attributes>
-<primitive id="store" class="ocf" provider="heartbeat" type="redis"><instance_attributes id="store-p">
-<nvpair id="store-file" name="config" value="{file}"/><nvpair id="store-run" name="rundir" value="/run/redis"/>
+            r#"<clone id="copies"><meta_attributes id="copies-m">
+<nvpair id="copies-p" name="promotable" value="true"/>
+<nvpair id="copies-n" name="notify" value="true"/><nvpair id="copies-c" name="clone-max" value="2"/>
+</meta_attributes>
+<primitive id="store" class="ocf" provider="heartbeat" type="redis">
+<instance_attributes id="store-p">
+<nvpair id="store-file" name="config" value="{file}"/>
+<nvpair id="store-run" name="rundir" value="/run/redis"/>
 <nvpair id="store-user" name="user" value="root"/>
 <nvpair id="store-last" name="wait_last_known_master" value="true"/></instance_attributes>
-<meta_attributes id="store-m"><nvpair id="store-again" name="failure-timeout" value="10s"/></meta_attributes><operations>
+<meta_attributes id="store-m"><nvpair id="store-again" name="failure-timeout" value="10s"/>
+</meta_attributes><operations>
 <op id="store-w" name="monitor" interval="2s" timeout="20s"/>
-<op id="store-l" name="monitor" interval="1s" timeout="20s" role="Promoted"/></operations></primitive></clone>"#
+<op id="store-l" name="monitor" interval="1s" timeout="20s" role="Promoted"/></operations>
+</primitive></clone>"#
         );
         let constraint = format!(
-            r#"<rsc_ticket id="store-c" rsc="copies" rsc-role="Promoted" ticket="{ticket}" loss-policy="demote"/>
+            r#"<rsc_ticket id="store-c" rsc="copies" rsc-role="Promoted" ticket="{ticket}"
+  loss-policy="demote"/>
 <rsc_location id="store-two" rsc="copies" node="{last}" score="-INFINITY"/>"#
         );
         Ok((resource, constraint))
@@ -669,7 +681,8 @@ fn agent_file(plan: &Plan, machine: usize, folder: &Path, dir: &Path) -> String 
         let mode = if plan.pair { "loss-policy = \"freeze\"" } else { "mode = \"auto\"" };
         let _ = write!(
             text,
-            "[[ticket]]\nname = \"{ticket}\"\n{mode}\none-move-per = \"0s\"\nregrant = \"{regrant}\"\n"
+            "[[ticket]]\nname = \"{ticket}\"\n{mode}\none-move-per = \"0s\"\n\
+             regrant = \"{regrant}\"\n"
         );
     }
     if plan.proof {
@@ -678,8 +691,10 @@ fn agent_file(plan: &Plan, machine: usize, folder: &Path, dir: &Path) -> String 
             let (at, (user, password)) = (bmc(BMCS, n), USER);
             let _ = write!(
                 text,
-                "[[fence.device]]\nmachine = \"{}\"\nagent = \"fence_ipmilan\"\nparams = {{ ip = \"{}\", \
-                 ipport = \"{}\", username = \"{user}\", password = \"{password}\", lanplus = \"1\", cipher = \"3\" }}\n",
+                "[[fence.device]]\nmachine = \"{}\"\nagent = \"fence_ipmilan\"\n\
+                 params = {{ ip = \"{}\", \
+                 ipport = \"{}\", username = \"{user}\", password = \"{password}\", lanplus = \
+                 \"1\", cipher = \"3\" }}\n",
                 Cluster::name(n),
                 at.ip(),
                 at.port()

@@ -34,7 +34,11 @@ impl TieBreaker {
             return Verdict::No(until - now);
         }
         if self.decided.insert(site.clone(), (question.ring.clone(), now + LEASE)).is_none() {
-            tracing::info!(%site, ring = question.ring, "a part of this site goes on by our verdict");
+            tracing::info!(
+                %site,
+                ring = question.ring,
+                "a part of this site goes on by our verdict"
+            );
         }
         Verdict::Yes(LEASE)
     }

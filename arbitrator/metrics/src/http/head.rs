@@ -57,7 +57,8 @@ pub(super) fn read(bytes: &[u8], here: IpAddr, names: &[String]) -> Result<Reque
 const WRONG_NAME: &str = "error: this address is not served under that name\n\
                           effect: nothing is shown\n\
                           inspect: the address in the browser, or the Host that a proxy sends\n\
-                          safer: use the IP address or localhost; tierce top --web takes --host NAME, too\n";
+                          safer: use the IP address or localhost; tierce top --web takes --host \
+                          NAME, too\n";
 
 /// Whether this host is one of our addresses or names. Any other name may belong to an attacker who
 /// has pointed it here, to read our answers through a browser (DNS rebinding).

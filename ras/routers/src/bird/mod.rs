@@ -70,7 +70,8 @@ pub(crate) fn needed_config(settings: &Bird, prefix: IpNet) -> String {
              import filter {{ preference = {PREFERENCE}; accept; }};\n    export none;\n  }};\n}}\n\
          protocol pipe {name}_pipe {{\n  \
            table {name};\n  peer table {master};\n  import none;\n  export all;\n}}\n\
-         # First in the export filter of each protocol {kind} towards a neighbour (communities can\n\
+         # First in the export filter of each protocol {kind} towards a neighbour \
+         (communities can\n\
          # be added here as well):\n\
          #   if proto = \"{name}_kernel\" then {{ {metric} = krt_window; accept; }}\n\
          # First in the export filter of the other protocols kernel:\n\

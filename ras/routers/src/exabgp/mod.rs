@@ -27,7 +27,8 @@ pub(crate) fn needed_config(settings: &ExaBgp, prefix: IpNet) -> String {
     let family = if prefix.addr().is_ipv4() { "ipv4" } else { "ipv6" };
     let pipes = settings.pipes.display();
     format!(
-        "# Once, as root: mkfifo -m 600 {pipes}.in {pipes}.out && chown exabgp: {pipes}.in {pipes}.out\n\
+        "# Once, as root: mkfifo -m 600 {pipes}.in {pipes}.out && chown exabgp: {pipes}.in \
+         {pipes}.out\n\
          # In exabgp.env: [exabgp.api] ack = true, cli = true\n\
          # For each neighbour, without graceful-restart in its capabilities:\n\
          neighbor UPSTREAM {{\n  router-id ROUTER;\n  local-address ADDRESS;\n  local-as 65001;\n  \

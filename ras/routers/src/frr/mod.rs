@@ -48,7 +48,8 @@ pub(crate) fn needed_config(settings: &Frr, prefix: IpNet) -> String {
         Speaks::Bgp => {
             let (ip, place) = if family == "ipv4" { ("ip", 4) } else { ("ipv6", 6) };
             format!(
-                "! Each neighbour that shall have the route needs a policy that lets it out without\n\
+                "! Each neighbour that shall have the route needs a policy that lets it out \
+                 without\n\
                  ! setting the metric, and no graceful restart.\n\
                  {ip} prefix-list tierce-out permit {prefix}\n\
                  route-map UPSTREAM-OUT permit {place}\n \

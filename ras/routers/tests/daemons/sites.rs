@@ -62,7 +62,8 @@ impl<'a> Site<'a> {
     /// FRR's bgpd; `options` replace its outbound policy.
     pub(crate) fn frr_bgp(lab: &'a Lab, options: &str) -> Self {
         let daemon = frr(lab, Speaks::Bgp);
-        let base = "router bgp 65001\n bgp router-id 10.9.0.1\n neighbor 10.9.0.2 remote-as 65000\n \
+        let base = "router bgp 65001\n bgp router-id 10.9.0.1\n \
+            neighbor 10.9.0.2 remote-as 65000\n \
             neighbor 10.9.0.2 timers connect 1\nexit\n";
         let needed = [SERVICE, SERVICE_SIX].map(|service| daemon.needed_config(prefix(service)));
         let needed = needed.concat().replace("UPSTREAM ", "10.9.0.2 ");
@@ -138,7 +139,8 @@ fn bird_conf(needed: &str, speaks: Speaks, options: &str) -> String {
         ),
         Speaks::Ospf => format!(
             "protocol ospf v2 inner {{\n tick 1; ipv4 {{ {} }};\n \
-             area 0 {{ interface \"eth0\" {{ type ptp; hello 1; dead 4; retransmit 2; }}; }};\n}}\n",
+             area 0 {{ interface \"eth0\" {{ type ptp; hello 1; dead 4; retransmit 2; }}; }};\n\
+             }}\n",
             filter("tierce4", "ospf_metric2")
         ),
     };

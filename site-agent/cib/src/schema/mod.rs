@@ -48,7 +48,10 @@ pub enum SchemaError {
     )]
     TooOld(String),
     /// A schema that we do not know.
-    #[error("schema {0} is not known: the newest that is read is {newest}", newest = Schema::NEWEST)]
+    #[error(
+        "schema {0} is not known: the newest that is read is {newest}",
+        newest = Schema::NEWEST
+    )]
     Unknown(String),
 }
 

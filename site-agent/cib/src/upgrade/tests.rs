@@ -84,17 +84,22 @@ fn who_has_edited_an_old_file_by_a_new_book_is_understood_and_real_mistakes_are_
 
 #[test]
 fn what_schema_4_says_no_more_is_said_in_its_words() {
-    let later = r#"<rule id="now" score="0"><date_expression id="d" operation="lt" end="2030-01-01"/></rule>"#;
+    let later = r#"<rule id="now" score="0">
+        <date_expression id="d" operation="lt" end="2030-01-01"/></rule>"#;
     let one = |id: &str| {
         format!(
-            r#"<rule id="{id}" score="5"><expression id="{id}e" attribute="x" operation="defined"/></rule>"#
+            r#"<rule id="{id}" score="5"><expression id="{id}e" attribute="x" operation="defined"/>
+               </rule>"#
         )
     };
     let text = format!(
-        r#"<cib validate-with="pacemaker-3.10" admin_epoch="0" epoch="1" num_updates="0"><configuration><crm_config>
+        r#"<cib validate-with="pacemaker-3.10" admin_epoch="0" epoch="1" num_updates="0">
+<configuration><crm_config>
 <cluster_property_set id="c"><nvpair id="o1" name="stonith-action" value="poweroff"/>
-<nvpair id="o2" name="remove-after-stop" value="1"/><nvpair id="o3" name="crmd-transition-delay" value="1"/>
-</cluster_property_set></crm_config><nodes><node id="1" uname="n" type="ping"/></nodes><resources><master id="m"><primitive id="a" class="lsb" type="x"/></master></resources><constraints>
+<nvpair id="o2" name="remove-after-stop" value="1"/>
+<nvpair id="o3" name="crmd-transition-delay" value="1"/>
+</cluster_property_set></crm_config><nodes><node id="1" uname="n" type="ping"/></nodes><resources>
+<master id="m"><primitive id="a" class="lsb" type="x"/></master></resources><constraints>
 <rsc_location id="l" rsc="m" node="n" score="7"><lifetime>{later}</lifetime></rsc_location>
 <rsc_location id="k" rsc="m">{}{}</rsc_location>
 <rsc_order id="o" first="a" then="m"><lifetime><rule id-ref="now"/></lifetime></rsc_order>

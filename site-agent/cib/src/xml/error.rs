@@ -16,7 +16,10 @@ pub struct ParseError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
     /// The text is longer than we read.
-    #[error("the text is {0} bytes long, more than the {max} that are read", max = super::limits::MAX_BYTES)]
+    #[error(
+        "the text is {0} bytes long, more than the {max} that are read",
+        max = super::limits::MAX_BYTES
+    )]
     TooLong(usize),
     /// Elements are nested too deep.
     #[error("elements are nested more than {max} deep", max = super::limits::MAX_DEPTH)]

@@ -6,7 +6,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `ask` | asks the agent, other sites' agents, the site's node and name servers, with every wait bounded |
+//! | `ask` | asks the agents of all sites, the site's node and name servers, with timeouts |
 //! | `names` | who holds each name, asked now and then |
 //! | `view` | from what was heard to what is shown: pure |
 //! | `lanes` | who held what when, out of the ledger's decisions: pure |

@@ -1,7 +1,8 @@
 //! `tierce cib`: configurations in Pacemaker's format.
 //!
 //! A CIB comes from the running node, or from a file: a saved `cibadmin --query`, an export of
-//! crmsh or pcs, or one of Pacemaker's `pe-input-7.bz2`. Only `diff --apply --write` changes a file.
+//! crmsh or pcs, or one of Pacemaker's `pe-input-7.bz2`. Only `diff --apply --write` changes a
+//! file.
 
 pub(crate) mod agents;
 pub(crate) mod change;

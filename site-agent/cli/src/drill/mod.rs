@@ -114,7 +114,12 @@ enum DrillCommand {
 
 /// Which drill.
 #[derive(Clone, Debug, Args)]
-#[command(subcommand_negates_reqs = true, flatten_help = true, disable_help_subcommand = true, after_help = HELP)]
+#[command(
+    subcommand_negates_reqs = true,
+    flatten_help = true,
+    disable_help_subcommand = true,
+    after_help = HELP
+)]
 pub(crate) struct RunArgs {
     /// One that needs no file.
     #[command(subcommand)]

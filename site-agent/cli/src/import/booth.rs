@@ -367,7 +367,10 @@ impl Import<'_> {
             page.key("loss-policy", "freeze");
         }
         if !ticket.manual {
-            page.line("# booth moves a ticket whenever it is lost; without this line, once an hour at the most.");
+            page.line(
+                "# booth moves a ticket whenever it is lost; \
+                without this line, once an hour at the most.",
+            );
             page.key("one-move-per", "0s");
         }
         if let Some(budget) = budget {

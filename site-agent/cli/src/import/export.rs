@@ -198,7 +198,10 @@ impl Export<'_> {
             None => self.say(
                 key,
                 Warning,
-                format!("{ticket}: {value:?} is left out: booth takes words without blanks, {VALUE_BYTES} bytes in all"),
+                format!(
+                    "{ticket}: {value:?} is left out: booth takes words without blanks, \
+                    {VALUE_BYTES} bytes in all"
+                ),
             ),
         }
     }

@@ -120,8 +120,21 @@ impl Made {
             create(path, &self.text)?;
         }
         if ctx.out.is_json() {
-            let finding = |f: &Finding| json!({ "line": f.line, "key": f.key, "level": f.level, "what": f.what });
-            let ticket = |t: &Compared| json!({ "name": t.name, "before": t.before.json(), "after": t.after.json() });
+            let finding = |f: &Finding| {
+                json!({
+                    "line": f.line,
+                    "key": f.key,
+                    "level": f.level,
+                    "what": f.what,
+                })
+            };
+            let ticket = |t: &Compared| {
+                json!({
+                    "name": t.name,
+                    "before": t.before.json(),
+                    "after": t.after.json(),
+                })
+            };
             let times = |t: &Times| {
                 let ms = |time: Duration| time.as_millis() as u64;
                 json!({ "what": t.what, "beforeMs": ms(t.before), "afterMs": ms(t.after) })
@@ -172,7 +185,8 @@ impl Made {
         }
         let _ = write!(
             out,
-            "\n{}Takeover: from the loss of the holder to the grant elsewhere, at the worst. Longest cut: \
+            "\n{}Takeover: from the loss of the holder to the grant elsewhere, at the worst. \
+             Longest cut: \
              how long a site may be cut off without any effect, at the worst.\n",
             table.text(false)
         );

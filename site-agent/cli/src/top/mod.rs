@@ -37,12 +37,11 @@ const PAPER: (u16, u16) = (120, 40);
 
 /// What is looked at.
 #[derive(Clone, Debug, Args)]
-#[command(
-    after_help = "Keys: arrows or j k choose a ticket, Enter shows all of it, / filters, s sorts, Tab \
-                        changes what is below, q ends.\n\nExamples:\n  tierce top\n  tierce top --once \
+#[command(after_help = "Keys: arrows or j k choose a ticket, Enter shows all of it, / filters, \
+                  s sorts, Tab changes what is below, q ends.\n\n\
+                        Examples:\n  tierce top\n  tierce top --once \
                         > now.txt\n  tierce top --observer /run/rome.sock\n  \
-                        ssh -L 9934:localhost:9934 paris tierce top --web"
-)]
+                        ssh -L 9934:localhost:9934 paris tierce top --web")]
 pub(crate) struct TopArgs {
     /// Print one frame as text and end.
     #[arg(long)]

@@ -21,7 +21,8 @@ const NARROWEST_OVERLAP: f64 = 2.0;
 const MOST: usize = 8;
 
 /// What hatches an overlap. A style sheet cannot name it, so it stands in the page.
-pub(super) const HATCH: &str = "<svg class=\"hatch\" aria-hidden=\"true\"><defs><pattern id=\"hatch\" \
+pub(super) const HATCH: &str = "<svg class=\"hatch\" aria-hidden=\"true\"><defs>\
+    <pattern id=\"hatch\" \
     width=\"7\" height=\"7\" patternUnits=\"userSpaceOnUse\" patternTransform=\"rotate(45)\">\
     <rect class=\"gap\" width=\"7\" height=\"7\"/><rect class=\"line\" width=\"4\" height=\"7\"/>\
     </pattern></defs></svg>";

@@ -1,7 +1,8 @@
 // The page is whole without this. It keeps it fresh, says when it no longer is, and adds keys.
 "use strict";
 (() => {
-  const SILENCE = 6000; // The agent's side speaks every second, and at the latest after its patience with the agent.
+  // The server sends every second, or at the latest when its request to the agent times out.
+  const SILENCE = 6000;
   const AGAIN = 2000;
   const at = (id) => document.getElementById(id);
   const lost = at("lost");
@@ -12,8 +13,10 @@
 
   // Changes only what differs: focus, selection and scrolling stay where they are.
   const fit = (have, want) => {
-    for (const { name } of [...have.attributes]) if (!want.hasAttribute(name)) have.removeAttribute(name);
-    for (const { name, value } of want.attributes) if (have.getAttribute(name) !== value) have.setAttribute(name, value);
+    for (const { name } of [...have.attributes])
+      if (!want.hasAttribute(name)) have.removeAttribute(name);
+    for (const { name, value } of want.attributes)
+      if (have.getAttribute(name) !== value) have.setAttribute(name, value);
     fill(have, want);
   };
   const fill = (have, want) => {
@@ -35,12 +38,16 @@
       template.innerHTML = html;
       if (at(id)) fill(at(id), template.content);
     }
-    if (focused && document.activeElement?.id !== focused) at(focused)?.focus({ preventScroll: true });
-    document.title = document.title.replace(/^[^·]*/, (at("head").querySelector("h1")?.textContent.split(":")[0] ?? "") + " ");
+    if (focused && document.activeElement?.id !== focused)
+      at(focused)?.focus({ preventScroll: true });
+    document.title = document.title.replace(/^[^·]*/,
+      (at("head").querySelector("h1")?.textContent.split(":")[0] ?? "") + " ");
   };
 
   const late = () => {
-    lost.textContent = `Stale since ${new Date(heard).toISOString().slice(0, 19).replace("T", " ")}Z: this page is no longer told anything. It goes on trying.`;
+    const since = new Date(heard).toISOString().slice(0, 19).replace("T", " ");
+    lost.textContent =
+      `Stale since ${since}Z: this page is no longer told anything. It goes on trying.`;
     lost.hidden = false;
   };
   const alive = () => {
@@ -79,16 +86,24 @@
 
   document.addEventListener("click", (event) => {
     const link = event.target.closest("a");
-    if (!link?.getAttribute("href").startsWith("?") || event.metaKey || event.ctrlKey || event.shiftKey) return;
+    if (!link?.getAttribute("href").startsWith("?") ||
+      event.metaKey || event.ctrlKey || event.shiftKey)
+      return;
     event.preventDefault();
     go(link.getAttribute("href"));
     search.value = new URLSearchParams(location.search).get("q") ?? "";
     if (link.classList.contains("t")) at("ticket").scrollIntoView({ block: "start" });
   });
   let typing = 0;
-  search.addEventListener("input", () => { clearTimeout(typing); typing = setTimeout(typed, 150); });
+  search.addEventListener("input", () => {
+    clearTimeout(typing);
+    typing = setTimeout(typed, 150);
+  });
   at("filter").addEventListener("submit", (event) => { event.preventDefault(); typed(); });
-  addEventListener("popstate", () => { search.value = new URLSearchParams(location.search).get("q") ?? ""; connect(); });
+  addEventListener("popstate", () => {
+    search.value = new URLSearchParams(location.search).get("q") ?? "";
+    connect();
+  });
   addEventListener("pagehide", () => source?.close());
   addEventListener("pageshow", (event) => { if (event.persisted) connect(); });
 

@@ -6,10 +6,12 @@ use std::path::Path;
 use super::support::{Run, tierce};
 use tempfile::{TempDir, tempdir};
 
-const CIB: &str = r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="7" num_updates="3">
+const CIB: &str = concat!(
+    r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="7" num_updates="3">
   <!-- ours -->
   <configuration>
-    <crm_config><cluster_property_set id="o"><nvpair id="p" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>
+    <crm_config><cluster_property_set id="o">"#,
+    r#"<nvpair id="p" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>
     <nodes>
       <node id="1" uname="n1"/>
     </nodes>
@@ -26,7 +28,8 @@ const CIB: &str = r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="7
   </configuration>
   <status/>
 </cib>
-"#;
+"#,
+);
 
 /// It ended with this code, and what it has to say is on stdout.
 fn ends(args: &[&str], code: i32) -> Run {
@@ -115,7 +118,8 @@ fn what_is_wrong_is_listed_with_its_lines() {
         CIB.replace("</resources>", r#"<primitive id="db" class="systemd" type="x"/></resources>"#);
     let ring = ring.replace(
         "</constraints>",
-        r#"<rsc_order id="o1" first="web" then="db"/><rsc_order id="o2" first="db" then="web"/></constraints>"#,
+        r#"<rsc_order id="o1" first="web" then="db"/><rsc_order id="o2" first="db" then="web"/>
+           </constraints>"#,
     );
     let run = tierce(&["cib", "verify", &files.file("ring.xml", &ring)]).ok();
     assert!(
@@ -136,12 +140,16 @@ fn what_is_wrong_is_listed_with_its_lines() {
 /// What a cluster of 2012 planned with, as its Pacemaker has left it: packed, and of schema 1.
 #[test]
 fn every_command_reads_what_an_old_pacemaker_has_left() {
-    const OLD: &str = r#"<cib validate-with="pacemaker-1.2" crm_feature_set="3.0.5" admin_epoch="0" epoch="7" num_updates="3" have-quorum="1">
-<configuration><crm_config><cluster_property_set id="o"><nvpair id="o1" name="default-resource-stickiness" value="100"/>
-<nvpair id="o2" name="expected-quorum-votes" value="2"/><nvpair id="o3" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>
+    const OLD: &str = r#"<cib validate-with="pacemaker-1.2" crm_feature_set="3.0.5" admin_epoch="0"
+  epoch="7" num_updates="3" have-quorum="1">
+<configuration><crm_config><cluster_property_set id="o">
+<nvpair id="o1" name="default-resource-stickiness" value="100"/>
+<nvpair id="o2" name="expected-quorum-votes" value="2"/>
+<nvpair id="o3" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>
 <nodes><node id="n1" uname="n1" type="normal"/></nodes>
 <resources><primitive id="web" class="ocf" provider="heartbeat" type="Dummy"/></resources>
-<constraints><rsc_ticket id="t" rsc="web" ticket="web"/></constraints></configuration><status/></cib>
+<constraints><rsc_ticket id="t" rsc="web" ticket="web"/></constraints></configuration><status/>
+</cib>
 "#;
     let files = Files::new();
     let packed = files.path("pe-input-7.bz2");
@@ -185,7 +193,8 @@ fn names_that_no_agent_knows_are_found_with_what_was_meant() {
     let files = Files::new();
     let with = |agent: &str, parameter: &str| {
         let web = format!(
-            r#"class="ocf" provider="{agent}"><instance_attributes id="i"><nvpair id="i1" name="{parameter}" value="192.0.2.1"/></instance_attributes>"#
+            r#"class="ocf" provider="{agent}"><instance_attributes id="i">
+               <nvpair id="i1" name="{parameter}" value="192.0.2.1"/></instance_attributes>"#
         );
         files.file("cib.xml", &CIB.replace(r#"class="systemd" type="httpd">"#, &web))
     };

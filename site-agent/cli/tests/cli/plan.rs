@@ -11,8 +11,10 @@ fn cib(constraints: &str) -> String {
     let history = |rc: u8, task: &str| {
         let op = |id: &str| {
             format!(
-                r#"<lrm_resource id="{id}" class="ocf" provider="pacemaker" type="Dummy"><lrm_rsc_op id="{id}_{task}_0" operation_key="{id}_{task}_0"
-operation="{task}" interval="0" call-id="1" rc-code="{rc}" op-status="0" transition-key="1:1:{rc}:00000000-0000-0000-0000-000000000000"
+                r#"<lrm_resource id="{id}" class="ocf" provider="pacemaker" type="Dummy">
+<lrm_rsc_op id="{id}_{task}_0" operation_key="{id}_{task}_0"
+operation="{task}" interval="0" call-id="1" rc-code="{rc}" op-status="0"
+  transition-key="1:1:{rc}:00000000-0000-0000-0000-000000000000"
 transition-magic="0:{rc};1:1:{rc}:00000000-0000-0000-0000-000000000000"/></lrm_resource>"#
             )
         };
@@ -20,8 +22,10 @@ transition-magic="0:{rc};1:1:{rc}:00000000-0000-0000-0000-000000000000"/></lrm_r
     };
     let (up, down) = (history(0, "start"), history(7, "monitor"));
     format!(
-        r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="7" num_updates="3" have-quorum="1" dc-uuid="1" execution-date="1700000000">
-<configuration><crm_config><cluster_property_set id="o"><nvpair id="o-f" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>
+        r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="7" num_updates="3"
+  have-quorum="1" dc-uuid="1" execution-date="1700000000">
+<configuration><crm_config><cluster_property_set id="o">
+<nvpair id="o-f" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>
 <nodes><node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>
 <resources><primitive id="web" class="ocf" provider="pacemaker" type="Dummy"/>
 <primitive id="db" class="ocf" provider="pacemaker" type="Dummy"/></resources><constraints>
@@ -29,8 +33,10 @@ transition-magic="0:{rc};1:1:{rc}:00000000-0000-0000-0000-000000000000"/></lrm_r
 <rsc_order id="after" first="web" then="db"/>
 <rsc_colocation id="along" rsc="db" with-rsc="web" score="INFINITY"/>
 {constraints}</constraints></configuration><status>
-<node_state id="1" uname="n1" in_ccm="true" crmd="online" join="member" expected="member"><lrm id="1"><lrm_resources>{up}</lrm_resources></lrm></node_state>
-<node_state id="2" uname="n2" in_ccm="true" crmd="online" join="member" expected="member"><lrm id="2"><lrm_resources>{down}</lrm_resources></lrm></node_state>
+<node_state id="1" uname="n1" in_ccm="true" crmd="online" join="member" expected="member">
+<lrm id="1"><lrm_resources>{up}</lrm_resources></lrm></node_state>
+<node_state id="2" uname="n2" in_ccm="true" crmd="online" join="member" expected="member">
+<lrm id="2"><lrm_resources>{down}</lrm_resources></lrm></node_state>
 <tickets><ticket_state id="T" granted="true"/></tickets></status></cib>
 "#
     )

@@ -6,7 +6,8 @@ use super::support::tierce;
 use super::world::{Cluster, text, until};
 
 const TICKETS: &str = "[[ticket]]\nname = \"web\"\nmode = \"auto\"\n\
-     [[ticket.resource]]\nid = \"web\"\nagent = \"ocf:heartbeat:Dummy\"\nparams = { passwd = \"s3cret\" }\n";
+     [[ticket.resource]]\nid = \"web\"\nagent = \"ocf:heartbeat:Dummy\"\n\
+     params = { passwd = \"s3cret\" }\n";
 
 fn ocf(dir: &std::path::Path) {
     use std::os::unix::fs::PermissionsExt as _;

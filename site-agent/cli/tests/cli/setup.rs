@@ -1,4 +1,4 @@
-//! `init`, `invite` and `join` with real agents and nodes on loopback, and the one service of a node.
+//! `init`, `invite` and `join` with real agents and nodes on loopback, and a node's one service.
 
 use std::net::UdpSocket;
 use std::os::unix::net::{UnixDatagram, UnixStream};

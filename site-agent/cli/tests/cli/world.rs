@@ -142,7 +142,8 @@ fn site(dir: &Path, name: &str, ports: &[u16], tickets: &str) -> PathBuf {
         let role = if member == "zurich" { "arbitrator" } else { "site" };
         let _ = write!(
             file,
-            "[[member]]\nname = \"{member}\"\nrole = \"{role}\"\naddresses = [\"127.0.0.1:{port}\"]\n"
+            "[[member]]\nname = \"{member}\"\nrole = \"{role}\"\n\
+             addresses = [\"127.0.0.1:{port}\"]\n"
         );
     }
     file += &tickets.replace("{site}", name).replace("{dir}", &root.to_string());

@@ -316,7 +316,8 @@ fn phases(out: &mut String, r: &Report) {
     }
     *out += "<h2>Phases</h2>\n<div class=\"scroll\"><table><tr><th class=\"n\">#</th><th>phase</th>\
              <th>served by</th><th class=\"n\">without service</th><th class=\"n\">predicted</th>\
-             <th class=\"n\">at most</th><th class=\"n\">allowance</th><th>result</th><th>the bound is</th></tr>\n";
+             <th class=\"n\">at most</th><th class=\"n\">allowance</th><th>result</th><th>the \
+             bound is</th></tr>\n";
     for (i, p) in r.phases.iter().enumerate() {
         let (class, word) = if p.passed { ("ok", "ok") } else { ("bad", "FAILED") };
         let why = if p.wrong.is_empty() { String::new() } else { p.wrong.join("; ") };

@@ -187,7 +187,10 @@ impl Drop for Agent {
             // A short-lived thread reaps it, so no zombie stays and the caller does not wait.
             let waiting = std::thread::Builder::new().name("reaper".to_owned());
             if let Err(e) = waiting.spawn(move || child.wait()) {
-                tracing::warn!(error = %e, "no thread to reap a killed fence agent; a zombie stays");
+                tracing::warn!(
+                    error = %e,
+                    "no thread to reap a killed fence agent; a zombie stays"
+                );
             }
         }
     }

@@ -283,8 +283,10 @@ mod tests {
         let keys = Keys::new(Suite::Sha1, &session);
         assert_eq!(keys.integrity, hex("baf4fa484084e3a9fb17b191ee0d698ba0ab494c").unwrap());
         let signed = hex(
-            "06 c0 06 06 00 00 03 00 00 00 20 00 93 ab f9 80 a5 62 2e 80 12 03 3a 81 d4 8c eb b0 79 3f \
-             d4 79 5e e4 1d ed d5 e3 6f 9b fb 40 a3 05 ff ff 02 07 91 e8 56 00 66 89 6c 1f ad e1 a3 6d",
+            "06 c0 06 06 00 00 03 00 00 00 20 00 93 ab f9 80 a5 62 2e 80 12 03 3a 81 d4 8c eb \
+             b0 79 3f \
+             d4 79 5e e4 1d ed d5 e3 6f 9b fb 40 a3 05 ff ff 02 07 91 e8 56 00 66 89 6c 1f \
+             ad e1 a3 6d",
         );
         let datagram = [vec![6, 0, 0xff, 7], signed.unwrap()].concat();
         let (session, sequence, message) = unsealed(&keys, &datagram).unwrap();

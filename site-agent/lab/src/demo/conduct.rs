@@ -3,9 +3,9 @@
 //! What is predicted is an outage as the client sees it. For an unplanned loss it is the cluster's
 //! own worst case (T + 2 RTT + 2 fsync, as `tierce status` shows it) and the time that a start
 //! takes, and usually less by as long as the lost holder still serves; for a planned move it is
-//! what `tierce tickets move --plan` says; where nothing should move it is one period of the client. The
-//! allowance is added to all of them alike: the demo shares its machine with whatever else runs
-//! there.
+//! what `tierce tickets move --plan` says; where nothing should move it is one period of the
+//! client. The allowance is added to all of them alike: the demo shares its machine with whatever
+//! else runs there.
 
 mod disaster;
 

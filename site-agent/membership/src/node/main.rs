@@ -92,7 +92,9 @@ fn run(path: &Path) -> Result<(), Failure> {
         loop {
             tokio::select! {
                 event = events.next() => {
-                    let Some(event) = event else { return Err("the ring's events have ended".into()) };
+                    let Some(event) = event else {
+                        return Err("the ring's events have ended".into());
+                    };
                     node.seen.note(&event);
                     if file.deliveries || !matches!(event, Event::Delivery(_)) {
                         print::event(&event);

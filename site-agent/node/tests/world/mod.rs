@@ -102,8 +102,10 @@ pub struct World {
 /// A CIB with so many nodes and resources.
 pub fn cib(nodes: usize, resources: usize) -> String {
     let mut text = String::from(
-        r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="1" num_updates="0"><configuration>
-<crm_config><cluster_property_set id="o"><nvpair id="o1" name="stonith-enabled" value="true"/></cluster_property_set></crm_config><nodes>"#,
+        r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="1" num_updates="0">
+<configuration>
+<crm_config><cluster_property_set id="o"><nvpair id="o1" name="stonith-enabled" value="true"/>
+</cluster_property_set></crm_config><nodes>"#,
     );
     for n in 1..=nodes {
         let _ = write!(text, r#"<node id="{n}" uname="n{n}"/>"#);

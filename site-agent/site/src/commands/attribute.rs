@@ -229,7 +229,9 @@ pub(super) fn crm_master(world: &World, mut line: Vec<String>) -> Result<Said, C
 
 /// Reads and changes attributes of nodes that end with their membership.
 #[derive(Debug, Parser)]
-#[command(group = ArgGroup::new("what").required(true).args(["query", "update", "update_both", "delete"]))]
+#[command(
+    group = ArgGroup::new("what").required(true).args(["query", "update", "update_both", "delete"])
+)]
 struct Updater {
     /// Its name.
     #[arg(short, long)]

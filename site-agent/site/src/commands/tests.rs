@@ -12,20 +12,32 @@ use super::*;
 
 fn cib(node: &str) -> String {
     format!(
-        r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="4" num_updates="2" have-quorum="1" dc-uuid="1"><configuration>
-<crm_config><cluster_property_set id="o"><nvpair id="o1" name="cluster-delay" value="60s"/></cluster_property_set></crm_config>
-<nodes><node id="1" uname="{node}"><instance_attributes id="n1a"><nvpair id="n1a-x" name="rack" value="a"/></instance_attributes></node><node id="2" uname="n2"/></nodes>
-<resources><clone id="dbc"><meta_attributes id="m"><nvpair id="mm" name="promotable" value="true"/></meta_attributes>
+        r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="4" num_updates="2"
+  have-quorum="1" dc-uuid="1"><configuration>
+<crm_config><cluster_property_set id="o"><nvpair id="o1" name="cluster-delay" value="60s"/>
+</cluster_property_set></crm_config>
+<nodes><node id="1" uname="{node}"><instance_attributes id="n1a">
+<nvpair id="n1a-x" name="rack" value="a"/></instance_attributes></node><node id="2" uname="n2"/>
+</nodes>
+<resources><clone id="dbc"><meta_attributes id="m"><nvpair id="mm" name="promotable" value="true"/>
+</meta_attributes>
 <primitive id="db" class="ocf" provider="pacemaker" type="Stateful"/></clone>
-<primitive id="w" class="ocf" provider="heartbeat" type="Dummy"><utilization id="w-u"><nvpair id="w-u-c" name="cpu" value="2"/></utilization></primitive></resources>
+<primitive id="w" class="ocf" provider="heartbeat" type="Dummy"><utilization id="w-u">
+<nvpair id="w-u-c" name="cpu" value="2"/></utilization></primitive></resources>
 <constraints><rsc_ticket id="t" rsc="w" ticket="T"/></constraints></configuration>
-<status><tickets><ticket_state id="T" granted="true" last-granted="1700000000" standby="false" term="7"/></tickets>
-<node_state id="1" uname="{node}" in_ccm="true" crmd="online" join="member" expected="member"><transient_attributes id="1"><instance_attributes id="status-1">
-<nvpair id="status-1-master-db" name="master-db" value="100"/></instance_attributes></transient_attributes><lrm id="1"><lrm_resources>
+<status><tickets><ticket_state id="T" granted="true" last-granted="1700000000" standby="false"
+  term="7"/></tickets>
+<node_state id="1" uname="{node}" in_ccm="true" crmd="online" join="member" expected="member">
+<transient_attributes id="1"><instance_attributes id="status-1">
+<nvpair id="status-1-master-db" name="master-db" value="100"/></instance_attributes>
+</transient_attributes><lrm id="1"><lrm_resources>
 <lrm_resource id="db" type="Stateful" class="ocf" provider="pacemaker">
-<lrm_rsc_op id="db_last_0" operation_key="db_promote_0" operation="promote" transition-key="5:1:0:e" transition-magic="0:0;5:1:0:e" call-id="5" rc-code="0" op-status="0" interval="0"/></lrm_resource>
+<lrm_rsc_op id="db_last_0" operation_key="db_promote_0" operation="promote"
+  transition-key="5:1:0:e" transition-magic="0:0;5:1:0:e" call-id="5" rc-code="0" op-status="0"
+  interval="0"/></lrm_resource>
 <lrm_resource id="w" type="Dummy" class="ocf" provider="heartbeat">
-<lrm_rsc_op id="w_last_0" operation_key="w_start_0" operation="start" transition-key="6:1:0:e" transition-magic="0:0;6:1:0:e" call-id="6" rc-code="0" op-status="0" interval="0"/></lrm_resource>
+<lrm_rsc_op id="w_last_0" operation_key="w_start_0" operation="start" transition-key="6:1:0:e"
+  transition-magic="0:0;6:1:0:e" call-id="6" rc-code="0" op-status="0" interval="0"/></lrm_resource>
 </lrm_resources></lrm></node_state></status></cib>"#
     )
 }

@@ -13,7 +13,8 @@ use super::{CommandError, Said, World, lines, words};
 /// Reads and changes what this site knows of a ticket.
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("what").required(true).args([
-    "info", "raw", "query_xml", "constraints", "get_attr", "set_attr", "delete_attr", "grant", "revoke", "standby", "activate",
+    "info", "raw", "query_xml", "constraints", "get_attr", "set_attr", "delete_attr", "grant",
+    "revoke", "standby", "activate",
 ]))]
 struct Arguments {
     /// Its name.

@@ -120,7 +120,12 @@ impl Task {
         if let Some(why) = refused {
             return drop(tell.send(Err(why)));
         }
-        tracing::warn!(node = %said.node, by = %said.by, note = %said.note, "somebody says that this node is down");
+        tracing::warn!(
+            node = %said.node,
+            by = %said.by,
+            note = %said.note,
+            "somebody says that this node is down"
+        );
         let fencer = self.fencer();
         // Devices get only a moment to object, unless one of them has just seen power.
         let all = FencingView::all(self.node.cib());
@@ -191,7 +196,11 @@ impl Task {
             let outcome = fencer.fence(request).await;
             tell.send(match (action, &outcome.verdict) {
                 (Power::On, Verdict::Alive(_)) | (Power::Reboot, Verdict::Dead(_)) => Ok(()),
-                _ => Err(format!("no device has switched {}; it may still be off; tierce nodes fence --test says why", outcome.node)),
+                _ => Err(format!(
+                    "no device has switched {}; it may still be off; \
+                    tierce nodes fence --test says why",
+                    outcome.node
+                )),
             })
         });
     }

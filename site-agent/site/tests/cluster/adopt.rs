@@ -114,7 +114,8 @@ fn the_last_resort_kill_ends_a_daemon_of_a_frozen_node() {
     }
     let sites = Sites::start(&plan(0, Manager::Tierce)).unwrap();
     let script = "#!/bin/sh\ncase $1 in\n\
-                  start) env -i setsid tail -f /dev/null </dev/null >/dev/null 2>&1 & touch /run/on;;\n\
+                  start) env -i setsid tail -f /dev/null </dev/null >/dev/null 2>&1 & touch \
+                  /run/on;;\n\
                   stop) exec sleep 1000;;\nstatus) test -e /run/on || exit 3;;\nesac";
     for n in machines(0).chain(machines(1)) {
         let line = format!(

@@ -355,10 +355,13 @@ mod tests {
 
     fn cib(constraints: &str, status: &str) -> Document {
         let text = format!(
-            r#"<cib have-quorum="1" dc-uuid="1" validate-with="pacemaker-3.9" admin_epoch="0" epoch="1" num_updates="0">
-<configuration><crm_config><cluster_property_set id="o"><nvpair id="s" name="stonith-enabled" value="false"/></cluster_property_set>
+            r#"<cib have-quorum="1" dc-uuid="1" validate-with="pacemaker-3.9" admin_epoch="0"
+  epoch="1" num_updates="0">
+<configuration><crm_config><cluster_property_set id="o">
+<nvpair id="s" name="stonith-enabled" value="false"/></cluster_property_set>
 </crm_config><nodes><node id="1" uname="n1"/></nodes><resources>
-<primitive id="web" class="ocf" provider="heartbeat" type="Dummy"/></resources><constraints>{constraints}</constraints>
+<primitive id="web" class="ocf" provider="heartbeat" type="Dummy"/></resources>
+<constraints>{constraints}</constraints>
 </configuration><status>{status}</status></cib>"#
         );
         Document::parse(text).unwrap()
@@ -367,11 +370,15 @@ mod tests {
     fn node(attributes: &str, rc: i32) -> String {
         let task = if rc == 0 { "start" } else { "monitor" };
         format!(
-            r#"<node_state id="1" uname="n1" in_ccm="true" crmd="online" join="member" expected="member">
-<transient_attributes id="1"><instance_attributes id="a">{attributes}</instance_attributes></transient_attributes>
+            r#"<node_state id="1" uname="n1" in_ccm="true" crmd="online" join="member"
+  expected="member">
+<transient_attributes id="1"><instance_attributes id="a">{attributes}</instance_attributes>
+</transient_attributes>
 <lrm id="1"><lrm_resources><lrm_resource id="web" class="ocf" provider="heartbeat" type="Dummy">
-<lrm_rsc_op id="o" operation_key="web_{task}_0" operation="{task}" call-id="1" rc-code="{rc}" op-status="0" interval="0"
- transition-key="1:1:{rc}:x" transition-magic="0:{rc};1:1:{rc}:x"/></lrm_resource></lrm_resources></lrm></node_state>
+<lrm_rsc_op id="o" operation_key="web_{task}_0" operation="{task}" call-id="1" rc-code="{rc}"
+  op-status="0" interval="0"
+ transition-key="1:1:{rc}:x" transition-magic="0:{rc};1:1:{rc}:x"/></lrm_resource></lrm_resources>
+</lrm></node_state>
 <tickets><ticket_state id="t" granted="true"/></tickets>"#
         )
     }
@@ -393,8 +400,10 @@ mod tests {
         let [over] = &repairs(&cib(&only.xml, ""), &tickets)[..] else { panic!("it is left over") };
         assert_eq!(over.option, "--delete");
 
-        let sets = r#"<rsc_ticket id="s" ticket="t"><resource_set id="s1"><resource_ref id="a"/><resource_ref id="b"/>
-</resource_set><resource_set id="s2" role="Promoted"><resource_ref id="db"/></resource_set></rsc_ticket>"#;
+        let sets = r#"<rsc_ticket id="s" ticket="t"><resource_set id="s1"><resource_ref id="a"/>
+<resource_ref id="b"/>
+</resource_set><resource_set id="s2" role="Promoted"><resource_ref id="db"/></resource_set>
+</rsc_ticket>"#;
         let all = repairs(&cib(sets, ""), &tickets);
         assert_eq!(all.len(), 3);
         assert!(all.iter().any(|r| r.xml.contains(r#"rsc="db" role="Promoted""#)), "{all:?}");
@@ -434,7 +443,8 @@ mod tests {
     #[test]
     fn what_a_person_has_stopped_has_not_failed_whatever_failed_before() {
         let count = r#"<nvpair id="f" name="fail-count-web#monitor_1000" value="1"/>"#;
-        let disabled = r#"type="Dummy"><meta_attributes id="m"><nvpair id="r" name="target-role" value="Stopped"/>
+        let disabled = r#"type="Dummy"><meta_attributes id="m">
+<nvpair id="r" name="target-role" value="Stopped"/>
 </meta_attributes></primitive></resources>"#;
         let text = cib(WEB, &node(count, 7)).write();
         let text = text.replacen(r#"type="Dummy"/></resources>"#, disabled, 1);

@@ -48,7 +48,8 @@ fn split(text: &str) -> Option<(&str, &str)> {
 
 fn table(outcomes: &[Outcome]) -> String {
     let mut text = String::from(
-        "| hole | what happens | booth, ms | Tierce, ms | gap, booth / Tierce, ms | what protects Tierce |\n\
+        "| hole | what happens | booth, ms | Tierce, ms | gap, booth / Tierce, ms | what protects \
+         Tierce |\n\
          |---|---|---|---|---|---|\n",
     );
     for Outcome { hole, ours, peer } in outcomes {

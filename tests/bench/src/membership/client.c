@@ -1,7 +1,7 @@
 /*
  * A client of corosync through its own libraries: what a program has to do that uses it.
  *
- *   client watch                    a line for each change of the ring, as tierce-ring-node prints them
+ *   client watch                    one line per ring change, as tierce-ring-node prints it
  *   client ping SIZE COUNT GAP_US   one message after another: how long until it comes back
  *   client flood SIZE SECONDS       as many messages as flow control takes
  */
@@ -71,7 +71,8 @@ static void watch(void)
 	}
 	if (error != CS_OK)
 		fail("quorum_model_initialize", error);
-	while ((error = quorum_trackstart(handle, CS_TRACK_CHANGES | CS_TRACK_CURRENT)) == CS_ERR_TRY_AGAIN)
+	while ((error = quorum_trackstart(handle, CS_TRACK_CHANGES | CS_TRACK_CURRENT)) ==
+		CS_ERR_TRY_AGAIN)
 		usleep(10000);
 	if (error != CS_OK)
 		fail("quorum_trackstart", error);
@@ -170,8 +171,8 @@ static void ping(size_t size, size_t count, unsigned gap_us)
 			usleep(gap_us);
 	}
 	qsort(took, count, sizeof *took, longer);
-	printf("n=%zu min_us=%" PRIu64 " p50_us=%" PRIu64 " p99_us=%" PRIu64 " max_us=%" PRIu64 "\n", count,
-	       took[0] / 1000, took[(count - 1) / 2] / 1000, took[(count - 1) * 99 / 100] / 1000,
+	printf("n=%zu min_us=%" PRIu64 " p50_us=%" PRIu64 " p99_us=%" PRIu64 " max_us=%" PRIu64 "\n",
+	       count, took[0] / 1000, took[(count - 1) / 2] / 1000, took[(count - 1) * 99 / 100] / 1000,
 	       took[count - 1] / 1000);
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `death` | a node loses its power | until all others have a quorate ring of themselves |
 //! | `heal` | one of three nodes was cut off, and is back | until all have one ring |
-//! | `path` | two of three nodes do not hear each other for ten seconds | the longest wait of the third for its own message |
+//! | `path` | two of three nodes lose their link for 10 s | the third's longest delivery time |
 //! | `latency` | 64 octets, one message after another | until the sender has it back |
 //! | `rate` | 1 KiB, as many as go, from one node and from three | time for each message |
 //! | `idle` | nothing | memory and CPU of one daemon |

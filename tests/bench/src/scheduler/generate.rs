@@ -48,20 +48,24 @@ const DEVICE: &str = r#"class="stonith" type="fence_dummy""#;
 
 /// A cluster of this size after an event.
 pub(crate) fn cib(nodes: usize, primitives: usize, event: Event) -> String {
-    let mut text = String::from(
-        r#"<cib crm_feature_set="3.16.1" validate-with="pacemaker-3.9" epoch="10" num_updates="1" admin_epoch="0" have-quorum="1" dc-uuid="1" execution-date="1700000000"><configuration><crm_config><cluster_property_set id="o">
-<nvpair id="o-fencing" name="stonith-enabled" value="true"/><nvpair id="o-quorum" name="no-quorum-policy" value="stop"/>
+    let mut text = String::from(concat!(
+        r#"<cib crm_feature_set="3.16.1" validate-with="pacemaker-3.9" epoch="10" "#,
+        r#"num_updates="1" admin_epoch="0" have-quorum="1" dc-uuid="1" "#,
+        r#"execution-date="1700000000"><configuration><crm_config><cluster_property_set id="o">
+<nvpair id="o-fencing" name="stonith-enabled" value="true"/>"#,
+        r#"<nvpair id="o-quorum" name="no-quorum-policy" value="stop"/>
 </cluster_property_set></crm_config><nodes>"#,
-    );
+    ));
     for n in 1..=nodes {
         put(&mut text, format_args!(r#"<node id="{n}" uname="n{n}"/>"#));
     }
     text.push_str("</nodes><resources>");
     let places = resources(&mut text, nodes, primitives, event);
-    text.push_str(
-        r#"<rsc_defaults><meta_attributes id="d"><nvpair id="d-s" name="resource-stickiness" value="1"/></meta_attributes></rsc_defaults></configuration><status>
+    text.push_str(concat!(
+        r#"<rsc_defaults><meta_attributes id="d"><nvpair id="d-s" name="resource-stickiness" "#,
+        r#"value="1"/></meta_attributes></rsc_defaults></configuration><status>
 "#,
-    );
+    ));
     for n in 1..=nodes {
         status(&mut text, n, n == nodes, &places, event);
     }
@@ -142,7 +146,8 @@ fn resources(text: &mut String, nodes: usize, primitives: usize, event: Event) -
             put(
                 words,
                 format_args!(
-                    r#"<rsc_ticket id="t{group}" rsc="g{group}" ticket="T{ticket}" loss-policy="{policy}"/>"#
+                    "<rsc_ticket id=\"t{group}\" rsc=\"g{group}\" ticket=\"T{ticket}\" \
+                     loss-policy=\"{policy}\"/>"
                 ),
             );
         }
@@ -155,7 +160,9 @@ fn primitive(text: &mut String, i: usize) {
     put(
         text,
         format_args!(
-            r#"<primitive id="r{i}" {DUMMY}><operations><op id="r{i}-m" name="monitor" interval="10s" timeout="20s"/></operations></primitive>"#
+            "<primitive id=\"r{i}\" {DUMMY}><operations>\
+             <op id=\"r{i}-m\" name=\"monitor\" interval=\"10s\" timeout=\"20s\"/></operations>\
+             </primitive>"
         ),
     );
 }
@@ -168,7 +175,8 @@ fn status(text: &mut String, node: usize, last: bool, places: &[usize], event: E
     put(
         text,
         format_args!(
-            r#"<node_state id="{node}" uname="n{node}" in_ccm="{member}" crmd="{process}" join="{join}" expected="member">"#
+            "<node_state id=\"{node}\" uname=\"n{node}\" in_ccm=\"{member}\" crmd=\"{process}\" \
+             join=\"{join}\" expected=\"member\">"
         ),
     );
     if event != Event::Start {
@@ -210,7 +218,12 @@ impl History<'_> {
         put(
             self.text,
             format_args!(
-                r#"<lrm_rsc_op id="{id}_{task}_{interval}" operation_key="{id}_{task}_{interval}" operation="{task}" crm_feature_set="3.16.1" transition-key="{key}" transition-magic="0:{rc};{key}" call-id="{call}" rc-code="{rc}" op-status="0" interval="{interval}" op-digest="{digest}" on_node="n{node}"/>"#
+                "<lrm_rsc_op id=\"{id}_{task}_{interval}\" \
+                 operation_key=\"{id}_{task}_{interval}\" operation=\"{task}\" \
+                 crm_feature_set=\"3.16.1\" transition-key=\"{key}\" \
+                 transition-magic=\"0:{rc};{key}\" call-id=\"{call}\" rc-code=\"{rc}\" \
+                 op-status=\"0\" interval=\"{interval}\" op-digest=\"{digest}\" \
+                 on_node=\"n{node}\"/>"
             ),
         );
     }

@@ -14,7 +14,7 @@
 //! | `silent` | the holder's cable dies without a sign; the other site stands by; hold time 3 s |
 //! | `bfd` | the same with BFD, 50 ms × 3, and a long hold time |
 //! | `gate` | SIGSTOP to the agent's part at the holder; the kernel must shut its gate |
-//! | `faults` | real agents hold the ticket; faults at random; does an old holder ever answer late? |
+//! | `faults` | real agents hold the ticket under random faults; does an old holder answer late? |
 //! | `dns` | a name is changed at a BIND primary: our fenced update, and nsupdate |
 //!
 //! Where the adapters of running daemons go: a [`Way`] in `field.rs` (how a site

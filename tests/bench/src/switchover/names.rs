@@ -65,7 +65,8 @@ fn nsupdate(lab: &Lab, runs: usize) -> anyhow::Result<Vec<f64>> {
     let mut all = Vec::new();
     for n in 1..=runs as u64 {
         let text = format!(
-            "server {server}\nzone {ZONE}\nupdate delete {NAME} A\nupdate add {NAME} 1 A {}\nsend\n",
+            "server {server}\nzone {ZONE}\nupdate delete {NAME} A\nupdate add {NAME} 1 A {}\n\
+             send\n",
             address(n)
         );
         std::fs::write(&file, text)?;

@@ -150,7 +150,8 @@ async fn work(args: &LoadArgs) -> anyhow::Result<()> {
     let end = json!({
         "now": "ends", "seconds": seconds, "sent": tally.sent, "answers": tally.latencies_us.len(),
         "refused": tally.refused, "unanswered": unanswered, "missing": load.missing(),
-        "p50_ms": quantile(&all, 0.5), "p99_ms": quantile(&all, 0.99), "max_ms": slowest, "lag_p99_ms": quantile(&lags, 0.99),
+        "p50_ms": quantile(&all, 0.5), "p99_ms": quantile(&all, 0.99), "max_ms": slowest,
+        "lag_p99_ms": quantile(&lags, 0.99),
     });
     println!("{end}");
     // The measurer ends this process once it has looked at it.

@@ -7,7 +7,9 @@ use super::edit::{child, set_pair};
 use crate::draw::Draw;
 
 macro_rules! clusters {
-    ($($name:literal),*) => { &[$(($name, include_str!(concat!("../../clusters/", $name, ".xml")))),*] };
+    ($($name:literal),*) => {
+        &[$(($name, include_str!(concat!("../../clusters/", $name, ".xml")))),*]
+    };
 }
 
 /// Each with its name.

@@ -332,7 +332,8 @@ mod tests {
 
     #[test]
     fn what_happens_is_undone_by_its_opposite() {
-        let text = r#"<cib><configuration><crm_config/><nodes><node id="1" uname="n1"/></nodes></configuration></cib>"#;
+        let text = r#"<cib><configuration><crm_config/><nodes><node id="1" uname="n1"/></nodes>
+            </configuration></cib>"#;
         let mut doc = Document::parse(text).unwrap();
         let d = &mut Draw::new(1);
         assert!(standby(d, &mut doc, 0).unwrap().ends_with("begins"));

@@ -86,7 +86,9 @@ impl<'a> Writer<'a> {
             ),
             'u' => write!(
                 self.out,
-                r##"<rsc_location id="{id}" rsc="{r}"{probes}><rule id="{id}-r" score="{score}"><expression id="{id}-e" attribute="#uname" operation="{}" value="{node}"/></rule></rsc_location>"##,
+                "<rsc_location id=\"{id}\" rsc=\"{r}\"{probes}>\
+                 <rule id=\"{id}-r\" score=\"{score}\"><expression id=\"{id}-e\" \
+                 attribute=\"#uname\" operation=\"{}\" value=\"{node}\"/></rule></rsc_location>",
                 self.d.one(&["eq", "ne"]),
             ),
             _ => self.attribute_rule(&id, r, score, probes),
@@ -116,7 +118,8 @@ impl<'a> Writer<'a> {
                 if attribute == "load" && !value.is_empty() { " type=\"number\"" } else { "" };
             write!(
                 self.out,
-                r#"<expression id="{id}-e{n}" attribute="{attribute}" operation="{operation}"{value}{kind}/>"#
+                "<expression id=\"{id}-e{n}\" attribute=\"{attribute}\" \
+                 operation=\"{operation}\"{value}{kind}/>"
             )?;
         }
         write!(self.out, "</rule></rsc_location>")

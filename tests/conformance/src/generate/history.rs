@@ -159,7 +159,8 @@ fn node_state(node: &Node, here: &[(&HistoryPlace<'_>, There)], out: &mut String
     };
     let _ = write!(
         out,
-        r#"<node_state id="{id}" uname="{name}" in_ccm="{in_ccm}" crmd="{crmd}" join="{join}" expected="{expected}">"#
+        "<node_state id=\"{id}\" uname=\"{name}\" in_ccm=\"{in_ccm}\" crmd=\"{crmd}\" \
+         join=\"{join}\" expected=\"{expected}\">"
     );
     let mut call = 0;
     let mut transient = Vec::new();
@@ -279,7 +280,12 @@ impl Log<'_> {
         let (resource, node) = (self.resource, self.node);
         let _ = write!(
             self.out,
-            r#"<lrm_rsc_op id="{resource}_last_0" operation_key="{resource}_{task}_0" operation="{task}" crm_feature_set="3.16.1" transition-key="{}:1:0:{CONTROLLER}" transition-magic="-1:193;{}:1:0:{CONTROLLER}" call-id="-1" rc-code="193" op-status="-1" interval="0" last-rc-change="{EARLIER}" op-digest="{NO_PARAMETERS}" on_node="{node}"/>"#,
+            "<lrm_rsc_op id=\"{resource}_last_0\" operation_key=\"{resource}_{task}_0\" \
+             operation=\"{task}\" crm_feature_set=\"3.16.1\" \
+             transition-key=\"{}:1:0:{CONTROLLER}\" \
+             transition-magic=\"-1:193;{}:1:0:{CONTROLLER}\" call-id=\"-1\" rc-code=\"193\" \
+             op-status=\"-1\" interval=\"0\" last-rc-change=\"{EARLIER}\" \
+             op-digest=\"{NO_PARAMETERS}\" on_node=\"{node}\"/>",
             self.call, self.call
         );
     }
@@ -306,7 +312,12 @@ impl Log<'_> {
         };
         let _ = write!(
             self.out,
-            r#"<lrm_rsc_op id="{id}" operation_key="{resource}_{task}_{interval}" operation="{task}" crm_feature_set="3.16.1" transition-key="{call}:1:{target}:{CONTROLLER}" transition-magic="{status}:{rc};{call}:1:{target}:{CONTROLLER}" call-id="{call}" rc-code="{rc}" op-status="{status}" interval="{interval}" last-rc-change="{EARLIER}" op-digest="{digest}" on_node="{node}"/>"#
+            "<lrm_rsc_op id=\"{id}\" operation_key=\"{resource}_{task}_{interval}\" \
+             operation=\"{task}\" crm_feature_set=\"3.16.1\" \
+             transition-key=\"{call}:1:{target}:{CONTROLLER}\" \
+             transition-magic=\"{status}:{rc};{call}:1:{target}:{CONTROLLER}\" call-id=\"{call}\" \
+             rc-code=\"{rc}\" op-status=\"{status}\" interval=\"{interval}\" \
+             last-rc-change=\"{EARLIER}\" op-digest=\"{digest}\" on_node=\"{node}\"/>"
         );
     }
 }

@@ -35,7 +35,9 @@ pub(crate) fn cib(seed: u64, tier: Tier) -> String {
     let dc = cluster.nodes.iter().find(|n| n.state.is_member()).map_or("", |n| n.id.as_str());
     let _ = write!(
         out,
-        r#"<cib crm_feature_set="3.16.1" validate-with="pacemaker-3.9" admin_epoch="0" epoch="5" num_updates="2" have-quorum="{}" dc-uuid="{dc}" execution-date="1700000000"><configuration>"#,
+        "<cib crm_feature_set=\"3.16.1\" validate-with=\"pacemaker-3.9\" admin_epoch=\"0\" \
+         epoch=\"5\" num_updates=\"2\" have-quorum=\"{}\" dc-uuid=\"{dc}\" \
+         execution-date=\"1700000000\"><configuration>",
         u8::from(quorum),
     );
     options(d, tier, &mut out);
@@ -44,7 +46,9 @@ pub(crate) fn cib(seed: u64, tier: Tier) -> String {
     for template in &cluster.templates {
         let _ = write!(
             out,
-            r#"<template id="{template}" class="ocf" provider="pacemaker" type="Dummy"><operations><op id="{template}-m" name="monitor" interval="10s" timeout="20s"/></operations></template>"#
+            "<template id=\"{template}\" class=\"ocf\" provider=\"pacemaker\" type=\"Dummy\">\
+             <operations><op id=\"{template}-m\" name=\"monitor\" interval=\"10s\" \
+             timeout=\"20s\"/></operations></template>"
         );
     }
     for r in &cluster.resources {

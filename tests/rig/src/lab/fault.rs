@@ -115,7 +115,8 @@ impl Lab {
         if !sources.is_empty() {
             let _ = write!(
                 text,
-                "table ip lab {{\n  chain arrives {{\n    type filter hook prerouting priority -400\n    \
+                "table ip lab {{\n  chain arrives {{\n    type filter hook prerouting priority \
+                 -400\n    \
                  ip saddr {{ {} }} drop\n  }}\n}}\n",
                 sources.join(", ")
             );

@@ -217,8 +217,10 @@ mod tests {
 
     use super::*;
 
-    const TWO_ROUTERS: &str = r#"name = "x"
-nodes = { c = { kind = "client" }, r1 = { kind = "router" }, r2 = { kind = "router" }, s = { kind = "linux", as = 7 } }
+    const TWO_ROUTERS: &str = concat!(
+        r#"name = "x"
+nodes = { c = { kind = "client" }, r1 = { kind = "router" }, r2 = { kind = "router" }, "#,
+        r#"s = { kind = "linux", as = 7 } }
 [[links]]
 endpoints = ["c:eth0", "r1:eth1"]
 [[links]]
@@ -226,7 +228,8 @@ endpoints = ["r1:eth2", "r2:eth1"]
 addresses = ["10.0.0.1/30", "10.0.0.2/30"]
 [[links]]
 endpoints = ["r2:eth2", "s:eth0"]
-"#;
+"#,
+    );
 
     #[test]
     fn every_network_is_reached_over_the_routers_between() {

@@ -133,7 +133,8 @@ pub(super) fn site(o: &Options, dir: &Path, site: usize, programs: &Programs) ->
             text,
             "\n[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"{window}\"\n\
              [[ticket.resource]]\nid = \"witness\"\nagent = \"ocf:rig:witness\"\n\
-             monitor-interval = \"1s\"\nparams = {{ log = \"{dir}/{ticket}-{name}.witness\"{shared} }}"
+             monitor-interval = \"1s\"\n\
+             params = {{ log = \"{dir}/{ticket}-{name}.witness\"{shared} }}"
         );
     }
     for n in 0..o.bare {

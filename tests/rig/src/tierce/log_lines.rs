@@ -114,7 +114,8 @@ mod tests {
         let now = now.format(&time::format_description::well_known::Rfc3339).unwrap();
         let line = |what: &str| {
             format!(
-                r#"{{"time":"{now}","fields":{{"message":"runner","ticket":"web","resource":"","what":"{what}"}}}}"#
+                "{{\"time\":\"{now}\",\"fields\":{{\"message\":\"runner\",\"ticket\":\"web\",\
+                 \"resource\":\"\",\"what\":\"{what}\"}}}}"
             )
         };
         let ms = |what: &str| took(&line(what), "stopped").map(|(_, d)| d.as_secs_f64() * 1e3);
@@ -139,7 +140,9 @@ mod tests {
     fn only_grants_to_this_site_are_grants() {
         let line = |site: &str, message: &str| {
             format!(
-                r#"{{"time":"2001-01-02T03:04:05.000006Z","level":"INFO","fields":{{"message":"{message}","ticket":"web","site":"{site}","term":"3"}}}}"#
+                "{{\"time\":\"2001-01-02T03:04:05.000006Z\",\"level\":\"INFO\",\
+                 \"fields\":{{\"message\":\"{message}\",\"ticket\":\"web\",\"site\":\"{site}\",\
+                 \"term\":\"3\"}}}}"
             )
         };
         assert_eq!(grant(&line("rome", "granted"), "rome").map(|g| g.0), None, "before boot");

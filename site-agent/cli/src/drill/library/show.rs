@@ -136,7 +136,8 @@ fn due_text(p: &Planned) -> String {
 
 fn planned_json(p: &Planned) -> Value {
     json!({
-        "name": p.drill.name, "due": p.due, "at": p.next.at.as_ref().map(|at| at.timestamp().to_string()),
+        "name": p.drill.name, "due": p.due,
+        "at": p.next.at.as_ref().map(|at| at.timestamp().to_string()),
         "because": p.next.why, "unattended": p.by_itself(),
     })
 }

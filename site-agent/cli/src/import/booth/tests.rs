@@ -124,7 +124,8 @@ mode = "manual"
 fn a_cut_that_stops_sooner_than_with_booth_is_a_warning() {
     let warned = |expire: &str, profile: &str| {
         let text = format!(
-            "site=10.0.0.1\nsite=10.0.0.2\narbitrator=10.0.0.3\nticket=a\nexpire={expire}\ntimeout=1\nretries=3\n"
+            "site=10.0.0.1\nsite=10.0.0.2\narbitrator=10.0.0.3\nticket=a\nexpire={expire}\n\
+             timeout=1\nretries=3\n"
         );
         let made = imported(&text, &format!("b.conf --site site-1 --profile {profile}"));
         let warned =
@@ -172,7 +173,8 @@ fn every_key_has_a_finding_and_what_is_lost_is_a_warning() {
 fn the_profile_is_the_most_cautious_one_that_is_not_slower_than_booth() {
     let with = |expire: &str, more: &str| {
         let text = format!(
-            "site=10.0.0.1\nsite=10.0.0.2\narbitrator=10.0.0.3\nticket=a\nexpire={expire}\nretries=3\n{more}\n"
+            "site=10.0.0.1\nsite=10.0.0.2\narbitrator=10.0.0.3\nticket=a\nexpire={expire}\n\
+             retries=3\n{more}\n"
         );
         let made = imported(&text, "b.conf --site site-1");
         let profile = made.text.lines().find(|l| l.starts_with("profile")).unwrap().to_owned();

@@ -143,7 +143,8 @@ fn nodes_get_their_names_by_address_wherever_the_file_has_them() {
     let (a, b) = ("192.0.2.1", "192.0.2.2");
     let list = |one: &str, two: &str| {
         format!(
-            "totem: {{\nversion: 2\n}}\nnodelist {{ # all\nnode:{{\n{one}\n}}\nnode {{\n{two}\n}} # two\n}}\n"
+            "totem: {{\nversion: 2\n}}\nnodelist {{ # all\nnode:{{\n{one}\n}}\nnode {{\n{two}\n\
+             }} # two\n}}\n"
         )
     };
     let addressed = |address: &str, id: &str| format!("ring0_addr:{address}\n{id}");
@@ -151,7 +152,8 @@ fn nodes_get_their_names_by_address_wherever_the_file_has_them() {
         let members = members.map(|m| format!("member {{\nmemberaddr: {m}\n}}\n")).concat();
         format!("interface {{\n{members}ringnumber: {ring}\nbindnetaddr: 192.0.2.0\n}}\n")
     };
-    let multicast = "compatibility: whitetank\ntotem {\ninterface {\nbindnetaddr: 192.0.2.0\nmcastaddr: 239.1.1.1\n}\n}\n";
+    let multicast = "compatibility: whitetank\ntotem {\ninterface {\n\
+        bindnetaddr: 192.0.2.0\nmcastaddr: 239.1.1.1\n}\n}\n";
     let names = [(a, "n1"), (b, "n2")];
     let made_of_address = "n1 3221225985 192.0.2.1, n2 3221225986 192.0.2.2";
     for (text, names, nodes) in [

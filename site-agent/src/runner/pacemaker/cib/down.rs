@@ -24,7 +24,12 @@ pub(super) enum Down {
 impl Down {
     /// What keeps a resource from every node.
     pub(super) fn stopped(why: &Explanation) -> Self {
-        let rests = |node: &&NodeReason| matches!(node.fate, Fate::Unusable(why) if why.ends_with("standby"));
+        let rests = |node: &&NodeReason| {
+            matches!(
+                node.fate,
+                Fate::Unusable(why) if why.ends_with("standby")
+            )
+        };
         if let Some(node) = why.nodes.iter().find(rests) {
             return Self::Standby { node: node.node.clone() };
         }

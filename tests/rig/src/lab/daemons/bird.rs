@@ -49,7 +49,8 @@ fn text(site: &Site<'_>) -> String {
             "protocol bgp peer{number} {{\n  local as {asn};\n  neighbor {peer} as {peer_as};\n  \
              direct; passive {passive}; med metric on; graceful restart off; \
              bfd {liveness};\n  \
-             hold time {hold}; connect delay time 1; connect retry time 1; error wait time 1, 2;\n  \
+             hold time {hold}; connect delay time 1; connect retry time 1; error wait time \
+             1, 2;\n  \
              ipv4 {{ import all; {export}; }};\n}}\n"
         );
     }
@@ -57,7 +58,8 @@ fn text(site: &Site<'_>) -> String {
     if !ports.is_empty() {
         let _ = write!(
             text,
-            "protocol ospf v2 {{\n  tick 1;\n  ipv4 {{ import all; export none; }};\n  area 0 {{\n    \
+            "protocol ospf v2 {{\n  tick 1;\n  ipv4 {{ import all; export none; }};\n  area \
+             0 {{\n    \
              interface {} {{ type ptp; hello 1; dead 4; }};\n  }};\n}}\n",
             ports.join(", ")
         );

@@ -1,6 +1,7 @@
 #!/bin/bash
-# dracut's module for machines whose initramfs has a network: their service addresses are shut before it comes up.
-# Not by itself: add_dracutmodules+=" tierce ", and a new initramfs after each change of agent.toml.
+# A dracut module for machines whose initramfs has a network. It blocks their service addresses
+# before the network comes up. To enable it, set add_dracutmodules+=" tierce ", and rebuild the
+# initramfs after each change of agent.toml.
 
 check() {
 	require_binaries /usr/bin/tierce-agent || return 1

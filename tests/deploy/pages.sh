@@ -63,7 +63,7 @@ on() { # on NAME WORD..: runs it there
 	local first
 	# A lab makes machines of its own, which a changed root would not let it enter.
 	if [ "$1" = home ]; then
-		env -i --chdir=$lab/home PATH="$lab/desk/root/usr/bin:/usr/sbin:/usr/bin:/sbin:/bin" \
+		env -i --chdir=$lab/home PATH="$lab/spare/root/usr/bin:/usr/sbin:/usr/bin:/sbin:/bin" \
 			HOME=$lab/home LC_ALL=C.UTF-8 "${@:2}"
 		return
 	fi
@@ -87,7 +87,7 @@ while read -r -u 3 machine address bmc; do
 	esac
 done 3< <(
 	awk -F' *[|] *' '$3 ~ /^10[.]/ { print $2, $3, $4 }' "$1"
-	if grep -q 'at desk' "$@"; then echo desk 10.0.0.4; fi
+	if grep -q 'at spare' "$@"; then echo spare 10.0.0.4; fi
 )
 
 # A machine, or a node of its lab.

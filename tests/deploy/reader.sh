@@ -104,7 +104,7 @@ is_node() {
 {
 	case $1 in
 	paris) [ -e /etc/tierce/drills ] || has_drill ;;
-	desk)
+	spare)
 		export CIB_file="$PWD/cib.xml"
 		[ -e cib.xml ] || has_configurations
 		[ -e /etc/tierce/agent.toml ] || is_node

@@ -10,7 +10,6 @@ const RETIRED: &[(&str, &str)] = &[
     ("desk", "dispatcher"),
     ("docket", "registry"),
     ("door", "endpoint"),
-    ("planted", "mutant"),
     ("roster", "tenants, or node list"),
     ("shelf", "retransmit buffer, or library"),
     ("steward", "failover controller"),

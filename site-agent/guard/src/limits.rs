@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Tickets that one site may hold (tickets.md: 10,000 and some head room, a power of two).
+/// Tickets that one site may hold: 10,000 and some headroom, as a power of two.
 pub const MAX_TICKETS: usize = 16_384;
 /// Stop commands that run at the same time. More would only fight for the same disks and locks.
 pub const MAX_PARALLEL_STOPS: usize = 64;

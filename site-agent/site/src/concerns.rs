@@ -371,18 +371,18 @@ mod tests {
         let serviced =
             format!("<instance_attributes>{}</instance_attributes>", pair("maintenance", "on"));
         for (old, new, what, next) in [
-            ("rsc='web'", "rsc='ping'", "web runs under no ticket", "tie web --ticket t"),
+            ("rsc='web'", "rsc='ping'", "web runs under no ticket", "set web --ticket t"),
             ("n1 n2", "n1", "no fence device covers n2", "add a device"),
             (up, "expected='member'/>", "n2 is lost", "nodes confirm-off n2"),
             (up, "expected='down'/>", "n2 is down", "systemctl start"),
             (up, fenced, "fenced", "power-on n2"),
             ("<!--a-->", &pair(NO_AGENT, "missing"), "n1 has no agent", "config check"),
-            ("<!--a-->", &pair("fail-count-pdu#start_0", "INFINITY"), "pdu has failed", "devices"),
+            ("<!--a-->", &pair("fail-count-pdu#start_0", "INFINITY"), "pdu has failed", "--test"),
             (
                 "<!--a-->",
                 &pair("tierce-fault-device-pdu", "refused"),
                 "pdu does not work",
-                "devices",
+                "--test",
             ),
             ("<!--o-->", &pair("stonith-enabled", "false"), "fencing is off", "push"),
             ("<!--o-->", &pair("maintenance-mode", "true"), "the cluster is in", "maintenance off"),
@@ -401,7 +401,8 @@ mod tests {
                 "{what}: {all:?}"
             );
             let all = found(WELL.replace(old, new), Manager::Pacemaker);
-            assert!(all.len() == 1 && !all[0].1.contains("tierce cluster"), "{what}: {all:?}");
+            let is_ours = ["tierce cluster", "tierce nodes"].map(|own| all[0].1.contains(own));
+            assert!(all.len() == 1 && is_ours == [false; 2], "{what}: {all:?}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! The deadline keeper as a state machine: no clock, no I/O, no allocation after `new`.
 //!
 //! What: per ticket it knows the moment at which dependents must begin to stop (`stop_at`, that is
-//! D − W − B of tickets.md) and the deadline D itself. Why: the agent promises to stop dependents
+//! D − W − B in protocol.md) and the deadline D itself. Why: the agent promises to stop dependents
 //! in time, but an agent can be killed, frozen or starved; then somebody else on this node must
 //! keep its promise, or two sites run the same service. The failure prevented is exactly that one.
 //!

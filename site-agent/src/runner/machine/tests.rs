@@ -495,7 +495,7 @@ proptest! {
                 TestStep::Finish(p) if n.under_way[p].is_some() => { n.finish(p); n.drain(); }
                 TestStep::Fail(p) if n.under_way[p].is_some() => {
                     let action = n.under_way[p].map(|u| u.1).expect("looked");
-                    n.script.push_back((p, action, fails("planted")));
+                    n.script.push_back((p, action, fails("injected")));
                     n.finish(p);
                     n.drain();
                 }

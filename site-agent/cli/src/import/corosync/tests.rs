@@ -108,7 +108,9 @@ fn every_key_has_a_finding_and_what_decides_otherwise_is_a_warning() {
 fn an_even_number_of_votes_without_anything_that_decides_is_a_warning() {
     let warned = |text: &str| {
         let made = make(text, &args(Some("n1"))).unwrap();
-        made.findings.iter().any(|f| f.level == Warning && f.what.contains("[arbitrator]; without"))
+        made.findings
+            .iter()
+            .any(|f| f.level == Warning && f.what.contains("[cluster] arbitrator; without"))
     };
     let old = TWO.split("quorum {").next().unwrap();
     assert!(warned(old), "one of two nodes has no majority");

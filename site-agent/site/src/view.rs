@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use tierce_cib::xml::{Document, Element};
-use tierce_fencing::{Confirmation, Outcome};
+use tierce_fencing::{Confirmation, Outcome, Verdict};
 use tierce_membership::Status;
 use tierce_membership::link::{Condition, PathStatus};
 use tierce_ring::NodeId;
@@ -117,6 +117,9 @@ pub struct FencingView {
     pub ended_at: u64,
     /// Whether the node is known to be dead.
     pub dead: bool,
+    /// Whether it failed because a device said that the node still has power.
+    #[serde(default)]
+    pub powered: bool,
     /// What was asked for, and what is known of the node, with what proves it.
     pub result: String,
     /// Why it was asked for.
@@ -189,11 +192,6 @@ impl Trial {
 }
 
 impl FencingView {
-    /// Whether it failed because a device says that the node still has power.
-    pub(crate) fn saw_power(&self) -> bool {
-        self.result.contains("has power")
-    }
-
     /// Of the node `by`, now.
     pub(crate) fn new(by: &str, outcome: &Outcome, reason: &str) -> Self {
         Self {
@@ -201,6 +199,7 @@ impl FencingView {
             by: by.to_owned(),
             ended_at: seconds(),
             dead: outcome.verdict.proof().is_some(),
+            powered: matches!(outcome.verdict, Verdict::Alive(_)),
             result: outcome.to_string(),
             reason: reason.to_owned(),
             tries: outcome.tries.iter().map(ToString::to_string).collect(),
@@ -214,6 +213,7 @@ impl FencingView {
             by: by.to_owned(),
             ended_at: seconds(),
             dead: true,
+            powered: false,
             result: format!("{} says that it is down", said.by),
             reason: said.note.clone(),
             tries: Vec::new(),
@@ -228,6 +228,7 @@ impl FencingView {
             ("by", self.by.clone()),
             ("ended-at", self.ended_at.to_string()),
             ("dead", self.dead.to_string()),
+            ("powered", self.powered.to_string()),
             ("result", self.result.clone()),
             ("reason", self.reason.clone()),
             ("tries", self.tries.join("\n")),
@@ -268,6 +269,11 @@ impl FencingView {
                 by: text("by"),
                 ended_at: text("ended-at").parse().unwrap_or_default(),
                 dead: text("dead") == "true",
+                // An earlier release has this fact only in its sentence.
+                powered: entry.attr("powered").map_or_else(
+                    || text("result").contains("has power"),
+                    |powered| powered == "true",
+                ),
                 result: text("result"),
                 reason: text("reason"),
                 tries: text("tries").lines().map(str::to_owned).collect(),
@@ -373,6 +379,7 @@ mod tests {
             by: "n1".to_owned(),
             ended_at: 1_798_000_000,
             dead: true,
+            powered: false,
             result: "off of n2: dead, \"pdu\" says <off>".to_owned(),
             reason: "lost".to_owned(),
             tries: vec!["pdu: no answer".to_owned(), "pdu: off".to_owned()],

@@ -130,7 +130,7 @@ impl Task {
         // Devices get only a moment to object, unless one of them has just seen power.
         let all = FencingView::all(self.node.cib());
         let its = all.iter().rev().filter(|one| one.node == said.node);
-        let powered = its.take_while(|one| !one.dead).take(2).any(FencingView::saw_power);
+        let powered = its.take_while(|one| !one.dead).take(2).any(|one| one.powered);
         let within = if powered { LOOK } else { GLANCE };
         let word = FencingView::word(&self.file.node, &said);
         self.work.spawn(async move {

@@ -18,7 +18,7 @@ use crate::limits::MAX_REQUEST_BYTES;
 use crate::trouble::{Code, Trouble};
 use crate::{daemon, listing};
 
-/// The third site: votes for many tenants, holds no tickets.
+/// The arbitrator votes for one or more clusters (tenants), and never holds a ticket.
 #[derive(Debug, Parser)]
 #[command(name = "tierce-arbitrator", version)]
 pub struct Cli {
@@ -30,9 +30,9 @@ pub struct Cli {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Run the daemon: serve every tenant of the data directory on one UDP socket.
+    /// Runs the daemon. It serves all tenants in the data directory on one UDP port.
     Run(RunArgs),
-    /// Add, list and remove tenants, with the daemon running or not.
+    /// Manages tenants. These commands work whether or not the daemon is running.
     #[command(subcommand)]
     Tenant(TenantVerb),
 }
@@ -40,60 +40,60 @@ pub enum Verb {
 /// The tenant commands.
 #[derive(Debug, Subcommand)]
 pub enum TenantVerb {
-    /// Serve a tenant from now on.
+    /// Adds a tenant.
     Add {
         /// The tenant's name, as in its certificates.
         name: String,
-        /// Data directory of the arbitrator.
+        /// The data directory of the arbitrator.
         #[arg(long, value_name = "DIR", default_value = crate::PACKAGE_DATA)]
         data: PathBuf,
-        /// Join string from `tierce invite` at the tenant's authority. Write - and paste it:
-        /// the process list shows a string that stands here to every user of this machine.
+        /// The invitation from `tierce invite`. Use - to read it from standard input, because every
+        /// user of this machine can see a command line.
         #[arg(
             long,
             value_name = "STRING",
             required_unless_present_any = ["join_file", "member_dir"]
         )]
         join: Option<String>,
-        /// Or: file with the join string, which others may not read.
+        /// Read the invitation from this file. Other users must not be able to read the file.
         #[arg(long, value_name = "FILE", conflicts_with = "join")]
         join_file: Option<PathBuf>,
-        /// Or: folder with ca.pem, cert.pem and key.pem; it is copied.
+        /// Copy ca.pem, cert.pem and key.pem from this folder, instead of using an invitation.
         #[arg(long, value_name = "DIR", conflicts_with_all = ["join", "join_file"])]
         member_dir: Option<PathBuf>,
         /// What the tenant may use.
         #[command(flatten)]
         quota: QuotaArgs,
     },
-    /// Show all tenants and their states.
+    /// Lists the tenants and their states.
     List {
-        /// Data directory of the arbitrator.
+        /// The data directory of the arbitrator.
         #[arg(long, value_name = "DIR", default_value = crate::PACKAGE_DATA)]
         data: PathBuf,
-        /// Form of the output.
+        /// The output format.
         #[arg(short, long, value_enum, default_value = "table")]
         output: OutputAs,
     },
-    /// Serve a tenant no longer. Its data is set aside under removed/.
+    /// Removes a tenant, and moves its data to removed/ in the data directory.
     Remove {
         /// The tenant's name.
         name: String,
-        /// Data directory of the arbitrator.
+        /// The data directory of the arbitrator.
         #[arg(long, value_name = "DIR", default_value = crate::PACKAGE_DATA)]
         data: PathBuf,
-        /// Delete its data, and what earlier removals have kept of it: this vote can only come back
-        /// by a new admission.
+        /// Delete the tenant's data, including what earlier removals kept. To vote for this tenant
+        /// again, the arbitrator must be admitted again.
         #[arg(long)]
         purge: bool,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
-    /// Change what a tenant may use; what is left out stays.
+    /// Changes the quotas of a tenant. Other quotas stay as they are.
     Quota {
         /// The tenant's name.
         name: String,
-        /// Data directory of the arbitrator.
+        /// The data directory of the arbitrator.
         #[arg(long, value_name = "DIR", default_value = crate::PACKAGE_DATA)]
         data: PathBuf,
         /// What the tenant may use.
@@ -105,22 +105,26 @@ pub enum TenantVerb {
 /// What a tenant may use.
 #[derive(Debug, Clone, Default, Args)]
 pub struct QuotaArgs {
-    /// Connections at once.
+    /// The most connections that the tenant may have at once.
     #[arg(long, value_name = "N")]
     pub max_connections: Option<usize>,
-    /// Datagrams per second and connection; more are dropped and counted.
+    /// The most datagrams per second on one connection. Excess datagrams are dropped and counted.
     #[arg(long, value_name = "N")]
     pub datagrams_per_second: Option<u32>,
-    /// Frames per second of all its connections; more wait, and so does whoever sends them.
+    /// The most frames per second on all connections together. Above this rate, senders have to
+    /// wait.
     #[arg(long, value_name = "N")]
     pub frames_per_second: Option<u32>,
-    /// Tickets; more are reported (a voter cannot refuse what its cluster decides).
+    /// The most tickets. An excess is only reported, because a voter cannot refuse what its cluster
+    /// decides.
     #[arg(long, value_name = "N")]
     pub max_tickets: Option<u32>,
-    /// Bytes of its store; more are reported, twice as many stop the tenant here.
+    /// The largest size of the tenant's store, in bytes. An excess is reported. At twice this size,
+    /// the arbitrator stops voting for the tenant.
     #[arg(long, value_name = "N")]
     pub store_bytes: Option<u64>,
-    /// Bytes of memory; more stop the tenant here, and it starts again after a pause.
+    /// The most memory, in bytes. Above this limit, the tenant's voter stops, and restarts after a
+    /// pause.
     #[arg(long, value_name = "N")]
     pub memory_bytes: Option<usize>,
 }
@@ -141,12 +145,12 @@ impl QuotaArgs {
     }
 }
 
-/// Form of the output.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OutputAs {
-    /// For people.
+    /// A table.
     Table,
-    /// For programs.
+    /// JSON, for scripts.
     Json,
 }
 

@@ -42,19 +42,20 @@ use crate::{control, http, maintenance, notify, report};
 /// Arguments of `run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// Data directory; made when missing.
+    /// The data directory. It is created if it does not exist.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
-    /// Where QUIC listens: the only address that is open to the world.
+    /// The UDP address for connections from the sites. No other port is open to the network.
     #[arg(long, value_name = "ADDR")]
     pub listen: SocketAddr,
-    /// Where /metrics, /healthz and /readyz are served; a loopback address.
+    /// Serve /metrics, /healthz and /readyz on this loopback address.
     #[arg(long, value_name = "ADDR")]
     pub metrics: Option<SocketAddr>,
     /// The control socket [default: DIR/control.sock].
     #[arg(long, value_name = "PATH")]
     pub control: Option<PathBuf>,
-    /// Run as this user; `root` stays root [default, when started by root: tierce, if it exists].
+    /// Run as this user. Use `root` to stay root [default: tierce, if root starts the daemon and
+    /// that user exists].
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
 }

@@ -15,7 +15,7 @@ use crate::runner;
 const ERROR: u8 = 1;
 const CONFIG: u8 = 78;
 
-/// The node daemon of a site: voter, session and runner of its resources.
+/// The daemon of a site. It votes, holds tickets, and runs their resources.
 #[derive(Debug, Parser)]
 #[command(name = "tierce-agent", version, about)]
 pub struct Cli {
@@ -37,27 +37,27 @@ pub struct AgentArgs {
 pub enum AgentCommand {
     /// Runs the agent of this site.
     Run {
-        /// The site's file.
+        /// The configuration file.
         #[arg(long, default_value = "/etc/tierce/agent.toml")]
         config: PathBuf,
-        /// Logs readable lines also where stderr is no terminal. (The agent never leaves the
-        /// foreground.)
+        /// Log plain text even if standard error is not a terminal. The agent always stays in the
+        /// foreground, with or without this option.
         #[arg(long)]
         foreground: bool,
     },
-    /// Stops everything of a ticket at this site, without the agent: what the node guard runs.
+    /// Stops all resources of a ticket without the agent's help. The guard runs this command.
     StopTicket {
-        /// The site's file.
+        /// The configuration file.
         #[arg(long, default_value = "/etc/tierce/agent.toml")]
         config: PathBuf,
         /// The ticket.
         #[arg(long)]
         ticket: String,
     },
-    /// Shuts every service address that nobody holds open: for the moment of a boot before there is
-    /// a network.
+    /// Closes the gate of each service address that has no lease. It runs at boot, before the
+    /// network is up.
     Shut {
-        /// The site's file.
+        /// The configuration file.
         #[arg(long, default_value = "/etc/tierce/agent.toml")]
         config: PathBuf,
     },

@@ -17,188 +17,192 @@ macro_rules! metrics {
     };
 }
 
-/// What a site's agent tells. `site` is its own.
+/// The metrics of a site's agent. The label `site` is the agent's own site.
 pub mod agent {
     use super::{Kind, Metric};
 
     metrics! {
         BUILD = Gauge "tierce_build_info" ["tenant", "site", "version"]
-            "1, with the version of the program";
+            "Always 1; a label gives the version of the program";
         ACTING = Gauge "tierce_agent_acting" ["tenant", "site"]
-            "1 if this agent acts for its site, 0 if it stands by for another node's; while it \
-             stands by it tells nothing else";
+            "1 if this agent acts for its site, 0 if it stands by; a standby agent reports no \
+             other state";
         VERDICT = Gauge "tierce_verdict" ["tenant", "site", "verdict"]
-            "1 for the verdict that tierce status begins with";
+            "1 for the current verdict of tierce status";
         FINDINGS = Gauge "tierce_findings" ["tenant", "site", "severity", "cause", "ticket"]
-            "Findings of tierce status, the worst 100; absent while all is well";
+            "The 100 worst findings of tierce status; absent if there are none";
         QUORUM = Gauge "tierce_quorum" ["tenant", "site"] "1 if this member reaches a majority";
         LEADER = Gauge "tierce_leader" ["tenant", "site"] "1 if this member leads the ledger";
         WORST_RTO = Gauge "tierce_worst_case_rto_seconds" ["tenant", "site"]
-            "Longest takeover after a crash without the start of the resources, from the lease \
-             times and measured round trips";
+            "Longest takeover time after a crash, not counting the start of the resources; \
+             calculated from the lease times and the measured round trips";
         LEASE = Gauge "tierce_lease_seconds" ["tenant", "site"]
             "Length of a lease that was just renewed";
         CERTIFICATE = Gauge "tierce_cert_expiry_timestamp_seconds" ["tenant", "site"]
-            "When this member's certificate ends, Unix time";
+            "Unix time at which this member's certificate expires";
         GUARD = Gauge "tierce_guard_up" ["tenant", "site"]
-            "1 if the node guard answers; not told where it is switched off";
+            "1 if the guard answers; absent if the guard is turned off";
         TICKETS = Gauge "tierce_tickets" ["tenant", "site"] "Tickets in the ledger";
         TICKETS_UNHELD = Gauge "tierce_tickets_unheld" ["tenant", "site"]
-            "Tickets that should have a holder and have none; not told without a majority";
+            "Tickets that should have a holder but have none; absent without a majority";
         TICKET_HELD = Gauge "tierce_ticket_held" ["tenant", "site", "ticket"]
             "1 if this site holds the ticket";
         TICKET_UNHELD = Gauge "tierce_ticket_unheld" ["tenant", "site", "ticket"]
-            "1 if the ticket should have a holder and has none; not told without a majority";
+            "1 if the ticket should have a holder but has none; absent without a majority";
         TICKET_TERM = Gauge "tierce_ticket_term" ["tenant", "site", "ticket"]
-            "Fencing token of the present grant, 0 if none is known";
+            "Term (fencing token) of the current grant; 0 if none is known";
         TICKET_STATE = Gauge "tierce_ticket_state" ["tenant", "site", "ticket", "state"]
             "1 for the state that the ticket is in, as this site sees it";
         TICKET_LEASE = Gauge "tierce_ticket_lease_remaining_seconds" ["tenant", "site", "ticket"]
-            "Time left until the deadline of a ticket that is held here";
+            "Time left until the deadline of a ticket that this site holds";
         TICKET_DRILLED = Gauge "tierce_drill_last_success_timestamp_seconds"
             ["tenant", "site", "ticket"]
-            "When the last drill passed that moved the ticket, Unix time; 0 if none has";
+            "Unix time of the last successful drill that moved the ticket; 0 if there was none";
         PHASE = Gauge "tierce_failover_phase_seconds" ["tenant", "site", "ticket", "phase"]
             "How long the last start or stop of the ticket's resources took at this site";
         RESOURCE = Gauge "tierce_resource_running" ["tenant", "site", "ticket", "resource"]
             "1 if the resource runs on this node";
         ROUTE = Gauge "tierce_route_announced" ["tenant", "site", "ticket", "prefix", "router"]
-            "1 if the route is announced to the router, as the holder's or a standby's";
+            "1 if this site announces the route to the router, as holder or as standby";
         DNS = Gauge "tierce_dns_answer_match" ["tenant", "site", "ticket", "server"]
-            "1 if the name server had this site's records when they were last looked for under \
-             the present grant";
+            "1 if the name server returned this site's records at the last check under the current \
+             grant";
         STARTS = Counter "tierce_starts_total" ["tenant", "site"]
-            "Tickets whose resources were started here";
+            "Successful starts of a ticket's resources at this site";
         START_FAILURES = Counter "tierce_start_failures_total" ["tenant", "site"]
-            "Tickets whose resources did not start here";
+            "Failed starts of a ticket's resources at this site";
         STOP_FAILURES = Counter "tierce_stop_failures_total" ["tenant", "site"]
-            "Tickets whose resources did not stop here";
+            "Failed stops of a ticket's resources at this site";
         LEASE_LOSSES = Counter "tierce_lease_losses_total" ["tenant", "site"]
-            "Stops because a lease ended or was lost";
+            "Stops caused by an expired or lost lease";
         MEMBER = Gauge "tierce_member_connected" ["tenant", "site", "member"]
             "1 if a connection to the member is up";
         LINK_RTT = Gauge "tierce_link_rtt_seconds" ["tenant", "site", "member"]
-            "Smoothed round trip to the member";
+            "Smoothed round-trip time to the member";
         RENEWALS_SENT = Counter "tierce_renewals_sent_total" ["tenant", "site", "member"]
-            "Renewals of this site's session that the voter was sent";
+            "Lease renewals sent to the voter";
         RENEWALS = Counter "tierce_renewals_total" ["tenant", "site", "member", "result"]
-            "Answers of the voter to them: promised or refused";
+            "The voter's answers to lease renewals, by result: promised or refused";
         RENEWAL_DURATION = Gauge "tierce_renewal_duration_seconds" ["tenant", "site", "member"]
-            "Time from sending the last answered renewal to its answer";
+            "Response time of the last renewal that the voter answered";
         RENEWALS_ANSWERED = Counter "tierce_renewals_answered_total" ["tenant", "site"]
-            "Renewals of other sites that this voter answered";
+            "Lease renewals from other sites that this voter answered";
         FENCE_VOTES = Gauge "tierce_fence_votes" ["tenant", "site"]
-            "Fence votes of this voter that are in force";
+            "This voter's active fence votes";
         APPLIED = Gauge "tierce_ledger_applied" ["tenant", "site"]
-            "Index of the last entry applied";
+            "Index of the last ledger entry that was applied";
         JOURNAL_WRITE = Gauge "tierce_journal_write_seconds" ["tenant", "site"]
-            "Smoothed time of a durable write";
-        JOURNAL_WRITES = Counter "tierce_journal_writes_total" ["tenant", "site"] "Durable writes";
-        MESSAGES_IN = Counter "tierce_messages_in_total" ["tenant", "site"] "Messages taken in";
+            "Smoothed duration of a durable write to the journal";
+        JOURNAL_WRITES = Counter "tierce_journal_writes_total" ["tenant", "site"]
+            "Durable writes to the journal";
+        MESSAGES_IN = Counter "tierce_messages_in_total" ["tenant", "site"] "Messages received";
         MESSAGES_OUT = Counter "tierce_messages_out_total" ["tenant", "site"] "Messages sent";
         MESSAGES_MALFORMED = Counter "tierce_messages_malformed_total" ["tenant", "site"]
-            "Messages that were none";
+            "Malformed messages received";
         HISTORY_LOST = Counter "tierce_history_rows_lost_total" ["tenant", "site"]
-            "Rows of history that found no room";
+            "History rows dropped because there was no room for them";
     }
 }
 
-/// What the arbitrator tells.
+/// The metrics of the arbitrator.
 pub mod arbitrator {
     use super::{Kind, Metric};
 
     metrics! {
-        BUILD = Gauge "tierce_build_info" ["version"] "1, with the version of the program";
+        BUILD = Gauge "tierce_build_info" ["version"]
+            "Always 1; a label gives the version of the program";
         TENANTS = Gauge "tierce_arbitrator_tenants" ["state"] "Tenants by state";
         EXPIRING = Gauge "tierce_arbitrator_certificates_expiring" []
-            "Tenants whose certificate is in its last third or has ended";
-        UP = Gauge "tierce_tenant_up" ["tenant"] "1 while the tenant is served";
+            "Tenants whose certificate has expired or is in the last third of its lifetime";
+        UP = Gauge "tierce_tenant_up" ["tenant"] "1 if the arbitrator serves the tenant";
         QUORUM = Gauge "tierce_quorum" ["tenant"]
-            "1 if the tenant's member here reaches a majority";
-        CONNECTIONS = Gauge "tierce_tenant_connections" ["tenant"] "Members connected";
+            "1 if the arbitrator reaches a majority of the tenant's voters";
+        CONNECTIONS = Gauge "tierce_tenant_connections" ["tenant"] "Connected members";
         TICKETS = Gauge "tierce_tickets" ["tenant"] "Tickets in the ledger";
         TICKETS_UNHELD = Gauge "tierce_tickets_unheld" ["tenant"]
-            "Tickets that should have a holder and have none; 0 without a majority, which then \
-             nobody here knows";
+            "Tickets that should have a holder but have none; 0 without a majority, because the \
+             number is then unknown";
         STORE = Gauge "tierce_tenant_store_bytes" ["tenant"] "Size of the store";
-        MEMORY = Gauge "tierce_tenant_memory_bytes" ["tenant"] "Heap memory that the tenant holds";
+        MEMORY = Gauge "tierce_tenant_memory_bytes" ["tenant"] "Heap memory that the tenant uses";
         OVER_QUOTA = Gauge "tierce_tenant_over_quota" ["tenant"]
-            "1 while tickets or store are over the tenant's quota";
+            "1 if the tenant exceeds its quota for tickets or for the store";
         CERTIFICATE = Gauge "tierce_cert_expiry_timestamp_seconds" ["tenant"]
-            "When the arbitrator's certificate for the tenant ends, Unix time";
-        APPLIED = Gauge "tierce_ledger_applied" ["tenant"] "Index of the last entry applied";
+            "Unix time at which the arbitrator's certificate for the tenant expires";
+        APPLIED = Gauge "tierce_ledger_applied" ["tenant"]
+            "Index of the last ledger entry that was applied";
         JOURNAL_WRITE = Gauge "tierce_journal_write_seconds" ["tenant"]
-            "Smoothed time of a durable write";
-        JOURNAL_WRITES = Counter "tierce_journal_writes_total" ["tenant"] "Durable writes";
+            "Smoothed duration of a durable write to the journal";
+        JOURNAL_WRITES = Counter "tierce_journal_writes_total" ["tenant"]
+            "Durable writes to the journal";
         RENEWALS_ANSWERED = Counter "tierce_renewals_answered_total" ["tenant"]
-            "Renewals of sites that were answered";
+            "Lease renewals answered";
         OVER_QUOTA_DATAGRAMS = Counter "tierce_tenant_datagrams_over_quota_total" ["tenant"]
-            "Datagrams dropped because their connection was beyond the tenant's quota";
+            "Datagrams dropped because their connection exceeded the tenant's quota";
         DELAYED_FRAMES = Counter "tierce_tenant_frames_delayed_total" ["tenant"]
-            "Frames that waited because the tenant was beyond its quota";
-        MALFORMED = Counter "tierce_messages_malformed_total" ["tenant"] "Messages that were none";
-        ALARMS = Counter "tierce_tenant_alarms_total" ["tenant"]
-            "Things that somebody should have looked at";
-        DATAGRAMS_IN = Counter "tierce_link_datagrams_in_total" [] "Datagrams taken in";
+            "Frames delayed because the tenant exceeded its quota";
+        MALFORMED = Counter "tierce_messages_malformed_total" ["tenant"]
+            "Malformed messages received";
+        ALARMS = Counter "tierce_tenant_alarms_total" ["tenant"] "Alarms raised for the tenant";
+        DATAGRAMS_IN = Counter "tierce_link_datagrams_in_total" [] "Datagrams received";
         DATAGRAMS_OUT = Counter "tierce_link_datagrams_out_total" [] "Datagrams sent";
-        BYTES_IN = Counter "tierce_link_in_bytes_total" [] "Size of messages taken in";
-        BYTES_OUT = Counter "tierce_link_out_bytes_total" [] "Size of messages sent";
-        FRAMES_IN = Counter "tierce_link_frames_in_total" [] "Frames taken in";
+        BYTES_IN = Counter "tierce_link_in_bytes_total" [] "Bytes of messages received";
+        BYTES_OUT = Counter "tierce_link_out_bytes_total" [] "Bytes of messages sent";
+        FRAMES_IN = Counter "tierce_link_frames_in_total" [] "Frames received";
         FRAMES_OUT = Counter "tierce_link_frames_out_total" [] "Frames sent";
         LINK_OVER_QUOTA = Counter "tierce_link_datagrams_over_quota_total" []
-            "Datagrams dropped because their connection was beyond its quota";
+            "Datagrams dropped because their connection exceeded its quota";
         OVER_LIMIT = Counter "tierce_link_packets_over_limit_total" []
-            "Packets dropped unread because their connection brought too many";
+            "Packets dropped unread because their connection exceeded the packet rate limit";
         QUEUE_FULL = Counter "tierce_link_datagrams_queue_full_total" []
-            "Datagrams dropped because the process was behind";
-        CONNECTIONS_UP = Counter "tierce_link_connections_up_total" [] "Connections that came up";
+            "Datagrams dropped because the process could not keep up";
+        CONNECTIONS_UP = Counter "tierce_link_connections_up_total" [] "Connections established";
         CONNECTIONS_DOWN = Counter "tierce_link_connections_down_total" []
-            "Connections that went down";
+            "Connections closed or lost";
         REFUSALS = Counter "tierce_link_refusals_total" ["reason"] "Connections refused, by reason";
         RESIDENT = Gauge "tierce_process_resident_memory_bytes" [] "Resident memory";
-        HARDENING = Gauge "tierce_hardening_applied" ["step"] "1 where the step was applied";
+        HARDENING = Gauge "tierce_hardening_applied" ["step"] "1 if the hardening step was applied";
     }
 }
 
-/// What one node of a site of many nodes tells.
+/// The metrics of one node at a site of many nodes.
 pub mod node {
     use super::{Kind, Metric};
 
     metrics! {
-        BUILD = Gauge "tierce_build_info" ["node", "version"] "1, with the version of the program";
-        ACTS = Gauge "tierce_node_acts" ["node"] "1 if the site's agent acts on this node";
+        BUILD = Gauge "tierce_build_info" ["node", "version"]
+            "Always 1; a label gives the version of the program";
+        ACTS = Gauge "tierce_node_acts" ["node"] "1 if this node's agent acts for the site";
         FENCINGS = Counter "tierce_fence_actions_total" ["node", "result"]
-            "Fencings that this node ordered: proved, or failed because nothing proved that the \
-             machine had stopped";
+            "Fencings that this node ordered, by result: proved, or failed if there is no proof \
+             that the machine stopped";
         PATH = Gauge "tierce_path_up" ["node", "peer", "network"]
-            "1 if the way to the other node over this network works; networks are counted from 0, \
-             as the file has the addresses";
+            "1 if the peer is reachable over this network; networks are numbered from 0, in the \
+             order of the addresses in agent.toml";
         PATH_RTT = Gauge "tierce_path_rtt_seconds" ["node", "peer", "network"]
-            "Averaged round trip on that way";
+            "Average round-trip time to the peer over this network";
         NODES = Gauge "ha_cluster_pacemaker_nodes" ["node", "type", "status"]
             "1 for each status that the node has";
         RESOURCES = Gauge "ha_cluster_pacemaker_resources"
             ["node", "resource", "role", "managed", "status", "agent", "group", "clone"]
-            "1 for each status that the resource has on the node; stopped: on none";
+            "1 for each status that the resource has on the node; a stopped resource has no node";
         FAIL_COUNT = Gauge "ha_cluster_pacemaker_fail_count" ["node", "resource"]
-            "Failures of the resource on the node that count";
+            "Fail count of the resource on the node";
         THRESHOLD = Gauge "ha_cluster_pacemaker_migration_threshold" ["node", "resource"]
-            "After so many the resource leaves the node";
+            "Number of failures after which the resource leaves the node";
         LOCATIONS = Gauge "ha_cluster_pacemaker_location_constraints"
             ["constraint", "node", "resource", "role"]
             "Scores of location constraints that name a node";
         STONITH = Gauge "ha_cluster_pacemaker_stonith_enabled" [] "1 if lost nodes are fenced";
         QUORATE = Gauge "ha_cluster_corosync_quorate" []
-            "1 if this node belongs to a part of the site with quorum";
+            "1 if this node is in a partition that has quorum";
         VOTES = Gauge "ha_cluster_corosync_quorum_votes" ["type"]
             "Votes: expected_votes, highest_expected, total_votes (present), quorum (needed)";
         MEMBER_VOTES = Gauge "ha_cluster_corosync_member_votes" ["node_id", "node", "local"]
             "Votes of each node that is present";
         RING_ERRORS = Gauge "ha_cluster_corosync_ring_errors" []
-            "Networks on which a node that is present cannot be reached";
+            "Number of networks on which a node of the ring is unreachable";
         RINGS = Gauge "ha_cluster_corosync_rings" ["ring_id", "node_id", "number", "address"]
-            "1 if all nodes that are present are reached over this node's network of this number";
-        SCRAPE = Gauge "ha_cluster_scrape_success" ["collector"]
-            "1 if this part of the answer could be made";
+            "1 if this node reaches all nodes of the ring over this network";
+        SCRAPE = Gauge "ha_cluster_scrape_success" ["collector"] "1 if the collector succeeded";
     }
 }

@@ -23,13 +23,13 @@ const JITTERS: u32 = 4;
 /// Nobody measures more than this between sites on one planet.
 const MAX_MS: u64 = 60_000;
 
-/// What was measured.
+/// The measured round trip.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct LeaseArgs {
-    /// Mean round trip in milliseconds.
+    /// The mean round-trip time between members, in milliseconds.
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=MAX_MS))]
     rtt: u64,
-    /// Its standard deviation in milliseconds.
+    /// The standard deviation of the round-trip time, in milliseconds.
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=MAX_MS))]
     jitter: u64,
 }

@@ -12,15 +12,15 @@ use crate::{
     status, tickets, top, trace, web,
 };
 
-/// Moves services between sites, one holder at a time.
+/// Fails services over between sites, and lets only one site run each service at a time.
 #[derive(Debug, Parser)]
 #[command(
     name = "tierce",
     version,
-    after_help = "Exit codes: 0 done, 1 error, 64 usage, 69 unavailable, 75 try again, 78 file \
-                  refused, 102 no daemon, 105 no such thing, 106 no majority, 107 unsafe without \
-                  force, 110 expired, 112 outcome unknown, 113 not now, 124 not in time, 130 \
-                  interrupted."
+    after_help = "Exit codes: 0 done, 1 error, 64 usage, 69 unavailable, 78 invalid file, 102 no \
+                  daemon, 105 not found, 106 no majority, 107 unsafe without force, 110 expired, \
+                  112 outcome unknown, 113 refused in this state, 124 timed out, 130 interrupted, \
+                  190 degraded."
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -32,9 +32,9 @@ pub(crate) struct Cli {
 /// What the command can do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Shows whether the services run, why not, and what to type next.
+    /// Shows whether the services run. If one does not, it says why and what to type next.
     Status(status::StatusArgs),
-    /// Checks what would only fail on a bad day: disk, network, certificates, fence devices.
+    /// Looks for faults that would spoil a failover: disk, network, certificates, fence devices.
     Doctor(doctor::DoctorArgs),
     /// Shows tickets, sites and decisions live, in the terminal or as a web page.
     Top {
@@ -43,21 +43,21 @@ pub(crate) enum Command {
         #[command(flatten)]
         page: web::WebArgs,
     },
-    /// Sets up the first machine of a cluster, and invites the others.
+    /// Sets up the first machine of a cluster, and prints invitations for the others.
     Init(setup::InitArgs),
-    /// Makes an invitation for a site, an arbitrator or a node.
+    /// Creates an invitation for a site, an arbitrator or a node.
     Invite(setup::InviteArgs),
-    /// Sets up this machine from an invitation: file, keys, certificate and start.
+    /// Sets up this machine from an invitation, and starts its daemon.
     Join(setup::JoinArgs),
     /// Lists the tickets, and grants, moves or revokes them.
     #[command(alias = "ticket")]
     Tickets(tickets::TicketsArgs),
-    /// Lists the sites and arbitrators, and changes who is a member.
+    /// Lists the sites and arbitrators, and admits, changes or removes them.
     #[command(alias = "site")]
     Sites(sites::SitesArgs),
     /// Lists the nodes of this site, and puts them on standby or fences them.
     Nodes(nodes::NodesArgs),
-    /// Shows what runs on the nodes of this site, and changes it.
+    /// Shows and manages the resources on the nodes of this site.
     Cluster(cluster::ClusterArgs),
     /// Checks, shows, reloads or imports agent.toml.
     #[command(subcommand)]
@@ -65,32 +65,32 @@ pub(crate) enum Command {
     /// Shows, compares or checks a configuration in Pacemaker's format (a CIB).
     #[command(subcommand)]
     Cib(cib::CibCommand),
-    /// Shows what the nodes would do, now or after a failure, and why. It changes nothing.
+    /// Shows what the nodes would do, now or after a failure, and why. Changes nothing.
     Plan(plan::PlanArgs),
     /// Lists the certificates, and renews or revokes them.
     Pki(pki::PkiArgs),
-    /// Shows which site holds each DNS name, or tests the name servers.
+    /// Shows which site each DNS name points to, or tests the name servers.
     Dns(dns::DnsArgs),
     /// Shows which routers have each route, or tests the routers.
     Route(route::RouteArgs),
-    /// Shows the flight recordings of members, in the order of cause and effect.
+    /// Shows the members' flight recordings as one timeline, with causes before effects.
     Trace(trace::TraceArgs),
-    /// Collects recordings, logs and configurations of all members in one file, without secrets.
+    /// Collects the recordings, logs and configuration of all members, with secrets removed.
     Report(report::ReportArgs),
-    /// Lists the drills, and runs them: a drill rehearses a failover and judges it.
+    /// Lists or runs drills. A drill rehearses a failover and reports the result.
     Drill(drill::DrillArgs),
-    /// Runs a cluster on this machine, breaks it in eight ways, and shows that it held.
+    /// Runs a test cluster on this machine through eight scenarios, and checks each result.
     Demo(DemoArgs),
-    /// Starts tierce-lab: a network of real routers, name servers and sites on this machine.
+    /// Runs a test network of real routers, name servers and sites on this machine.
     #[command(disable_help_flag = true)]
     Lab(Rest),
     /// Takes the options of Pacemaker's `crm_simulate`.
     #[command(hide = true, disable_help_flag = true)]
     CrmSimulate(Rest),
-    /// Prints the completion of a shell.
+    /// Prints the completion script for a shell.
     #[command(hide = true)]
     Completion {
-        /// Which shell.
+        /// The shell.
         shell: clap_complete::Shell,
     },
     /// Prints the manual page, or writes all of them.
@@ -102,10 +102,10 @@ pub(crate) enum Command {
     },
 }
 
-/// Words for another program.
+/// Arguments that are passed on to another program.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Rest {
-    /// Its own arguments; --help shows them.
+    /// The arguments of that program. --help lists them.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENTS")]
     pub(crate) args: Vec<OsString>,
 }

@@ -23,19 +23,19 @@ use crate::local::usual_config;
 use crate::table::{Paint, Table};
 use crate::tickets::change;
 
-/// Commands on the file.
+/// The commands for agent.toml.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Checks the file, and shows the longest takeover. Each finding has its line.
+    /// Checks agent.toml for mistakes, and shows the longest takeover time.
     Check(File),
-    /// Shows the file with its defaults, its digest, or its form for booth.
+    /// Prints agent.toml with its defaults filled in, as a digest, or as a booth.conf.
     Show(ShowArgs),
-    /// Makes the agent and the node of this machine read the file again.
+    /// Makes the daemons on this machine read agent.toml again.
     Reload,
-    /// Translates the file of another program, and says what became of each key.
+    /// Converts a booth, corosync or Pacemaker configuration, and reports on each setting.
     #[command(subcommand, flatten_help = true, disable_help_subcommand = true)]
     Import(import::ImportCommand),
-    /// Recommends lease times for the round trip that you have measured.
+    /// Recommends lease times for the round-trip time that you have measured.
     Advise(advise::LeaseArgs),
 }
 
@@ -45,16 +45,16 @@ pub(crate) enum ConfigCommand {
 pub(crate) struct ShowArgs {
     #[command(flatten)]
     file: File,
-    /// Only the digest of the settings that must be equal at all sites.
+    /// Print only the digest of the settings that must be the same at all sites.
     #[arg(long)]
     digest: bool,
-    /// Compare that digest with the running agent and the other sites.
+    /// Compare the file's digest with those of the running agent and the other sites.
     #[arg(long)]
     diff: bool,
-    /// As a booth.conf, for the way back.
+    /// Print the settings as a booth.conf, to go back to booth.
     #[arg(long)]
     booth: bool,
-    /// Write the booth.conf into this new file.
+    /// Write the booth.conf to this file, which must not exist yet.
     #[arg(long, value_name = "PATH", requires = "booth")]
     to: Option<PathBuf>,
 }
@@ -62,10 +62,10 @@ pub(crate) struct ShowArgs {
 /// Which file.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct File {
-    /// The file [default: /etc/tierce/agent.toml].
+    /// The configuration file [default: /etc/tierce/agent.toml].
     #[arg(value_name = "PATH", conflicts_with = "config")]
     path: Option<PathBuf>,
-    /// The same, as the daemons write it.
+    /// The same as PATH. The daemons take the file in this form.
     #[arg(long, value_name = "PATH")]
     config: Option<PathBuf>,
 }

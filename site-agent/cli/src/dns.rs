@@ -24,31 +24,32 @@ use crate::limits::NAME_SERVERS;
 use crate::local::usual_config;
 use crate::table::{Cell, Paint, Table};
 
-/// Which names: those of the agent's file, or one that is described in full.
+/// The names to query: those in agent.toml, or one that the options describe.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DnsArgs {
-    /// Try all that a switch-over needs of the name servers, including a write. Changes nothing.
+    /// Test everything that a failover needs from the name servers, including an update. Changes no
+    /// record.
     #[arg(long)]
     test: bool,
-    /// The ticket [default: all that have a name].
+    /// The ticket [default: all tickets with a DNS name].
     #[arg(conflicts_with = "server")]
     ticket: Option<String>,
-    /// The agent's file [default: /etc/tierce/agent.toml].
+    /// The configuration file [default: /etc/tierce/agent.toml].
     #[arg(long, value_name = "PATH", conflicts_with = "server")]
     config: Option<PathBuf>,
-    /// The zone's primary, instead of a file.
+    /// Query this primary name server, and do not read agent.toml.
     #[arg(long, value_name = "ADDRESS:PORT", requires_all = ["zone", "name"])]
     server: Option<SocketAddr>,
-    /// Its zone.
+    /// The zone on that server.
     #[arg(long, requires = "server")]
     zone: Option<String>,
-    /// The service's name in it.
+    /// The DNS name of the service in that zone.
     #[arg(long, requires = "server")]
     name: Option<String>,
-    /// TSIG key in BIND's format.
+    /// The file with the TSIG key, in BIND's format.
     #[arg(long, value_name = "PATH", requires = "server")]
     key_file: Option<PathBuf>,
-    /// A further authority; may be repeated.
+    /// Another authoritative name server to check. May be repeated.
     #[arg(long, value_name = "ADDRESS:PORT", requires = "server")]
     verify: Vec<SocketAddr>,
 }

@@ -38,54 +38,56 @@ use crate::tickets::small;
 pub(crate) struct PkiArgs {
     #[command(subcommand)]
     command: Option<PkiCommand>,
-    /// List the certificates and invitations of this authority [default: the one of agent.toml].
+    /// List the certificates and invitations of the authority in this folder [default: the
+    /// authority in agent.toml].
     #[arg(long, value_name = "DIR", conflicts_with = "dir")]
     ca: Option<PathBuf>,
-    /// Show the certificate in this member's folder.
+    /// Show the member's certificate in this folder.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
 enum PkiCommand {
-    /// Replaces this member's key and certificate, the authority, or the key of the ring.
+    /// Replaces a member's key and certificate, the certificate authority, or the ring's key.
     ///
-    /// Without an option it renews the certificate of this machine.
+    /// Without an option, it renews the certificate of this machine.
     Rotate(RotateArgs),
-    /// Revokes certificates.
+    /// Revokes one certificate, or all certificates of a member.
     #[command(group(ArgGroup::new("what").required(true).args(["serial", "name"])))]
     Revoke {
-        /// The authority's folder [default: the one of agent.toml].
+        /// The authority's folder [default: the authority in agent.toml].
         #[arg(long, value_name = "DIR")]
         ca: Option<PathBuf>,
-        /// The one with this serial number.
+        /// Revoke the certificate with this serial number.
         #[arg(long, value_name = "HEX")]
         serial: Option<String>,
-        /// All of this member.
+        /// Revoke all certificates of this member.
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
     },
 }
 
-/// With the authority at hand, or over the network.
+/// What to replace, and how to reach the authority.
 #[derive(Clone, Debug, Default, Args)]
 struct RotateArgs {
-    /// Make a new authority at this site, and move all members to it.
+    /// Create a new authority at this site, and move all members to it.
     #[arg(long, conflicts_with_all = ["ring_key", "ca", "dir", "addresses"])]
     authority: bool,
-    /// Make a new key for the ring in this file. Whoever has it is root on all nodes.
+    /// Write a new key for the ring to this file. Whoever has the key is root on all nodes of the
+    /// site.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["ca", "dir", "addresses"])]
     ring_key: Option<PathBuf>,
-    /// The authority's folder.
+    /// Renew with the authority in this local folder.
     #[arg(long, value_name = "DIR", requires = "member_dir")]
     ca: Option<PathBuf>,
-    /// The member's folder, where the authority is at hand.
+    /// The folder with the certificate to renew, for use with --ca.
     #[arg(long, value_name = "DIR", requires = "ca")]
     member_dir: Option<PathBuf>,
-    /// The member's folder, where the authority is asked over the network.
+    /// The folder with the certificate to renew over the network, for use with --address.
     #[arg(long, value_name = "DIR", requires = "addresses", conflicts_with = "ca")]
     dir: Option<PathBuf>,
-    /// Where a member that serves joins listens; several are tried in order.
+    /// The address of the agent that has the authority. Several addresses are tried in order.
     #[arg(long = "address", value_name = "HOST:PORT", value_delimiter = ',')]
     addresses: Vec<String>,
 }

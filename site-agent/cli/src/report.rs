@@ -35,19 +35,19 @@ use crate::table::{Cell, Paint, Table};
 /// Who is asked, and where it goes.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "The report shows what is known to be harmless. [removed 1], [removed 2] and \
-                  so on stand for everything else; in the files of one member, equal numbers \
-                  are equal values. Look into it before you give it away all the same: it has \
-                  names, addresses and logs."
+    after_help = "The report keeps only what is known to be harmless. [removed 1], [removed 2] and \
+                  so on replace everything else. In the files of one member, the same number means \
+                  the same value. Check the report before you send it: it contains names, \
+                  addresses and logs."
 )]
 pub(crate) struct ReportArgs {
-    /// This site's file [default: /etc/tierce/agent.toml].
+    /// The configuration file [default: /etc/tierce/agent.toml].
     #[arg(long, value_name = "PATH")]
     config: Option<PathBuf>,
-    /// The report's file [default: tierce-report-TENANT-TIME.tar.gz in this folder].
+    /// Write the report to this file [default: tierce-report-TENANT-TIME.tar.gz].
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Ask nobody but this machine.
+    /// Collect from this machine only.
     #[arg(long)]
     here: bool,
 }

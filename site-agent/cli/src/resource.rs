@@ -30,46 +30,46 @@ use tierce_console::args::{duration, pair};
 /// What is run.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TryArgs {
-    /// An agent (ocf:heartbeat:IPaddr2, lsb:NAME, systemd:UNIT), or a resource of the CIB.
+    /// A resource agent (ocf:heartbeat:IPaddr2, lsb:NAME, systemd:UNIT), or a resource in the CIB.
     #[arg(value_name = "AGENT|RESOURCE")]
     what: String,
-    /// What it is to do.
+    /// The action to run.
     #[arg(value_name = "ACTION", value_enum)]
     action: Wish,
-    /// Parameters; those of a resource come from the CIB, and these before them.
+    /// Parameters for the resource agent. They override those in the CIB.
     #[arg(value_name = "NAME=VALUE", value_parser = pair)]
     parameters: Vec<(String, String)>,
-    /// Show each line that the agent's shell runs (agents that use the OCF shell library).
+    /// Print each shell command that the resource agent runs. It must use the OCF shell library.
     #[arg(long)]
     trace: bool,
-    /// Ask as a monitor that comes again after this time, not as a probe:
-    /// some agents answer otherwise.
+    /// Run the monitor as a recurring one with this interval, not as a probe. Some resource agents
+    /// treat the two differently.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     every: Option<Duration>,
-    /// End it after this time.
+    /// Abort the action after this time.
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "20s")]
     within: Duration,
-    /// Where the resource is described [default: the site's own CIB].
+    /// Read the resource from this file [default: the CIB of this site].
     #[arg(long, value_name = "FILE")]
     cib: Option<PathBuf>,
 }
 
-/// Actions that people try.
+/// The actions that an operator can try.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Wish {
-    /// Ask whether it runs.
+    /// Check whether the resource runs.
     Monitor,
-    /// Ask whether the parameters make sense.
+    /// Check the parameters.
     ValidateAll,
-    /// Bring it up.
+    /// Start the resource.
     Start,
-    /// Bring it down.
+    /// Stop the resource.
     Stop,
-    /// Make it the promoted one.
+    /// Promote the resource to primary.
     Promote,
-    /// Make it an ordinary one again.
+    /// Demote the resource to secondary.
     Demote,
-    /// Have it take changed parameters in.
+    /// Apply changed parameters without a restart.
     Reload,
 }
 

@@ -27,15 +27,15 @@ use crate::table::{Cell, Paint, Table};
 #[derive(Clone, Debug, Args)]
 #[command(group(clap::ArgGroup::new("from_file").args(["test", "setup"])))]
 pub(crate) struct RouteArgs {
-    /// Try all that a switch-over needs of the routers. Announces nothing.
+    /// Test everything that a failover needs from the routers. Announces no route.
     #[arg(long)]
     test: bool,
-    /// Print the lines that the site's own routing daemon needs in its configuration.
+    /// Print the lines to add to the configuration of this site's routing daemon.
     #[arg(long)]
     setup: bool,
-    /// The ticket [default: all that have a route].
+    /// The ticket [default: all tickets with a route].
     ticket: Option<String>,
-    /// The agent's file [default: /etc/tierce/agent.toml].
+    /// The configuration file [default: /etc/tierce/agent.toml].
     #[arg(long, value_name = "PATH", requires = "from_file")]
     config: Option<PathBuf>,
 }

@@ -30,45 +30,46 @@ pub(crate) struct SitesArgs {
 enum SitesCommand {
     /// Sets the state or an attribute of a site.
     Set(SetArgs),
-    /// Tells the cluster that a lost site is off. It switches nothing: make sure of it first.
+    /// Confirms that a lost site is off. Check that first: this command switches nothing off.
     ConfirmOff {
-        /// The site. Its tickets may then be granted elsewhere.
+        /// The lost site. Its tickets can then be granted to other sites.
         site: String,
-        /// How you know, for the history.
+        /// How you know that it is off. This is kept in the history.
         #[arg(long, value_name = "TEXT")]
         note: String,
     },
-    /// Admits a member that comes with a new store.
+    /// Gives a vote to a new member, or to one that has come back with an empty store.
     Admit {
-        /// The member.
+        /// The site or arbitrator.
         name: String,
     },
-    /// Removes a voter for good.
+    /// Removes a site or an arbitrator from the cluster permanently.
     Remove {
-        /// The member.
+        /// The site or arbitrator.
         name: String,
-        /// Also if it holds tickets: its services stop.
+        /// Remove the site even if it holds tickets. Its services then stop.
         #[arg(long)]
         force: bool,
     },
-    /// Goes on with this site alone, after all other members are gone for good.
+    /// Lets this site continue alone, after all other members have been lost permanently.
     GoAlone {
-        /// Also if the authority's folder is lost: then the others cannot be told to stop.
+        /// Continue even though the authority's folder is lost. An old member that comes back then
+        /// stops only when it reaches this site, and it forgets that at each restart.
         #[arg(long)]
         without_authority: bool,
     },
 }
 
-/// What a site may be declared to be in.
+/// The states that an operator can declare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Declared {
-    /// It is given no tickets.
+    /// The site is down for planned work, and gets no new tickets.
     Outage,
-    /// It is lost.
+    /// The site is lost, and gets no new tickets.
     Disaster,
-    /// It is cut off on purpose.
+    /// The site is cut off on purpose, and gets no new tickets.
     Disconnect,
-    /// Back to normal.
+    /// The site is back in normal service.
     Clear,
 }
 
@@ -92,10 +93,10 @@ struct SetArgs {
     /// The site.
     #[arg(required_unless_present = "upgraded")]
     site: Option<String>,
-    /// Declare its state.
+    /// Declare the state of the site. This does not move the tickets that it holds.
     #[arg(long, value_enum)]
     state: Option<Declared>,
-    /// Why the state changes, for the history.
+    /// The reason for the new state, which is kept in the history.
     #[arg(
         long,
         value_name = "TEXT",
@@ -103,16 +104,17 @@ struct SetArgs {
         conflicts_with_all = ["attribute", "unset", "upgraded"]
     )]
     note: String,
-    /// Set an attribute, which a ticket may require.
+    /// Set an attribute. A ticket can require an attribute of its holder.
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     attribute: Option<(String, String)>,
     /// Remove an attribute.
     #[arg(long, value_name = "NAME")]
     unset: Option<String>,
-    /// The attribute belongs to this ticket at the site, not to the site itself.
+    /// Set or remove the attribute for this ticket only.
     #[arg(long, value_name = "TICKET", conflicts_with_all = ["state", "upgraded"])]
     ticket: Option<String>,
-    /// Confirm that all nodes of this machine's site are upgraded, so that signatures can begin.
+    /// Confirm that all nodes of this site are upgraded, so that the cluster can enforce
+    /// signatures.
     #[arg(long, conflicts_with = "site")]
     upgraded: bool,
 }

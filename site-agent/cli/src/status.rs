@@ -18,17 +18,16 @@ use crate::limits::WATCH_EVERY;
 use crate::local;
 use crate::table::{Cell, Paint, Table};
 
-/// What `status` is told.
+/// The options of `status`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// Print the sentence only. Exit code: 0 all is well, 190 it works but something is missing, 1
-    /// a service is down, 112 not known here.
+    /// Print only the verdict, and exit with its code: 0 ok, 190 degraded, 1 critical, 112 unknown.
     #[arg(long)]
     check: bool,
-    /// Look again every second.
+    /// Refresh the status every second.
     #[arg(short, long, conflicts_with = "check")]
     watch: bool,
-    /// Answer only as new as the ledger: refused without a majority.
+    /// Confirm with a majority that the answer is up to date. Fails without a majority.
     #[arg(long)]
     linear: bool,
 }

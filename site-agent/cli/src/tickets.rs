@@ -28,8 +28,8 @@ use tierce_console::args::pair;
 /// How long to wait for the end of a change.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WaitArgs {
-    /// Wait this long until it is done; then it goes on by itself and the exit code is 124
-    /// [default: 2m].
+    /// How long to wait for the result. After this time the command exits with 124, and the change
+    /// continues [default: 2m].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
 }
@@ -53,78 +53,79 @@ pub(crate) struct TicketsArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum TicketsCommand {
-    /// Shows all that is known of a ticket, or its history.
+    /// Shows the details or the history of a ticket.
     Show {
-        /// The ticket. The history is that of all tickets without it.
+        /// The ticket. With --history, leave it out to see all tickets.
         #[arg(required_unless_present = "history")]
         ticket: Option<String>,
-        /// Show the decisions, newest first.
+        /// Show the past decisions, newest first.
         #[arg(long)]
         history: bool,
-        /// Show at most so many decisions.
+        /// Show at most this many decisions.
         #[arg(long, value_name = "N", default_value_t = HISTORY, requires = "history")]
         limit: u32,
     },
-    /// Gives a free ticket to a site; done when its resources run there.
+    /// Grants a free ticket to a site, and waits until its resources run there.
     Grant {
         /// The ticket.
         ticket: String,
-        /// The site.
+        /// The site that gets the ticket.
         #[arg(long, value_name = "SITE")]
         to: String,
         #[command(flatten)]
         wait: WaitArgs,
-        /// Show the plan and change nothing.
+        /// Show what would happen, and change nothing.
         #[arg(long)]
         plan: bool,
-        /// Two sites without an arbitrator: take it here without the other site, which may still
-        /// run it.
+        /// Take the ticket without the other site's consent. Only for two sites without an
+        /// arbitrator. Make sure first that the other site does not run the service.
         #[arg(long, conflicts_with = "plan")]
         force: bool,
     },
-    /// Takes a ticket from its holder; done when its resources are stopped.
+    /// Takes a ticket from its holder, and waits until its resources have stopped.
     Revoke {
         /// The ticket.
         ticket: String,
-        /// Why, for the history.
+        /// The reason, which is kept in the history.
         #[arg(long, value_name = "TEXT", default_value = "")]
         note: String,
         #[command(flatten)]
         wait: WaitArgs,
-        /// Show the plan and change nothing.
+        /// Show what would happen, and change nothing.
         #[arg(long)]
         plan: bool,
-        /// At the holder: stop its resources without waiting for a majority.
+        /// Stop the resources at once, even without a majority. Works only at the holder.
         #[arg(long, conflicts_with_all = ["plan", "note"])]
         force: bool,
-        /// Do not wait for a holder that does not give the ticket up: let its lease expire.
+        /// Let the ticket's lease expire if the holder does not release it (a forced revoke). The
+        /// holder's guard then applies its last resort, which may reset the machine.
         #[arg(long, conflicts_with_all = ["plan", "force"])]
         expire: bool,
     },
-    /// Moves a ticket to another site; done when its resources run there.
+    /// Moves a ticket to another site, and waits until its resources run there.
     Move {
         /// The ticket.
         ticket: String,
-        /// The site.
+        /// The site that gets the ticket.
         #[arg(long, value_name = "SITE", required_unless_present = "cancel")]
         to: Option<String>,
-        /// Why, for the history.
+        /// The reason, which is kept in the history.
         #[arg(long, value_name = "TEXT", default_value = "")]
         note: String,
         #[command(flatten)]
         wait: WaitArgs,
-        /// Show the plan and change nothing.
+        /// Show what would happen, and change nothing.
         #[arg(long)]
         plan: bool,
         /// Cancel a move that is under way. The holder keeps the ticket.
         #[arg(long, conflicts_with_all = ["to", "plan", "wait"])]
         cancel: bool,
     },
-    /// Keeps a ticket where it is: it does not move by itself.
+    /// Keeps a ticket from moving automatically, even if its holder is lost.
     Hold {
         /// The ticket.
         ticket: String,
-        /// Why, for the history.
+        /// The reason, which is kept in the history.
         #[arg(long, value_name = "TEXT", default_value = "")]
         note: String,
     },
@@ -133,40 +134,47 @@ enum TicketsCommand {
         /// The ticket.
         ticket: String,
     },
-    /// Makes a ticket, changes its policy, or removes it. Settings that you leave out stay.
+    /// Creates a ticket, changes its policy, or removes it. Other settings stay as they are.
     Set(SetArgs),
 }
 
-/// A policy on the command line; the words are those of the site's file.
+/// A ticket's policy. The options have the same names as the keys in agent.toml.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SetArgs {
     /// The ticket.
     ticket: String,
-    /// Who decides: manual, observe, confirm, auto.
+    /// Who starts a takeover. manual: an operator. observe: an operator, and Tierce records what it
+    /// would have done. confirm: Tierce proposes a site, and an operator grants the ticket. auto:
+    /// Tierce.
     #[arg(long, value_name = "WORD")]
     mode: Option<Mode>,
-    /// What a grant after a loss needs: lapse, fenced, operator.
+    /// What a takeover waits for. lapse: the end of the old holder's lease. fenced: proof from a
+    /// fence device or an operator that the old holder is off. operator: proof from an operator.
     #[arg(long, value_name = "WORD")]
     regrant: Option<Regrant>,
-    /// What happens when the lease ends: stop, fence, freeze.
+    /// What the holder does when it loses the lease: stop, fence or freeze. With stop and fence, it
+    /// stops the service. With freeze, the service keeps running; this needs the mode manual.
     #[arg(long, value_name = "WORD")]
     loss_policy: Option<LossPolicy>,
-    /// Sites, most wanted first.
+    /// The sites that may hold the ticket, in order of preference.
     #[arg(long, value_name = "SITE,SITE", value_delimiter = ',')]
     prefer: Option<Vec<String>>,
-    /// For this long after a move by itself it leaves a site only if that cannot serve.
+    /// For this long after an automatic move, the ticket stays with its new site if that site can
+    /// run the service, even if another site is preferred.
     #[arg(long, value_name = "DURATION")]
     one_move_per: Option<String>,
-    /// An attribute that the site must have; may be repeated and replaces the present ones.
+    /// An attribute that a site needs to get the ticket. May be repeated. Replaces all earlier
+    /// requirements.
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     require: Option<Vec<(String, String)>>,
-    /// Greatest replication lag.
+    /// A site gets the ticket only if its replication lag is at most this long. none removes the
+    /// limit.
     #[arg(long, value_name = "DURATION")]
     max_lag: Option<String>,
-    /// Time to stop the resources in.
+    /// The time within which the ticket's resources must stop.
     #[arg(long, value_name = "DURATION")]
     stop_budget: Option<String>,
-    /// Remove the ticket. It must be free.
+    /// Remove the ticket. No site may be holding it.
     #[arg(
         long,
         conflicts_with_all = [

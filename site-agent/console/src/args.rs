@@ -8,24 +8,24 @@ use tierce_wire::units::Span;
 
 use crate::out::Format;
 
-/// What every command understands.
+/// The options of every command.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options of all commands")]
 pub struct Globals {
-    /// Control socket of the daemon [default: /run/tierce/control.sock, else the one that
-    /// /etc/tierce/agent.toml names].
+    /// The control socket of the daemon [default: /run/tierce/control.sock, or else the socket in
+    /// /etc/tierce/agent.toml].
     #[arg(long, global = true, value_name = "PATH", env = "TIERCE_SOCKET")]
     pub socket: Option<PathBuf>,
-    /// Socket of the node process, where it does not lie beside the agent's.
+    /// The socket of the node process, if it is not in the same folder as the agent's.
     #[arg(long, global = true, hide = true, value_name = "PATH", env = "TIERCE_SITE_SOCKET")]
     pub node_socket: Option<PathBuf>,
-    /// Form of the answer.
+    /// The output format.
     #[arg(short, long, global = true, value_enum, value_name = "FORM", default_value = "table")]
     pub output: Format,
-    /// Give up a daemon that says nothing for this long [default: 15s].
+    /// Give up if the daemon is silent for this long [default: 15s].
     #[arg(long, global = true, value_name = "DURATION", value_parser = duration)]
     pub timeout: Option<Duration>,
-    /// Do not ask before a change.
+    /// Do not ask for confirmation.
     #[arg(short, long, global = true)]
     pub yes: bool,
 }

@@ -6,29 +6,29 @@ use std::process::ExitCode;
 pub const ERROR: u8 = 1;
 /// The command line is wrong.
 pub const USAGE: u8 = 64;
-/// Somebody who is needed does not answer.
+/// A member or a server that the command needs does not answer.
 pub const UNAVAILABLE: u8 = 69;
-/// A file is wrong.
+/// A configuration or input file is invalid.
 pub const CONFIG: u8 = 78;
-/// No daemon at the control socket.
+/// No daemon listens on the control socket.
 pub const NOT_CONNECTED: u8 = 102;
-/// There is no such thing.
+/// The ticket, site or other object does not exist.
 pub const NO_SUCH: u8 = 105;
 /// There is no majority.
 pub const NO_QUORUM: u8 = 106;
-/// Refused unless forced.
+/// The command is unsafe, and was refused because it was not forced.
 pub const UNSAFE: u8 = 107;
-/// It is too late for it.
+/// Something that the command needs has expired.
 pub const EXPIRED: u8 = 110;
-/// It may have been done or not. From `status --check` and `doctor`: this site cannot know.
+/// The change may or may not have happened. From `status --check` and `doctor`: state unknown.
 pub const OUTCOME_UNKNOWN: u8 = 112;
-/// Refused as things stand.
+/// The command was refused in the current state.
 pub const NOT_NOW: u8 = 113;
-/// Not in time.
+/// The command timed out.
 pub const TIMEOUT: u8 = 124;
-/// Ended by a signal: what shells expect (128 + SIGINT).
+/// A signal interrupted the command.
 pub const INTERRUPTED: u8 = 130;
-/// It works, but something is missing, such as a second site (`status --check`, `doctor`).
+/// From `status --check` and `doctor`: the services run, but the cluster is degraded.
 pub const DEGRADED: u8 = 190;
 
 /// How a command ends that needs no error message.

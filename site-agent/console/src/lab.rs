@@ -18,38 +18,40 @@ use crate::args::duration;
 pub const ALLOWANCE_MS: u64 = 500;
 
 const DEMO_HELP: &str = "\
-Two sites and an arbitrator as real processes on loopback: no root, no network, nothing left behind.
-One node per site; two nodes per site come with a later version. A client writes a numbered record
-every 10 ms to the service under the ticket, and a witness asks both sites all the time.
+The demo runs two sites of one machine each and an arbitrator, as real processes on loopback. It
+needs no root and no network, and it cleans up afterwards. A client writes a numbered record to the
+service every 10 ms, and both sites are checked throughout.
 
-Phases: healthy, blip (no move), cut (failover), heal, planned move, arbitrator lost, agent killed,
-agent frozen. Exit code 0 only if the service never ran twice and every phase kept its prediction;
-1 if not (the directory is kept then), 130 when interrupted.";
+The scenarios: healthy, blip (nothing moves), cut (failover), heal, planned move, arbitrator lost,
+agent killed, agent frozen.
 
-/// Runs a cluster on this machine, breaks it in eight ways, and shows that it held.
+The exit code is 0 if the service never ran at two sites and every phase went as predicted.
+Otherwise it is 1, and the demo keeps its folder. It is 130 if you interrupt the demo.";
+
+/// Runs a test cluster on this machine through eight scenarios, and checks each result.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = DEMO_HELP)]
 pub struct DemoArgs {
-    /// Fixes the timing of all faults and the order of the last three.
+    /// The random seed, which decides the timing of all faults and the order of the last three.
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// Lease times: metro-fast, lan, wan, cautious (all but the first take longer than a minute).
+    /// The lease times: metro-fast, lan, wan or cautious. With any but metro-fast, the demo takes
+    /// more than a minute.
     #[arg(long, default_value = "metro-fast", value_parser = profile)]
     pub profile: Profile,
-    /// Writes report.json and report.html there.
+    /// Write report.json and report.html into this folder.
     #[arg(long, value_name = "DIR")]
     pub report: Option<PathBuf>,
-    /// Keeps the demo's directory (files, logs, stores, recordings).
+    /// Keep the demo's folder, with its configuration, logs, stores and recordings.
     #[arg(long)]
     pub keep: bool,
-    /// Shows tickets, sites and who held what on a page, as long as the demo runs:
-    /// `tierce top --web`.
+    /// Serve the page of `tierce top --web` while the demo runs.
     #[arg(long)]
     pub web: bool,
-    /// Events and report as JSON, one object a line.
+    /// Print the events and the report as JSON, one object per line.
     #[arg(long)]
     pub json: bool,
-    /// How many milliseconds a phase may be beyond its prediction: processes share this machine.
+    /// How many milliseconds longer than predicted a phase may take.
     #[arg(long, value_name = "MS", default_value_t = ALLOWANCE_MS)]
     pub allowance: u64,
 }
@@ -62,34 +64,31 @@ pub fn profile(word: &str) -> Result<Profile, String> {
 }
 
 const LAB_HELP: &str = "\
-Needs root, and the Debian packages of the daemons in the file: frr, bird2, \
-                        bind9, knot, unbound.
+You need root, and the Debian packages of the lab's daemons: frr, bird2, bind9, knot, unbound.
 
-  tierce lab up --detach                    two sites, \
-                        a router, an arbitrator, name servers, a client
-  tierce lab status                         \
-                        who answers, under which term; what a handover cost
-  tierce lab exec paris \
-                        tierce status       anything, on any machine
-  tierce lab exec paris tierce \
-                        tickets move web --to rome
+Examples:
+  tierce lab up --detach               start the built-in lab in the background
+  tierce lab status                    show which site answers, and how long each failover took
+  tierce lab exec paris tierce status  run any command on any node
+  tierce lab exec paris tierce tickets move web --to rome
   tierce lab exec client curl http://192.0.2.10/
-  tierce lab fault cut paris                also delay, loss, freeze, kill, power-off; heal mends
-  tierce lab drill                          all of it by itself, with a report; needs no lab
-  tierce lab down";
+  tierce lab fault cut paris           cut a site off
+  tierce lab fault heal paris          reconnect it
+  tierce lab down                      shut the lab down
+  tierce lab drill                     try four cases in a separate lab, and print a report";
 
 /// Commands on labs.
 #[derive(Clone, Debug, Subcommand)]
 pub enum LabCommand {
-    /// Builds a lab and keeps it until Ctrl-C or `tierce lab down`.
+    /// Builds a lab, and runs it until Ctrl-C or `tierce lab down`.
     #[command(after_help = LAB_HELP)]
     Up(UpArgs),
-    /// Moves a web service in every way that there is, in a lab of its own, and takes the times.
+    /// Builds a separate lab, fails a web service over in it, and measures each step.
     #[command(after_help = DRILL_HELP)]
     Drill(DrillArgs),
-    /// Ends a lab: every process, namespace and file of it.
+    /// Shuts a lab down, and removes its processes, namespaces and files.
     Down(Which),
-    /// Runs a command on a node, with this terminal.
+    /// Runs a command on a node of the lab.
     Exec {
         /// Which lab.
         #[command(flatten)]
@@ -100,17 +99,17 @@ pub enum LabCommand {
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<OsString>,
     },
-    /// Nodes, links, and who answers the client.
+    /// Shows the nodes, the links, and which site answers the client.
     Status(Which),
-    /// Breaks something, or mends it.
+    /// Injects a fault, or repairs one.
     #[command(subcommand)]
     Fault(FaultCommand),
-    /// The lab as a graph for Graphviz: tierce lab graph | dot -Tsvg.
+    /// Prints the lab as a graph for Graphviz: tierce lab graph | dot -Tsvg.
     Graph {
         /// Which lab.
         #[command(flatten)]
         which: Which,
-        /// Print the built-in lab's file instead: a beginning for one of your own.
+        /// Print the file of the built-in lab instead, as a template for your own.
         #[arg(long)]
         file: bool,
     },
@@ -119,7 +118,7 @@ pub enum LabCommand {
 /// Which lab.
 #[derive(Clone, Debug, Args)]
 pub struct Which {
-    /// Name of the lab [default: the one that is up].
+    /// The name of the lab [default: the lab that is running].
     #[arg(long = "lab", value_name = "NAME")]
     pub name: Option<String>,
 }
@@ -130,91 +129,92 @@ pub struct Target {
     /// Which lab.
     #[command(flatten)]
     pub which: Which,
-    /// A node, one of its interfaces (paris:eth0) or programs (core:bgpd); for cut and heal also
-    /// two nodes that lose each other alone (paris:zurich).
+    /// A node, one of its interfaces (paris:eth0), or one of its programs (core:bgpd). cut and heal
+    /// also take two nodes (paris:zurich), and then affect only the traffic between them.
     #[arg(value_name = "WHAT")]
     pub target: String,
 }
 
-/// Faults and their ends.
+/// Faults and their repairs.
 #[derive(Clone, Debug, Subcommand)]
 pub enum FaultCommand {
-    /// Nothing passes the cables of a node, or the one at an interface.
+    /// Cuts all links of a node, one link, or the traffic between two nodes.
     Cut(Target),
-    /// They carry again.
+    /// Repairs a cut.
     Heal(Target),
-    /// Packets take this long, each way, where a switch is in the cable.
+    /// Delays packets in each direction. The link must have a switch.
     Delay {
         /// What it is done to.
         #[command(flatten)]
         target: Target,
-        /// For example 20ms.
+        /// The delay, such as 20ms.
         #[arg(value_parser = duration)]
         time: Duration,
     },
-    /// This share of packets is lost, where a switch is in the cable.
+    /// Drops a share of the packets. The link must have a switch.
     Loss {
         /// What it is done to.
         #[command(flatten)]
         target: Target,
-        /// For example 5%.
+        /// The share to drop, such as 5%.
         #[arg(value_parser = parse_share)]
         share: f64,
     },
-    /// All processes of a node, or one of its programs, stand still.
+    /// Freezes all processes of a node, or one of its programs.
     Freeze(Target),
-    /// They go on.
+    /// Lets frozen processes continue.
     Thaw(Target),
-    /// One program of a node is killed.
+    /// Kills one program of a node.
     Kill(Target),
-    /// Everything of a node ends at once.
+    /// Switches a node off: all its processes end at once.
     PowerOff(Target),
-    /// It boots.
+    /// Switches a node on again.
     PowerOn(Target),
 }
 
-/// What is built, and who keeps it.
+/// The options of `lab up`.
 #[derive(Clone, Debug, Args)]
 pub struct UpArgs {
-    /// The lab's file [default: a built-in one; `tierce lab graph --file` prints it].
+    /// The file that describes the lab [default: the built-in lab, which `tierce lab graph --file`
+    /// prints].
     pub file: Option<PathBuf>,
-    /// Return when it is up; `tierce lab down` ends it.
+    /// Run the lab in the background. Shut it down with `tierce lab down`.
     #[arg(short, long)]
     pub detach: bool,
 }
 
 const DRILL_HELP: &str = "\
-The lab is built for it and ends with it. A file of your own needs two sites, an arbitrator and a \
-                          client.
+The drill builds its own lab, and removes it afterwards. If you pass your own file, it must have two
+sites, an arbitrator and a client.
 
-Exit codes: 0 passed; 1 failed: a move was later than predicted, or the service ran twice.";
+The exit code is 0 if the drill passed. It is 1 if a move took longer than predicted, or if the
+service ran at two sites.";
 
-/// What is done, and how.
+/// The options of `lab drill`.
 #[derive(Clone, Debug, Args)]
 pub struct DrillArgs {
-    /// The lab's file [default: the built-in one].
+    /// The file that describes the lab [default: the built-in lab].
     pub file: Option<PathBuf>,
-    /// What is done, in this order; may be repeated [default: all four].
+    /// A case to try. Repeat the option to try several in order [default: all four].
     #[arg(long = "do", value_name = "WHAT", value_enum)]
     pub acts: Vec<Act>,
-    /// Writes report.json, report.html and junit.xml there.
+    /// Write report.json, report.html and junit.xml into this folder.
     #[arg(long, value_name = "DIR")]
     pub report: Option<PathBuf>,
-    /// How many milliseconds a phase may be beyond its prediction: the lab shares this machine, and
-    /// routers take their time.
+    /// How many milliseconds longer than predicted a phase may take.
     #[arg(long, value_name = "MS", default_value_t = ALLOWANCE_MS)]
     pub allowance: u64,
 }
 
-/// What happens to the site that holds.
+/// What happens to the holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Act {
-    /// A planned move to the other site.
+    /// The ticket moves to the other site on purpose.
     Move,
-    /// It loses its power.
+    /// The holder loses power.
     PowerOff,
-    /// It loses the arbitrator, and nobody else.
+    /// The holder is cut off from the arbitrator only.
     ArbitratorLost,
-    /// It loses everybody.
+    /// The holder is cut off from all other members.
     Isolated,
 }

@@ -12,20 +12,20 @@ use tierce_wire::control::API_VERSION;
 use crate::codes;
 use crate::failure::Failure;
 
-/// How answers look.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Text and tables.
     #[default]
     #[value(alias = "text")]
     Table,
-    /// For people with wide screens.
+    /// Tables with more details, for wide screens.
     Wide,
-    /// For programs.
+    /// JSON, for scripts.
     Json,
-    /// Test cases for build servers (`drill report` only).
+    /// JUnit XML, for CI servers (`drill report` only).
     Junit,
-    /// A page to keep (`drill report` only).
+    /// A self-contained web page (`drill report` only).
     Html,
 }
 

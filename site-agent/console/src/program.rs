@@ -11,23 +11,23 @@ use tierce_ticket::timing::Profile;
 use crate::evidence::expectations::Expectations;
 use crate::evidence::timeline::Show;
 
-/// Something that is done to the lab.
+/// A fault to inject into the test cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
-    /// The holder's site is cut off within its blip budget: nothing moves.
+    /// Cut the holder off so briefly that nothing may move.
     Blip,
-    /// The holder's site is cut off; it comes back later.
+    /// Cut the holder off, and reconnect it later.
     Cut,
-    /// SIGKILL to the holder's agent.
+    /// Kill the holder's agent (SIGKILL).
     Kill,
-    /// SIGSTOP to the holder's agent for three leases.
+    /// Freeze the holder's agent (SIGSTOP) for the length of three leases.
     Freeze,
-    /// The arbitrator is killed, and started again later.
+    /// Kill the arbitrator, and restart it later.
     ArbitratorLost,
-    /// No fault: a planned move.
+    /// Move the ticket on purpose, without a fault.
     Move,
-    /// Holder and arbitrator are lost: the last site goes on alone, they return, and join anew.
+    /// Kill the holder and the arbitrator. The last site continues alone, and the others rejoin.
     Disaster,
 }
 

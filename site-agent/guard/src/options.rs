@@ -12,29 +12,29 @@ use std::time::Duration;
 const USAGE: u8 = 64;
 
 const HELP: &str = "\
-tierce-guard: stops dependents and resets this node when a ticket's deadline passes
+tierce-guard: stops a ticket's resources, or resets this machine, before the lease ends
 
 usage: tierce-guard --socket PATH --last-resort NAME [options]
 
-  --socket PATH           where the agent connects; only this user and root are let in
-  --last-resort NAME      watchdog[:DEVICE]  reset by hardware (and sysrq where there is one)
-                          sysrq[:FILE]       immediate reset by the kernel
-                          kill               SIGKILL to registered process groups; no reset
-                          record:FILE        write a line and do nothing; for tests
-                          There is no default: the first two reset this machine.
-  --watchdog-timeout S    whole seconds within which the hardware fires (default 5);
-                          at most W, or the agent's greeting is refused
+  --socket PATH           the socket for the agent; only this user and root may connect
+  --last-resort NAME      what to do if the resources do not stop in time (no default):
+                          watchdog[:DEVICE]  reset the machine by watchdog, and by sysrq if present
+                          sysrq[:FILE]       make the kernel reset the machine at once
+                          kill               send SIGKILL to the registered process groups
+                          record:FILE        only write a line to FILE; for tests
+  --watchdog-timeout S    the watchdog's timeout in whole seconds (default 5); the guard refuses
+                          an agent whose `watchdog` in [timing] is shorter
   --events PATH           append one line per event to this file
-  --max-tickets N         places in the table (default and limit 16384)
-  --lock-memory           refuse to start where memory cannot be locked (else: try, and say so)
-  --no-lock-memory        do not try
+  --max-tickets N         guard at most this many tickets (default and maximum 16384)
+  --lock-memory           refuse to start if memory cannot be locked (default: try, and report)
+  --no-lock-memory        do not try to lock memory
   --no-realtime           do not try real-time scheduling
-  --force                 obey SIGTERM even while tickets are guarded, which leaves the node
-                          unguarded (a watchdog device is left running: the node is reset)
+  --force                 exit on SIGTERM even while tickets are guarded; this leaves the machine
+                          unguarded, and a watchdog keeps running and resets it
   --help, --version
 
-Without --force, SIGTERM and SIGINT are refused while tickets are guarded: stop the agent first.
-exit codes: 0 ended in order, 1 error, 64 usage, 69 socket taken, 78 last resort unusable
+Without --force, the guard refuses SIGTERM and SIGINT while it guards tickets. Stop the agent first.
+exit codes: 0 clean exit, 1 error, 64 usage, 69 socket in use, 78 last resort unusable
 ";
 
 /// Whether memory is locked.

@@ -24,7 +24,7 @@ use tierce_console::args::Globals;
 use tierce_console::lab::{DemoArgs, LabCommand};
 use tierce_console::program::Program;
 
-/// Clusters on this machine, made to be broken.
+/// Runs test clusters on this machine, and injects faults into them.
 #[derive(Debug, Parser)]
 #[command(name = "tierce-lab", version)]
 struct Cli {
@@ -36,9 +36,9 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs a cluster on this machine, breaks it in eight ways, and shows that it held.
+    /// Runs a test cluster on this machine through eight scenarios, and checks each result.
     Demo(DemoArgs),
-    /// A network of real routers, name servers and sites on this machine, to break it and look.
+    /// Runs a test network of real routers, name servers and sites on this machine.
     #[command(subcommand)]
     Lab(LabCommand),
     /// Does what `tierce drill` has planned.

@@ -18,28 +18,29 @@ pub const MEMBER_PORT: u16 = 9930;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Config {
-    /// Name of the tenant (cluster).
+    /// The name of the cluster. A shared arbitrator knows the cluster by this name.
     pub tenant: String,
-    /// This member's name.
+    /// The name of this site. It must be one of the members.
     pub site: String,
     /// This machine's name among the `nodes` of its site. Only a site with `nodes` has this key.
     pub node: Option<String>,
-    /// Directory of store, index and locks; default `/var/lib/tierce`.
+    /// The directory for the store, the index and locks. Default: `/var/lib/tierce`.
     #[serde(default)]
     pub data: PathBuf,
-    /// Directory of ca.pem, cert.pem, key.pem; default: `data`/pki.
+    /// The directory with ca.pem, cert.pem and key.pem. Default: `data`/pki.
     pub pki: Option<PathBuf>,
-    /// Directory of the tenant's CA, on one machine only; default: the one that `tierce init` or
-    /// `tierce pki rotate --authority` has made in `data`.
+    /// The directory of the certificate authority. Only one machine may have it. Default: the one
+    /// that `tierce init` or `tierce pki rotate --authority` created in `data`.
     pub ca: Option<PathBuf>,
-    /// Where QUIC listens; default 0.0.0.0:9930.
+    /// The UDP address for connections from other members. Default: 0.0.0.0:9930.
     #[serde(default = "all_addresses")]
     pub listen: SocketAddr,
-    /// Control socket; default `/run/tierce/control.sock`, or `data`/control.sock if `data` is set.
+    /// The control socket. Default: `/run/tierce/control.sock`, or `data`/control.sock if `data` is
+    /// set.
     pub control: Option<PathBuf>,
-    /// Where metrics and health listen; local addresses only.
+    /// The loopback address on which the agent serves metrics and health checks. Default: none.
     pub metrics: Option<SocketAddr>,
-    /// Named lease times: metro-fast, lan, wan, cautious.
+    /// The lease times: "metro-fast", "lan", "wan" or "cautious".
     pub profile: Option<String>,
     /// Lease times that differ from the profile.
     #[serde(default)]
@@ -58,9 +59,9 @@ pub struct Config {
     /// The node guard.
     #[serde(default)]
     pub guard: GuardConfig,
-    /// Where OCF resource agents are; default `/usr/lib/ocf`.
+    /// The directory of the OCF resource agents. Default: `/usr/lib/ocf`.
     pub ocf_root: Option<PathBuf>,
-    /// Directory of the flight recorder, on tmpfs if it can be; default chosen by the trace crate.
+    /// The directory for the flight recorder, preferably on a tmpfs. Default: RECDIR.
     pub recorder: Option<PathBuf>,
 }
 
@@ -68,42 +69,43 @@ fn all_addresses() -> SocketAddr {
     (Ipv4Addr::UNSPECIFIED, MEMBER_PORT).into()
 }
 
-/// Lease times; each absent one comes from the profile.
-/// `tierce config check` refuses what would not be safe.
+/// Lease times that override those of the profile. `tierce config check` refuses unsafe values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct TimingConfig {
-    /// T: a site that is not heard for so long has lost its tickets.
+    /// How long a voter's promise lasts (T). A site loses its tickets if no majority hears from it
+    /// for this long.
     pub promise: Option<Span>,
-    /// W: what the node guard needs for its last resort.
+    /// The time that the guard needs for its last resort (W).
     pub watchdog: Option<Span>,
-    /// B: what runs under a ticket stops within this time.
+    /// The time within which the resources of a ticket must stop (B).
     pub stop_budget: Option<Span>,
-    /// P: how often a site renews.
+    /// How often a site renews its lease (P).
     pub renew_every: Option<Span>,
-    /// ρ: how wrong a clock may run, in parts per million; default 10000.
+    /// The largest clock drift, in parts per million (ρ). Default: 10000.
     pub rho_ppm: Option<u32>,
-    /// g: granularity of timers.
+    /// The margin for timers that fire late (g).
     pub slack: Option<Span>,
-    /// How long a woken process may take until it runs.
+    /// The longest delay before a woken process runs.
     pub wake_up: Option<Span>,
-    /// Longest round trip to a voter that counts as working.
+    /// The longest round trip to a voter on a healthy link.
     pub rtt_max: Option<Span>,
-    /// k: so many renewals may be lost in a row.
+    /// How many renewals in a row can be lost without any effect (k).
     pub losses: Option<u32>,
-    /// How long the ledger may be without a leader before another one stands.
+    /// The longest time from the loss of the ledger's leader to the next election.
     pub election: Option<Span>,
 }
 
-/// A member of the cluster.
+/// A site or an arbitrator. List all members, including this site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct MemberConfig {
-    /// Name.
+    /// The name of the member.
     pub name: String,
     /// "site" or "arbitrator".
     pub role: String,
-    /// `host:port`, best first; default: the first address of each node, with port 9930.
+    /// The member's addresses as `host:port`, in order of preference. Default: the first address of
+    /// each node, with port 9930.
     #[serde(default)]
     pub addresses: Vec<String>,
     /// The machines of a site that Tierce runs as a cluster.
@@ -115,26 +117,28 @@ pub struct MemberConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct NodeConfig {
-    /// Its name, unique among all members and nodes.
+    /// The name of the node. No other node or member may have it.
     pub name: String,
-    /// Its number, unique at its site. It must never change.
+    /// The number of the node, unique at its site. It must never change.
     pub id: u32,
-    /// One IP address for each ring network, in the same order for all nodes; default port 5411.
+    /// One IP address for each ring network, in the same order for all nodes. The default port is
+    /// 5411.
     pub addresses: Vec<String>,
-    /// Its votes in the site's quorum; default 1.
+    /// The node's votes in the site's quorum. Default: 1.
     pub votes: Option<u32>,
 }
 
-/// How this site has another one's machines switched off.
+/// How this site switches off the machines of another site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct FenceConfig {
-    /// Which site.
+    /// The site to fence.
     pub site: String,
-    /// "proof" (default): when a ticket with `regrant = "fenced"` waits for it. "early": as soon as
-    /// no majority hears the site and it has to stop by itself.
+    /// When to fence it. "proof" (default): when a ticket with `regrant = "fenced"` needs the
+    /// proof. "early": as soon as no majority hears the site and it must have begun to stop its
+    /// services.
     pub when: Option<String>,
-    /// Devices of all its machines: one that is missing here would go on.
+    /// The devices of all its machines. A machine that is missing here keeps running.
     #[serde(default, rename = "device")]
     pub devices: Vec<FenceDeviceConfig>,
 }
@@ -143,113 +147,127 @@ pub struct FenceConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct FenceDeviceConfig {
-    /// The machine.
+    /// The name of the machine.
     pub machine: String,
-    /// `fence_ipmilan`, `fence_tierce_ipmi`, `external/ipmi`, ….
+    /// The fence agent, such as `fence_ipmilan`, `fence_tierce_ipmi` or `external/ipmi`.
     pub agent: String,
-    /// Its plug, where the device has several.
+    /// The machine's plug, if the device has several.
     pub plug: Option<String>,
-    /// Devices of one level go off together; the next level is tried when one of them fails.
-    /// 1 to 9, default 1.
+    /// The fencing level, from 1 to 9. All devices of a level must succeed. If one fails, Tierce
+    /// tries the next level. Default: 1.
     pub level: Option<u8>,
-    /// The agent's parameters.
+    /// The parameters of the fence agent.
     #[serde(default)]
     pub params: BTreeMap<String, String>,
 }
 
-/// A ticket with its policy (equal at all sites) and what runs under it here (each site's own).
+/// A ticket. Its policy must be the same at all sites. Its resources, gates, addresses, routes and
+/// names may differ.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct TicketConfig {
-    /// Name.
+    /// The name of the ticket.
     pub name: String,
-    /// manual, observe, confirm, auto; default manual.
+    /// Who starts a takeover. "manual" (default): an operator. "observe": an operator, and Tierce
+    /// records what it would have done. "confirm": Tierce proposes a site, and an operator grants
+    /// the ticket. "auto": Tierce.
     pub mode: Option<String>,
-    /// lapse, fenced, operator; default lapse.
+    /// What a takeover waits for. "lapse" (default): the end of the old holder's lease. "fenced":
+    /// proof from a fence device or an operator that the old holder is off. "operator": proof from
+    /// an operator.
     pub regrant: Option<String>,
-    /// stop, fence, freeze; default stop.
+    /// What the holder does when it loses the lease. "stop" (default) and "fence": it stops the
+    /// service. Only the `rsc_ticket` constraint in a CIB makes it fence a node. "freeze": the
+    /// service keeps running; this needs `mode = "manual"`.
     pub loss_policy: Option<String>,
-    /// Sites, most wanted first; default: all.
+    /// The sites that may hold the ticket, in order of preference. Default: all sites.
     #[serde(default)]
     pub prefer: Vec<String>,
-    /// For this long after a move by itself it leaves a site only if that cannot serve; default 1h.
+    /// For this long after an automatic move, the ticket stays with its new site if that site can
+    /// run the service, even if another site is preferred. Default: 1h.
     pub one_move_per: Option<Span>,
-    /// Attributes that a site must have.
+    /// The attributes that a site needs to get the ticket.
     #[serde(default)]
     pub require: BTreeMap<String, String>,
-    /// Greatest replication lag.
+    /// A site gets the ticket only if its replication lag is at most this long. It needs
+    /// `lag-command`. Default: no limit.
     pub max_lag: Option<Span>,
-    /// Stop budget; default: B of the timing.
+    /// The time within which the ticket's resources must stop. Default and maximum: `stop-budget`
+    /// of `[timing]`.
     pub stop_budget: Option<Span>,
-    /// What runs, in order of start.
+    /// The resources, in the order in which they start.
     #[serde(default, rename = "resource")]
     pub resources: Vec<ResourceConfig>,
-    /// What is asked before this site may hold.
+    /// The checks that must pass before this site gets the ticket.
     #[serde(default, rename = "gate")]
     pub gates: Vec<GateConfig>,
-    /// Command that prints the replication lag as a duration.
+    /// A command that prints this site's replication lag as a duration, such as 2s.
     pub lag_command: Option<Vec<String>>,
     /// The service address.
     pub address: Option<AddressConfig>,
     /// DNS records that follow the ticket.
     pub dns: Option<Box<DnsConfig>>,
-    /// Route that follows the ticket, over BGP.
+    /// A route that the agent announces over BGP.
     pub bgp: Option<Box<BgpConfig>>,
-    /// The same over OSPF.
+    /// A route that the agent announces over OSPF.
     pub ospf: Option<Box<OspfConfig>>,
-    /// The same by a routing daemon.
+    /// A route that a routing daemon announces.
     pub router: Option<Box<RouterConfig>>,
 }
 
-/// A resource.
+/// A resource that runs while this site holds the ticket. Resources start in the order of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct ResourceConfig {
-    /// Name, unique at this site.
+    /// The name of the resource, unique at this site.
     pub id: String,
-    /// `ocf:heartbeat:Dummy`, `lsb:name`, `systemd:unit`, `service:name`.
+    /// The resource agent, such as `ocf:heartbeat:Dummy`, `lsb:name`, `systemd:unit` or
+    /// `service:name`.
     pub agent: String,
-    /// Parameters.
+    /// The parameters of the resource agent.
     #[serde(default)]
     pub params: BTreeMap<String, String>,
-    /// Default 20s.
+    /// How long a start may take. Default: 20s.
     pub start_timeout: Option<Span>,
-    /// Default: the ticket's stop budget.
+    /// How long a stop may take. Default: the ticket's stop budget.
     pub stop_timeout: Option<Span>,
-    /// Default 20s.
+    /// How long a monitor may take. Default: 20s.
     pub monitor_timeout: Option<Span>,
-    /// Default 10s; "0s": none.
+    /// How often to monitor the resource. "0s" turns monitoring off. Default: 10s.
     pub monitor_interval: Option<Span>,
-    /// Failures that are answered by a restart before the ticket is given up; default 3.
+    /// How many times the site restarts a failed resource before it gives the ticket up. Default:
+    /// 3.
     pub restarts: Option<u32>,
 }
 
-/// A handler that must succeed before this site may hold (booth's before-acquire-handler).
+/// A check that must pass before this site gets the ticket, like booth's before-acquire-handler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct GateConfig {
-    /// Program and arguments.
+    /// The program and its arguments.
     pub handler: Vec<String>,
-    /// Default 5s.
+    /// How long the program may run. Default: 5s.
     pub timeout: Option<Span>,
-    /// How often it is asked; default 10s.
+    /// How often to run the program. Default: 10s.
     pub interval: Option<Span>,
 }
 
-/// The service address, guarded by the kernel.
+/// The service address. The kernel's gate lets packets reach it only while the lease lasts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct AddressConfig {
-    /// The address.
+    /// The IP address.
     pub ip: IpAddr,
-    /// Prefix length; default 32 or 128.
+    /// The prefix length. Default: 32 for IPv4, and 128 for IPv6.
     pub prefix: Option<u8>,
-    /// Interface to add it to; absent: only gated, something else adds it.
+    /// The interface to add the address to. Without this key, Tierce only controls the gate, and
+    /// something else must add the address.
     pub interface: Option<String>,
-    /// The kernel gate (nftables): "required", "preferred" (default), "off".
+    /// Whether to use the kernel's gate (nftables). "required": the service does not start without
+    /// it. "preferred" (default): use it if the kernel has it. "off": do not use it.
     pub gate: Option<String>,
-    /// What clients get while the gate is shut: "drop" (default: nothing), "reject" (a TCP reset or
-    /// an ICMP error).
+    /// What happens to packets while the gate is closed. "drop" (default): they get no answer.
+    /// "reject": they get a TCP reset or an ICMP error.
     pub when_shut: Option<String>,
 }
 
@@ -257,19 +275,20 @@ pub struct AddressConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct DnsConfig {
-    /// Primary server.
+    /// The primary name server of the zone.
     pub server: SocketAddr,
-    /// Zone.
+    /// The zone to update.
     pub zone: String,
-    /// Name.
+    /// The DNS name of the service.
     pub name: String,
-    /// Addresses while this site holds.
+    /// The addresses that the name points to while this site holds the ticket.
     pub addresses: Vec<IpAddr>,
-    /// Seconds; default 5.
+    /// The time to live of the records, in seconds. Default: 5.
     pub ttl: Option<u32>,
-    /// TSIG key in BIND's format (tsig-keygen); others may not read the file.
+    /// The file with the TSIG key, in BIND's format (tsig-keygen). Other users must not be able to
+    /// read it.
     pub key_file: Option<PathBuf>,
-    /// Further authorities, which are asked until they serve what was written.
+    /// Other authoritative name servers. Tierce queries them until they serve the new records.
     #[serde(default)]
     pub verify: Vec<SocketAddr>,
 }
@@ -278,43 +297,45 @@ pub struct DnsConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct BgpConfig {
-    /// Own AS.
+    /// The AS number of this site.
     pub local_as: u32,
-    /// Own router id.
+    /// The router id of this site.
     pub router_id: Ipv4Addr,
-    /// Prefix announced, e.g. 192.0.2.10/32.
+    /// The prefix to announce, such as 192.0.2.10/32.
     pub prefix: String,
-    /// Next hop.
+    /// The next hop of the route.
     pub next_hop: IpAddr,
-    /// Term that maps to the greatest MED; default 0.
+    /// The term that gets the highest MED. Later terms get lower ones, so routers prefer them.
+    /// Default: 0.
     pub base_term: Option<u64>,
-    /// Hold time; default 9s.
+    /// The hold time of the BGP sessions. Default: 9s.
     pub hold_time: Option<Span>,
-    /// Announce it at the worst metric while another site holds: a takeover is then a better
-    /// metric and an open gate. Default false.
+    /// Also announce the route while another site holds the ticket, with the worst metric. A
+    /// takeover then only improves the metric and opens the gate. Default: false.
     pub standby: Option<bool>,
-    /// The routers that are told, one to eight.
+    /// The routers to announce the route to, one to eight.
     #[serde(default, rename = "peer")]
     pub peers: Vec<BgpPeerConfig>,
 }
 
-/// A router that takes routes over BGP.
+/// A router to announce the route to. List one to eight routers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct BgpPeerConfig {
-    /// Its address and port.
+    /// The address and port of the router.
     pub address: SocketAddr,
-    /// Its AS.
+    /// The AS number of the router.
     #[serde(rename = "as")]
     pub number: u32,
-    /// File with the password of TCP MD5; others may not read it.
+    /// The file with the TCP MD5 password. Other users must not be able to read it.
     pub key_file: Option<PathBuf>,
-    /// Take packets from this link alone (GTSM, RFC 5082); the router needs it too. Default false.
+    /// Accept packets only from the same link (GTSM, RFC 5082). Turn it on at the router, too.
+    /// Default: false.
     pub ttl_security: Option<bool>,
-    /// BFD with it, a packet each such time, dead after three; default none.
+    /// The interval between BFD packets. Three missed packets end the session. Default: no BFD.
     pub bfd: Option<Span>,
-    /// BFD over up to so many routers, 1 to 254 (RFC 5883). FRR wants it of a neighbour with TTL
-    /// security, also on the same link; default: none, on the same link.
+    /// Use multihop BFD (RFC 5883) over at most this many hops, from 1 to 254. With `ttl-security`,
+    /// FRR needs it even on the same link. Default: single-hop BFD.
     pub bfd_multihop: Option<u8>,
 }
 
@@ -322,53 +343,57 @@ pub struct BgpPeerConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct OspfConfig {
-    /// Interface towards the routers.
+    /// The interface that leads to the routers.
     pub interface: String,
-    /// Own router id; nobody else in the routing domain has it.
+    /// The router id of this site. It must be unique in the routing domain.
     pub router_id: Ipv4Addr,
-    /// Prefix announced, e.g. 192.0.2.10/32.
+    /// The prefix to announce, such as 192.0.2.10/32.
     pub prefix: String,
-    /// Area; default 0.0.0.0.
+    /// The OSPF area. Default: 0.0.0.0.
     pub area: Option<Ipv4Addr>,
-    /// "point-to-point" (default) or "broadcast", as the routers have it.
+    /// The network type: "point-to-point" (default) or "broadcast". It must match the routers'.
     pub network: Option<String>,
-    /// As the routers have it; default 10s.
+    /// The hello interval. It must match the routers'. Default: 10s.
     pub hello_interval: Option<Span>,
-    /// As the routers have it; default 40s.
+    /// The dead interval. It must match the routers'. Default: 40s.
     pub dead_interval: Option<Span>,
-    /// Term that maps to the greatest metric; default 0.
+    /// The term that gets the highest metric. Later terms get lower ones, so routers prefer them.
+    /// Default: 0.
     pub base_term: Option<u64>,
-    /// Tag of the route; default 0.
+    /// The tag of the route. Default: 0.
     pub tag: Option<u32>,
-    /// File with the link's key for HMAC-SHA-256; others may not read it.
+    /// The file with the link's HMAC-SHA-256 key. Other users must not be able to read it.
     pub key_file: Option<PathBuf>,
-    /// Number of that key; default 1.
+    /// The id of that key. Default: 1.
     pub key_id: Option<u8>,
 }
 
-/// A route that follows the ticket, announced by a routing daemon that runs already.
+/// A route that follows the ticket, announced by your own routing daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct RouterConfig {
     /// "bird", "frr", "gobgp" or "exabgp".
     pub daemon: String,
-    /// Prefix announced, e.g. 192.0.2.10/32.
+    /// The prefix to announce, such as 192.0.2.10/32.
     pub prefix: String,
-    /// "bgp" (default) or "ospf".
+    /// The routing protocol: "bgp" (default) or "ospf".
     pub speaks: Option<String>,
-    /// Where it is reached: BIRD's control socket, FRR's folder of sockets, `GoBGP`'s API,
-    /// `ExaBGP`'s pipes without their endings; default: where the daemon has it by default.
+    /// How to reach the daemon: BIRD's control socket, FRR's socket directory, the address of
+    /// `GoBGP`'s API, or the path of `ExaBGP`'s pipes without the suffix. Default: the daemon's own
+    /// default.
     pub socket: Option<String>,
-    /// BIRD: names of the protocols towards the neighbours; default: all of that kind.
+    /// For BIRD: the names of the protocols that lead to the neighbours. Default: all protocols of
+    /// the kind in `speaks`.
     #[serde(default)]
     pub protocols: Vec<String>,
-    /// BIRD: kernel table that it learns the route from; default 7411.
+    /// For BIRD: the kernel table from which it learns the route. Default: 7411.
     pub kernel_table: Option<u32>,
-    /// FRR with OSPF: route map of `redistribute connected`; default "tierce".
+    /// For FRR with OSPF: the route map of `redistribute connected`. Default: "tierce".
     pub route_map: Option<String>,
-    /// Next hop; default: the daemon itself.
+    /// The next hop of the route. Default: the daemon itself.
     pub next_hop: Option<IpAddr>,
-    /// Term that maps to the greatest metric; default 0.
+    /// The term that gets the highest metric. Later terms get lower ones, so routers prefer them.
+    /// Default: 0.
     pub base_term: Option<u64>,
 }
 
@@ -393,68 +418,73 @@ impl TicketConfig {
     }
 }
 
-/// The cluster of the site's nodes.
+/// The settings of a site with many nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// "tierce" (default): each node has an agent with the same file, and they take turns.
-    /// "pacemaker": a cluster that is there already; the agent of one node acts for the site, the
-    /// others follow it.
+    /// The cluster manager. "tierce" (default): Tierce runs the nodes, and the agent of any node
+    /// can act for the site. "pacemaker": an existing Pacemaker runs them, and the agent of one
+    /// fixed node acts for the site.
     pub manager: Option<String>,
-    /// Of "pacemaker": true on every node but the one whose agent acts for the site.
+    /// With "pacemaker": set it to true on every node except the one whose agent acts for the site.
     pub follows: Option<bool>,
-    /// The internal socket of the node process; default: site.sock beside `control`.
+    /// The internal socket of the node process. Default: site.sock in the directory of `control`.
     pub socket: Option<PathBuf>,
-    /// Where the node keeps its CIB; default `data`/site.
+    /// The directory in which the node keeps its CIB. Default: `data`/site.
     pub folder: Option<PathBuf>,
-    /// Files with the keys of the ring, the newest last; default `data`/site.key.
+    /// The files with the keys of the ring, newest last. Default: `data`/site.key.
     pub keys: Option<Vec<PathBuf>>,
-    /// Where the node's metrics listen; local addresses only.
+    /// The loopback address on which the node process serves its metrics. Default: none.
     pub metrics: Option<SocketAddr>,
-    /// Milliseconds without the token after which the ring counts as broken; default 600.
+    /// The token timeout in milliseconds. If the token is missing for this long, the nodes form a
+    /// new ring. Default: 600.
     pub token_ms: Option<u64>,
-    /// One of two nodes has quorum after it has fenced the other; default false.
+    /// At a site of two nodes, let one node continue after it has fenced the other. Default: false.
     pub two_node: Option<bool>,
-    /// The site has no quorum until all nodes were seen once; default false.
+    /// Give the site no quorum until all nodes have been seen once. Default: false.
     pub wait_for_all: Option<bool>,
-    /// Of two equal halves, the one with the lowest id continues; default false.
+    /// If the site splits into equal halves, let the half with the lowest node id continue.
+    /// Default: false.
     pub tie_breaker: Option<bool>,
-    /// The member that decides which of two equal halves continues: an arbitrator.
+    /// The name of an arbitrator that decides which of two equal halves continues.
     pub arbitrator: Option<String>,
-    /// Where the `fence_*` agents are; default `/usr/sbin`.
+    /// The directory of the `fence_*` agents. Default: `/usr/sbin`.
     pub fence_agents: Option<PathBuf>,
-    /// The node's guard takes its last resort so many milliseconds before the lease ends;
-    /// default 1000.
+    /// The node's guard applies its last resort this many milliseconds before the lease ends.
+    /// Default: 1000.
     pub guard_margin_ms: Option<u64>,
 }
 
-/// Who runs what depends on the tickets, at a site of many nodes.
+/// The cluster manager of a site with many nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cluster {
-    /// Tierce's own nodes; this one is asked at this socket.
+    /// Tierce's own nodes. The local node listens on this socket.
     Nodes(PathBuf),
-    /// Pacemaker, by its commands.
+    /// Pacemaker, which the agent drives through its commands.
     Pacemaker {
         /// The agent of another node acts for the site.
         follows: bool,
     },
 }
 
-/// The node guard.
+/// The guard, a second process that stops the services if the agent does not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct GuardConfig {
-    /// Its socket; default `data`/guard.sock.
+    /// The socket of the guard. Default: `data`/guard.sock.
     pub socket: Option<PathBuf>,
-    /// What ends this node's services if the agent does not: watchdog, sysrq, kill (default; it
-    /// does not reach systemd units, containers and mounts), record:PATH, or off (no guard: said in
-    /// every status line).
+    /// What the guard does if a service does not stop in time. "watchdog" and "sysrq" reset the
+    /// machine. "kill" (default) kills the service's processes, but does not end systemd units,
+    /// containers or mounts. "record:PATH" only writes a line to a file, for tests. "off" runs no
+    /// guard, and status warns of that.
     pub last_resort: Option<String>,
-    /// Start it from the agent (default); else it runs as a service of its own.
+    /// Whether the agent starts the guard. Set it to false if the guard runs as a separate service.
+    /// Default: true.
     pub spawn: Option<bool>,
-    /// Program to start as the guard; default: this program's sibling `tierce-guard`.
+    /// The command that starts the guard. Default: `tierce-guard` in the directory of the agent's
+    /// program.
     pub program: Option<Vec<String>>,
-    /// At a site with `nodes`: the file's last resort. The node has the guard there, not the agent.
+    /// The configured last resort at a site with `nodes`. There the node process runs the guard.
     #[serde(skip)]
     pub(super) of_node: Option<String>,
 }

@@ -27,14 +27,15 @@ use crate::evidence::ask::{Unanswered, ask, status};
 use crate::failure::Failure;
 use crate::local;
 
-/// Who is asked beside the agent.
+/// Other sources to query besides the local agent.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BoardArgs {
-    /// Control socket of another site's agent: with its word, an overlap is seen; may be repeated.
+    /// Also query another site's agent at this control socket, to detect a service that runs at two
+    /// sites. May be repeated.
     #[arg(long, value_name = "PATH")]
     observer: Vec<PathBuf>,
-    /// The agent's file, for the names that follow tickets [default: /etc/tierce/agent.toml if it
-    /// is the file of the agent that is asked].
+    /// The configuration file with the DNS names to watch [default: /etc/tierce/agent.toml, if it
+    /// belongs to the agent that is queried].
     #[arg(long, value_name = "PATH")]
     config: Option<PathBuf>,
 }

@@ -19,10 +19,10 @@ use crate::format::plain;
 /// Two CIBs.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DiffArgs {
-    /// The CIB before.
+    /// The file with the old CIB.
     #[arg(value_name = "OLD")]
     old: PathBuf,
-    /// The CIB after.
+    /// The file with the new CIB.
     #[arg(value_name = "NEW", required_unless_present = "apply")]
     new: Option<PathBuf>,
     /// Print a patch (format 2), for --apply, crm_diff --patch or cibadmin --patch.
@@ -31,7 +31,7 @@ pub(crate) struct DiffArgs {
     /// Apply this patch to OLD, and show the result.
     #[arg(long, value_name = "PATCH", conflicts_with_all = ["new", "patch"])]
     apply: Option<PathBuf>,
-    /// Replace the file OLD with that result.
+    /// Write the result of --apply back to OLD.
     #[arg(long, conflicts_with_all = ["new", "patch"])]
     write: bool,
 }

@@ -21,7 +21,7 @@ use crate::format::plain;
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     source: Source,
-    /// Warnings count as errors.
+    /// Treat warnings as errors.
     #[arg(long)]
     strict: bool,
 }

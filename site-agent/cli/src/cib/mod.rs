@@ -28,22 +28,22 @@ use crate::node;
 /// Commands on configurations.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum CibCommand {
-    /// Shows a CIB: all of it, a part, its resources, or its graph.
+    /// Prints a CIB, a part of it, its resources, or its graph.
     Show(show::ShowArgs),
-    /// Shows what differs between two CIBs, or applies such a patch.
+    /// Shows the differences between two CIBs, or applies a patch to one.
     Diff(change::DiffArgs),
-    /// Checks schema, references, orderings, values and this machine's agents.
+    /// Checks a CIB's schema, references, orderings and values, and its agents on this machine.
     Verify(look::VerifyArgs),
 }
 
 /// Which CIB.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Source {
-    /// A file, packed or not (cib.xml, pe-input-7.bz2); - is standard input [default: the CIB of
-    /// the running node].
+    /// A CIB file, which may be compressed (cib.xml, pe-input-7.bz2), or - for standard input
+    /// [default: the CIB of the running node].
     #[arg(value_name = "FILE", conflicts_with = "store")]
     file: Option<PathBuf>,
-    /// The folder of a node that does not run, such as /var/lib/tierce/site.
+    /// Read the CIB from the folder of a stopped node, such as /var/lib/tierce/site.
     #[arg(long, value_name = "DIR")]
     store: Option<PathBuf>,
 }

@@ -16,22 +16,23 @@ use crate::failure::Failure;
 pub(crate) struct ShowArgs {
     #[command(flatten)]
     source: Source,
-    /// Only one section: configuration, status, resources, constraints, nodes, crm_config…
+    /// Print only this section, such as configuration, status, resources, constraints, nodes or
+    /// crm_config.
     #[arg(long, value_name = "NAME")]
     section: Option<String>,
-    /// Only what this query finds: /cib/status, //nvpair[@name='x']/@value…
+    /// Print only what this query matches, such as /cib/status or //nvpair[@name='x']/@value.
     #[arg(long, value_name = "XPATH")]
     xpath: Option<String>,
-    /// The resources as a list, with agents and operations.
+    /// List the resources with their agents and operations.
     #[arg(long)]
     resources: bool,
-    /// Resources and constraints as a graph for Graphviz (dot).
+    /// Print the resources and constraints as a graph for Graphviz (dot).
     #[arg(long)]
     graph: bool,
-    /// The CIB translated from an older schema.
+    /// Convert the CIB from an old schema, and print the result.
     #[arg(long)]
     upgrade: bool,
-    /// The schema to translate to, such as pacemaker-3.9 [default: the oldest present one that
+    /// The schema to convert to, such as pacemaker-3.9 [default: the oldest supported schema that
     /// fits].
     #[arg(long, value_name = "SCHEMA", requires = "upgrade")]
     to: Option<String>,

@@ -31,35 +31,35 @@ Examples:
 pub(super) struct AddArgs {
     #[command(subcommand)]
     what: What,
-    /// Only check it and show what would change.
+    /// Check the change and show its effects, but do not apply it.
     #[arg(long, global = true)]
     dry_run: bool,
 }
 
 #[derive(Clone, Debug, Subcommand)]
 enum What {
-    /// A resource that runs only while this site holds its ticket. Add it at each site.
+    /// Adds a resource that runs only while this site holds its ticket. Add it at each site.
     Service(Service),
-    /// One fence device for each node that the parameters name.
+    /// Adds one fence device for each node that the parameters name.
     Fence(Fence),
 }
 
 #[derive(Clone, Debug, Args)]
 struct Service {
-    /// Its id in the CIB.
+    /// The id of the new resource in the CIB.
     name: String,
-    /// Its agent: systemd:UNIT, lsb:SCRIPT or ocf:PROVIDER:NAME.
+    /// The resource agent: systemd:UNIT, lsb:SCRIPT or ocf:PROVIDER:NAME.
     agent: String,
-    /// Parameters of the agent.
+    /// Parameters for the resource agent.
     #[arg(value_name = "NAME=VALUE", value_parser = pair)]
     parameters: Vec<(String, String)>,
-    /// Its ticket [default: the only ticket in agent.toml].
+    /// The ticket that the resource needs [default: the only ticket in agent.toml].
     #[arg(long)]
     ticket: Option<String>,
-    /// Let it run at every site at once.
+    /// Let the resource run at every site at once, without a ticket.
     #[arg(long, conflicts_with = "ticket")]
     no_ticket: bool,
-    /// An address that moves with it and starts before it.
+    /// An IP address that moves with the resource and starts before it.
     #[arg(long, value_name = "IP/PREFIX", value_parser = address)]
     address: Option<(IpAddr, u8)>,
 }
@@ -68,7 +68,8 @@ struct Service {
 struct Fence {
     /// The fence agent, such as fence_ipmilan.
     agent: String,
-    /// Parameters of the agent. With NODE: before it, a parameter is for that node's device only.
+    /// Parameters for the fence agent. A parameter that begins with NODE: applies only to that
+    /// node's device.
     #[arg(value_name = "[NODE:]NAME=VALUE", value_parser = pair, required = true)]
     parameters: Vec<(String, String)>,
 }

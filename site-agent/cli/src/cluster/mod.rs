@@ -37,70 +37,71 @@ enum Command {
     Add(add::AddArgs),
     /// Starts a resource that `tierce cluster stop` has stopped.
     Start {
-        /// Its id.
+        /// The id of the resource.
         resource: String,
     },
     /// Stops a resource on all nodes, until `tierce cluster start`. The site keeps its tickets.
     Stop {
-        /// Its id.
+        /// The id of the resource.
         resource: String,
     },
-    /// Stops a resource and what depends on it, and starts them again.
+    /// Stops a resource and the resources that depend on it, and starts them again.
     Restart {
-        /// Its id.
+        /// The id of the resource.
         resource: String,
         /// How long to wait for the stop, and again for the start.
         #[arg(long, value_name = "SECONDS", default_value_t = 120)]
         wait: u32,
     },
-    /// Moves a resource to another node of this site. Of a promotable clone it moves the primary.
+    /// Moves a resource, or the primary of a promotable clone, to another node of this site.
     Move {
-        /// Its id.
+        /// The id of the resource.
         resource: String,
-        /// The node that it prefers from now on.
+        /// The node to move to. The resource prefers this node until you use --clear.
         #[arg(long, value_name = "NODE", required_unless_present = "clear")]
         to: Option<String>,
         /// Remove the preference of an earlier move.
         #[arg(long, conflicts_with = "to")]
         clear: bool,
-        /// How long to wait until it runs there.
+        /// How long to wait for the resource to run on that node.
         #[arg(long, value_name = "SECONDS", default_value_t = 120)]
         wait: u32,
     },
-    /// Sets the ticket of a resource, or begins or ends maintenance.
+    /// Sets the ticket of a resource, or turns maintenance on or off.
     Set(SetArgs),
     /// Clears failures, and probes the resources again.
     Cleanup {
-        /// Only those of this resource.
+        /// Clear only the failures of this resource.
         resource: Option<String>,
     },
-    /// Checks a CIB, compares it with the present one, and gives it to all nodes.
+    /// Checks a CIB, compares it with the current one, and applies it on all nodes.
     Push {
-        /// The CIB, as `tierce cib show` prints it. Its status is ignored.
+        /// The CIB, as `tierce cib show` prints it. Its status section is ignored.
         file: PathBuf,
         #[command(flatten)]
         mode: push::Mode,
     },
-    /// Runs one action of a resource agent on this machine. The cluster does not hear of it.
+    /// Runs one action of a resource agent on this machine, without telling the cluster.
     Try(resource::TryArgs),
 }
 
 #[derive(Clone, Debug, Args)]
 #[command(group(ArgGroup::new("what").required(true).args(["maintenance", "ticket", "no_ticket"])))]
 struct SetArgs {
-    /// The resource. Without it, maintenance is for a node or for the whole site.
+    /// The resource. Leave it out to set maintenance for a node or for the whole site.
     #[arg(required_unless_present = "maintenance")]
     resource: Option<String>,
-    /// In maintenance, the cluster starts, stops and monitors nothing.
+    /// Turn maintenance on or off. During maintenance, the cluster starts, stops and monitors
+    /// nothing.
     #[arg(long, value_name = "STATE", value_parser = ["on", "off"])]
     maintenance: Option<String>,
-    /// Maintenance of this node only.
+    /// Set maintenance for this node only.
     #[arg(long, conflicts_with = "resource")]
     node: Option<String>,
-    /// The resource runs only while this site holds the ticket. Type it at each site.
+    /// Run the resource only while this site holds this ticket. Set it at each site.
     #[arg(long)]
     ticket: Option<String>,
-    /// The resource runs at every site on purpose.
+    /// Let the resource run at every site at once, without a ticket.
     #[arg(long)]
     no_ticket: bool,
 }

@@ -21,13 +21,13 @@ use crate::format::plain;
 use crate::node::{self, done, failed};
 use crate::table::Paint;
 
-/// How far a new configuration gets.
+/// Whether a new configuration is applied, and whether the checks can stop it.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Mode {
-    /// Only check it and show what would change.
+    /// Check the CIB and show what would change, but do not apply it.
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Apply it although the site would refuse it. The consequences are shown first.
+    /// Apply the CIB even if the site would refuse it. The command shows the consequences first.
     #[arg(long)]
     pub(super) force: bool,
 }

@@ -32,11 +32,11 @@ use crate::table::{Cell, Paint, Table};
 /// What is looked at.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "The exit code is that of `tierce status --check`. If status is ok and another \
-                  check is bad, it is 190. A weak check does not change it."
+    after_help = "The exit code is the same as for `tierce status --check`, except that a bad \
+                  check turns 0 into 190. A weak check does not change the exit code."
 )]
 pub(crate) struct DoctorArgs {
-    /// The agent's file [default: /etc/tierce/agent.toml].
+    /// The configuration file [default: /etc/tierce/agent.toml].
     #[arg(long, value_name = "PATH")]
     config: Option<PathBuf>,
 }

@@ -21,106 +21,107 @@ use tierce_console::program::Fault;
 /// The drills that need no file.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Kind {
-    /// L0: what the loss of a site would do now, with times; touches nothing.
+    /// L0: Shows what would happen if a site were lost now, and how long it would take. Changes
+    /// nothing.
     #[command(alias = "L0")]
     Plan(PlanArgs),
-    /// L1: faults in a cluster of its own on this machine; touches no real service.
+    /// L1: Injects faults into a test cluster on this machine. Affects no real service.
     #[command(alias = "L1")]
     Lab(LabArgs),
-    /// L2: all of a switch-over but the moves; touches nothing.
+    /// L2: Does every step of a switch-over except the moves. Changes nothing.
     #[command(alias = "L2", alias = "shadow", after_help = HELP)]
     Observe(SwitchArgs),
-    /// L3: a switch-over, refused unless the ticket is marked as a canary: `tierce sites set
-    /// SITE tierce.canary yes --ticket TICKET`.
+    /// L3: Switches over a ticket that no client needs. Mark the ticket as a canary first:
+    /// `tierce sites set SITE --attribute tierce.canary=yes --ticket TICKET`.
     #[command(alias = "L3", after_help = HELP)]
     Canary(SwitchArgs),
-    /// L4: a real move of a real ticket, there and back.
+    /// L4: Moves a real ticket to another site and back. Its service is down during each move.
     #[command(alias = "L4", after_help = HELP)]
     SwitchOver(SwitchArgs),
 }
 
-/// What is asked of a plan.
+/// The options of a `plan` drill.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PlanArgs {
-    /// The site that is lost [default: each in turn].
+    /// The site whose loss to assume [default: each site in turn].
     #[arg(long, value_name = "SITE")]
     site: Option<String>,
-    /// This ticket only.
+    /// Show only this ticket.
     #[arg(long, value_name = "TICKET")]
     ticket: Option<String>,
-    /// Writes report.json, report.html and junit.xml there.
+    /// Write report.json, report.html and junit.xml into this folder.
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
 }
 
-/// What is done in the lab.
+/// The options of a `lab` drill.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LabArgs {
-    /// What is broken, in this order; may be repeated [default: cut, kill, freeze,
+    /// A fault to inject. Repeat the option to inject several in order [default: cut, kill, freeze,
     /// arbitrator-lost].
     #[arg(long = "fault", value_name = "FAULT", value_enum)]
     faults: Vec<Fault>,
-    /// Fixes the timing of the faults.
+    /// The random seed, which decides the timing of the faults.
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Lease times: metro-fast, lan, wan, cautious.
+    /// The lease times: metro-fast, lan, wan or cautious.
     #[arg(long, default_value = "metro-fast", value_parser = lab::profile)]
     profile: Profile,
-    /// Writes report.json, report.html and junit.xml there.
+    /// Write report.json, report.html and junit.xml into this folder.
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
-    /// Keeps the lab's directory (files, logs, stores, recordings).
+    /// Keep the test cluster's folder, with its configuration, logs, stores and recordings.
     #[arg(long)]
     keep: bool,
-    /// How many milliseconds a phase may be beyond its prediction: processes share this machine.
+    /// How many milliseconds longer than predicted a phase may take.
     #[arg(long, value_name = "MS", default_value_t = lab::ALLOWANCE_MS)]
     allowance: u64,
 }
 
-/// What a switch-over is told.
+/// The options of an `observe`, `canary` or `switch-over` drill.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SwitchArgs {
     /// The ticket.
     #[arg(long, value_name = "TICKET")]
     ticket: String,
-    /// The other site [default: the most wanted one that may hold it].
+    /// The site to move to [default: the most preferred other site that may hold the ticket].
     #[arg(long, value_name = "SITE")]
     to: Option<String>,
-    /// Control socket of another member, so that a site's own word is heard; may be repeated. For a
-    /// machine elsewhere: ssh -L.
+    /// The control socket of another member, so that the drill can ask that site what it runs.
+    /// Forward a remote socket with ssh -L. May be repeated.
     #[arg(long = "observer", value_name = "PATH")]
     observers: Vec<PathBuf>,
-    /// How long it stays at the other site, or is looked at.
+    /// How long the ticket stays at the other site. For observe: how long to watch it.
     #[arg(long, value_name = "DURATION", value_parser = hold, default_value = HOLD)]
     hold: Duration,
-    /// How long it is watched before anything is done.
+    /// How long to watch the service before the first move.
     #[arg(long, value_name = "DURATION", value_parser = hold, default_value = BASELINE)]
     baseline: Duration,
-    /// Asks the service itself: tcp://HOST:PORT or http://HOST:PORT/PATH; with SITE= before it, the
-    /// site's own address. May be repeated.
+    /// Probe the service at tcp://HOST:PORT or http://HOST:PORT/PATH. Put SITE= in front of an
+    /// address that belongs to one site. May be repeated.
     #[arg(long = "probe", value_name = "[SITE=]URL")]
     probes: Vec<Target>,
-    /// How often a probe asks.
+    /// The interval between probes.
     #[arg(long, value_name = "DURATION", value_parser = every, default_value = PROBE_EVERY)]
     every: Duration,
-    /// A name server that clients elsewhere ask: the probes of the service go by its word, too.
-    /// May be repeated.
+    /// A name server that your clients use. The drill also probes the address that this server
+    /// returns. May be repeated.
     #[arg(long = "resolver", value_name = "ADDRESS:PORT")]
     resolvers: Vec<SocketAddr>,
-    /// End it when the service is without an answer for this long [default: twice the predicted
-    /// outage and 5 s; the deadline, when no start was ever told].
+    /// Abort if the service does not answer for this long [default: twice the predicted outage plus
+    /// 5s, or the deadline if no start has been timed yet].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     budget: Option<Duration>,
-    /// End it when a probe of the service was left without an answer more than so many times.
+    /// Abort if one probe fails more than this many times during the drill.
     #[arg(long, value_name = "N")]
     errors: Option<u64>,
-    /// End it when a move takes longer [default: 2m].
+    /// Abort if a move takes longer than this [default: 2m].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     deadline: Option<Duration>,
-    /// How many milliseconds an outage may be beyond its prediction.
+    /// How many milliseconds longer than predicted an outage may last.
     #[arg(long, value_name = "MS", default_value_t = ALLOWANCE_MS)]
     allowance: u64,
-    /// Writes report.json, report.html and junit.xml there.
+    /// Write report.json, report.html and junit.xml into this folder.
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
 }

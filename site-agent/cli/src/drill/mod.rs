@@ -63,22 +63,28 @@ use file::Drill;
 use level::{LEVELS, Level, NO_INJECTION};
 
 const HELP: &str = "\
-Ctrl-C ends a drill and brings the ticket back, if that is safe; once more leaves it where it is.
+Ctrl-C aborts the drill and moves the ticket back, if that is safe. A second Ctrl-C leaves the
+ticket where it is.
 
-Exit codes: 0 passed, 1 failed or ended by something that went wrong, 78 file refused, 105 no such
-drill, 112 nobody can tell where the ticket is, 113 refused by the preflight, a blocked day or \
-                    another
-drill (nothing was touched), 124 a step was not done in time, 130 interrupted.";
+Exit codes:
+  0    the drill passed
+  1    the drill failed, or a fault aborted it
+  78   the drill file is invalid
+  105  there is no such drill
+  112  it is not known where the ticket is
+  113  a failed check, a blocked day or another drill prevented the start; nothing has changed
+  124  a step timed out
+  130  the drill was interrupted";
 
 const EXAMPLES: &str = "\
-A drill that is repeated is a file:
+To repeat a drill, describe it in a file such as /etc/tierce/drills/web-monthly.toml:
 
-  tierce drill run --check web-monthly            the file, and whether today is a good day
-  tierce drill run web-monthly              /etc/tierce/drills/web-monthly.toml, or a path
-  tierce drill --schedule                     what is due next, and what is in the way
-  systemctl enable --now tierce-drill.timer runs what is due
+  tierce drill run --check web-monthly       check the file, and whether the drill can run now
+  tierce drill run web-monthly               run the drill
+  tierce drill --schedule                    show when each drill is due, and what delays it
+  systemctl enable --now tierce-drill.timer  run drills when they are due
 
-Every key of a file: /usr/share/doc/tierce/drills.md.";
+/usr/share/doc/tierce/drills.md lists all keys of the file.";
 
 /// What is done with drills.
 #[derive(Clone, Debug, Args)]
@@ -107,8 +113,8 @@ impl DrillArgs {
 enum DrillCommand {
     /// Runs a drill from a file, or one of the built-in levels.
     Run(Box<RunArgs>),
-    /// Shows the last report of a drill and how its runs went, or any report: -o table (text),
-    /// json, junit, html.
+    /// Shows the last report of a drill and the trend of its runs. Choose the format with -o:
+    /// table, json, junit or html.
     Report(library::ReportArgs),
 }
 
@@ -121,22 +127,22 @@ enum DrillCommand {
     after_help = HELP
 )]
 pub(crate) struct RunArgs {
-    /// One that needs no file.
+    /// A built-in level, which needs no file.
     #[command(subcommand)]
     kind: Option<args::Kind>,
-    /// A drill file, or the name of one in /etc/tierce/drills.
+    /// The path of a drill file, or the name of a drill in /etc/tierce/drills.
     #[arg(value_name = "FILE", required_unless_present = "due")]
     file: Option<PathBuf>,
-    /// Only check whether it could run now. Changes nothing.
+    /// Only check whether the drill could run now. Changes nothing.
     #[arg(long, global = true)]
     check: bool,
-    /// Run the drill that is longest overdue, as tierce-drill.timer does. It moves a ticket only if
-    /// its file says `unattended = true`.
+    /// Run the most overdue drill, as tierce-drill.timer does. A drill that moves a ticket runs
+    /// only if its file says `unattended = true`.
     #[arg(long, conflicts_with_all = ["file", "check", "even_blocked"])]
     due: bool,
     #[command(flatten)]
     place: library::DrillFolders,
-    /// On a blocked day, too.
+    /// Run the drill even on a blocked day.
     #[arg(long)]
     even_blocked: bool,
 }

@@ -33,23 +33,23 @@ const AUTHORITY: &str = "/etc/tierce/ca";
 /// What a booth.conf does not say.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BoothArgs {
-    /// The booth.conf; - is standard input.
+    /// The booth.conf, or - for standard input.
     #[arg(value_name = "FILE", default_value = "/etc/booth/booth.conf")]
     file: PathBuf,
-    /// The site that the new file is for: its name, or its address.
+    /// The name or address of the site that the new file is for.
     #[arg(long, value_name = "SITE")]
     site: Option<String>,
-    /// The name of a member; once for each [default: a comment beside the address,
-    /// its host name, or a number].
+    /// The name for the member at this address. Repeat it for each member [default: the comment
+    /// beside the address, its host name, or a number].
     #[arg(long = "name", value_name = "ADDRESS=NAME", value_parser = pair)]
     names: Vec<(String, String)>,
-    /// Who runs what depends on the tickets at this site.
+    /// The cluster manager that runs the resources at this site.
     #[arg(long, value_enum, value_name = "WORD", default_value = "pacemaker")]
     manager: Manager,
-    /// The lease times [default: the most cautious ones that are not slower than booth's].
+    /// The lease times [default: the most cautious profile that is no slower than booth].
     #[arg(long, value_name = "PROFILE", value_parser = profiles())]
     profile: Option<String>,
-    /// The site's CIB: its stop timeouts take the place of booth's acquire-after.
+    /// The CIB of this site. Its stop timeouts replace booth's acquire-after.
     #[arg(long, value_name = "FILE")]
     cib: Option<PathBuf>,
     #[command(flatten)]
@@ -58,11 +58,12 @@ pub(crate) struct BoothArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Manager {
-    /// The Pacemaker that is there.
+    /// The existing Pacemaker cluster.
     Pacemaker,
     /// Tierce's own cluster of the site's nodes.
     Tierce,
-    /// Nobody: to look on beside booth, or for [[ticket.resource]] on one node.
+    /// No cluster manager. Use this to try Tierce beside booth, or for a single machine with
+    /// [[ticket.resource]].
     None,
 }
 

@@ -24,10 +24,10 @@ use crate::failure::Failure;
 /// Which CIB.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CibArgs {
-    /// A saved CIB (cibadmin --query); - is standard input.
+    /// A saved CIB (cibadmin --query), or - for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The lease times that the tickets are for [default: any that give enough time to stop].
+    /// The lease times to assume [default: any profile that leaves enough time to stop].
     #[arg(long, value_name = "PROFILE", value_parser = profiles())]
     profile: Option<String>,
     #[command(flatten)]

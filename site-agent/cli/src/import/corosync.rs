@@ -26,14 +26,14 @@ const TOKEN: std::ops::RangeInclusive<u32> = 50..=60_000;
 /// What a corosync.conf does not say.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CorosyncArgs {
-    /// The corosync.conf; - is standard input.
+    /// The corosync.conf, or - for standard input.
     #[arg(value_name = "FILE", default_value = "/etc/corosync/corosync.conf")]
     file: PathBuf,
     /// The node that the new file is for.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// The name of a node; once for each that the file gives no name, or no address,
-    /// or does not list.
+    /// The name and address of a node. Repeat it for each node whose name or address is missing
+    /// from the file.
     #[arg(long = "name", value_name = "ADDRESS=NAME", value_parser = pair)]
     names: Vec<(String, String)>,
     #[command(flatten)]

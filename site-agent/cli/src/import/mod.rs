@@ -39,11 +39,11 @@ use crate::table::{Cell, Table};
 /// Whose file.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ImportCommand {
-    /// Makes the site's file from a booth.conf.
+    /// Creates agent.toml from a booth.conf.
     Booth(booth::BoothArgs),
-    /// Makes the keys for the site's nodes from a corosync.conf.
+    /// Creates the node settings of agent.toml from a corosync.conf.
     Corosync(corosync::CorosyncArgs),
-    /// Makes the tickets from the rsc_ticket constraints of a CIB.
+    /// Creates the tickets of agent.toml from the rsc_ticket constraints of a CIB.
     Cib(cib::CibArgs),
 }
 
@@ -315,7 +315,7 @@ fn usage(whose: &str, what: impl Into<String>, next: impl Into<String>) -> Failu
 /// Where the new file goes.
 #[derive(Clone, Debug, clap::Args)]
 struct To {
-    /// Write a new file, not to stdout; one that is there is left alone.
+    /// Write to this file instead of standard output. An existing file is never overwritten.
     #[arg(long, value_name = "PATH")]
     to: Option<PathBuf>,
 }

@@ -21,15 +21,16 @@ use crate::table::{Cell, Paint, Table};
 #[derive(Clone, Debug, Args)]
 #[command(group(ArgGroup::new("what").required(true).args(["node", "test", "history"])))]
 pub(super) struct FenceArgs {
-    /// The node. Its resources start elsewhere as soon as it is off.
+    /// The node to fence. Its resources start on other nodes as soon as it is off.
     node: Option<String>,
-    /// Only switch it on, after a fencing has left it off.
+    /// Only switch the node on. Use this if a fencing has left it off.
     #[arg(long, conflicts_with_all = ["test", "history"])]
     power_on: bool,
-    /// Test all fence devices, and switch nothing. Clears old failures of those that answer.
+    /// Test all fence devices without switching anything. Clears the old failures of the devices
+    /// that answer.
     #[arg(long)]
     test: bool,
-    /// Show the last fencings: who did it, why, and what proves it.
+    /// Show the recent fencings: who ordered each one, why, and with what proof.
     #[arg(long)]
     history: bool,
 }

@@ -27,35 +27,35 @@ pub(crate) struct NodesArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Moves all resources off a node, until it is online again.
+    /// Moves all resources off a node, and keeps them off until `tierce nodes online`.
     Standby {
-        /// Its name.
+        /// The name of the node.
         node: String,
     },
     /// Lets a node run resources again.
     Online {
-        /// Its name.
+        /// The name of the node.
         node: String,
     },
-    /// Switches a node off and on with its fence device. Also tests the devices.
+    /// Switches a node off and on with its fence device, or tests the fence devices.
     Fence(fencing::FenceArgs),
-    /// Tells the site that a node is off. It switches nothing: look at the machine first.
+    /// Confirms that a node is off. Check the machine first: this command switches nothing off.
     ConfirmOff {
-        /// Its name.
+        /// The name of the node.
         node: String,
-        /// How you know. The history keeps it with your name.
+        /// How you know that it is off. This is kept in the history, with your name.
         #[arg(long, value_name = "TEXT")]
         note: String,
-        /// Who says so.
+        /// Your name, for the history.
         #[arg(long, value_name = "NAME", env = "USER", hide_env_values = true)]
         by: Option<String>,
-        /// Even if a fence device says that the machine has power.
+        /// Confirm it even if a fence device says that the machine has power.
         #[arg(long)]
         although_on: bool,
     },
     /// Removes a node from the CIB, with its constraints and its own fence devices.
     Remove {
-        /// Its name.
+        /// The name of the node.
         node: String,
     },
 }

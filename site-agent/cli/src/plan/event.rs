@@ -6,16 +6,16 @@ use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::simulate::{Outcome, Request};
 
 /// What the words may be.
-pub(super) const HELP: &str = "Events:
+pub(super) const HELP: &str = "\
+Events for --what-if:
   node NODE up | down | fails
   ticket TICKET granted | revoked | standby | active
   quorum lost | back
-  RESOURCE TASK [INTERVAL] on NODE returns CODE    an operation has given this result before the \
-                               plan is made
-  RESOURCE TASK [INTERVAL] on NODE fails           the operation fails when the plan comes to it
+  RESOURCE TASK [INTERVAL] on NODE returns CODE  the operation has already returned this code
+  RESOURCE TASK [INTERVAL] on NODE fails         the operation fails when the plan runs it
 
-TASK is start, stop, monitor, promote, demote, migrate_to or migrate_from; CODE an exit code of \
-                               OCF agents (7: not running).
+TASK is start, stop, monitor, promote, demote, migrate_to or migrate_from.
+CODE is an OCF exit code, such as 7 for 'not running'.
 
 Example: tierce plan cib.xml --what-if 'node n1 fails' --what-if 'web start on n2 fails'";
 

@@ -30,36 +30,37 @@ pub(crate) struct PlanArgs {
     /// Assume an event, such as 'node n1 fails'. May be repeated. Implies --simulate.
     #[arg(long, value_name = "EVENT", value_parser = event::parse)]
     what_if: Vec<Event>,
-    /// Play the plan on a copy, and show the state afterwards.
+    /// Simulate the plan, and show the resulting state.
     #[arg(long)]
     simulate: bool,
     /// Exit with 1 if there is anything to do, or if something cannot be done.
     #[arg(long, conflicts_with_all = ["what_if", "simulate"])]
     check: bool,
-    /// Say why this resource runs where it does: constraints, scores, tickets, failures.
+    /// Explain why this resource runs where it does: constraints, scores, tickets and failures.
     #[arg(long, value_name = "RESOURCE")]
     #[arg(conflicts_with_all = ["what_if", "simulate", "check", "at", "dot", "svg", "all"])]
     explain: Option<String>,
-    /// Explain it for this node only.
+    /// Limit the explanation to this node.
     #[arg(long, value_name = "NODE", requires = "explain")]
     node: Option<String>,
     #[command(flatten)]
     picture: Picture,
 }
 
-/// When, and what is drawn.
+/// The time of the plan, and how it is shown.
 #[derive(Clone, Debug, Args)]
 struct Picture {
-    /// The moment that counts as now, in ISO 8601 [default: the one that the CIB names, else now].
+    /// Plan for this date and time, in ISO 8601 [default: the time recorded in the CIB, or else
+    /// now].
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// Draw the graph for Graphviz into this file.
+    /// Write the plan's graph to this file, for Graphviz.
     #[arg(long, value_name = "FILE")]
     dot: Option<PathBuf>,
-    /// Draw the graph as SVG into this file.
+    /// Write the plan's graph to this file, as SVG.
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-    /// Steps that only hold an order, too.
+    /// Also show the steps that only order other steps (pseudo-actions).
     #[arg(long)]
     all: bool,
 }

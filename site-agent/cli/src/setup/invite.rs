@@ -31,9 +31,9 @@ node of its site. The agent of this machine must run until the invitation is use
 #[derive(Clone, Debug, Args)]
 #[command(after_help = HELP)]
 pub(crate) struct InviteArgs {
-    /// A member or a node in agent.toml.
+    /// The name of a member or a node in agent.toml.
     name: String,
-    /// How long the invitation works [default: 24h].
+    /// How long the invitation is valid [default: 24h].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     ttl: Option<Duration>,
     #[command(flatten)]
@@ -47,16 +47,16 @@ struct CertificateOnly {
     /// The folder of the authority.
     #[arg(long, value_name = "DIR", requires_all = ["role", "way"])]
     ca: Option<PathBuf>,
-    /// What the member is: site or arbitrator.
+    /// The role of the member: site or arbitrator.
     #[arg(long, value_name = "ROLE", requires = "ca")]
     role: Option<Role>,
-    /// Where the agent with the authority listens. Several are tried in order.
+    /// The address of the agent that has the authority. Several addresses are tried in order.
     #[arg(long = "address", value_name = "HOST:PORT", value_delimiter = ',')]
     addresses: Vec<String>,
-    /// Write key and certificate into this folder, to copy it by hand.
+    /// Write the key and the certificate into this folder, so that you can copy them by hand.
     #[arg(long, value_name = "DIR", conflicts_with = "ttl")]
     dir: Option<PathBuf>,
-    /// Replace a key that this folder has.
+    /// Overwrite an existing key in that folder.
     #[arg(long, requires = "dir")]
     force: bool,
 }

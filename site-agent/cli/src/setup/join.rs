@@ -22,15 +22,15 @@ use crate::local::usual_config;
 use crate::{Ctx, pki, programs};
 
 const HELP: &str = "\
-If this machine has an agent.toml already, it keeps it. The first node of a site prints the
-invitations for the other nodes of that site.";
+The command fetches agent.toml, the keys and a certificate. It keeps an existing agent.toml.
+On the first node of a site, it also prints invitations for the other nodes of that site.";
 
 /// Which invitation.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = HELP)]
 pub(crate) struct JoinArgs {
-    /// What `tierce init` or `tierce invite` has printed. With -, it is read from standard input,
-    /// where other users of this machine cannot see it.
+    /// The invitation that `tierce init` or `tierce invite` printed. Use - to read it from standard
+    /// input, which hides it from other users of this machine.
     invitation: String,
     /// Do not start the daemon.
     #[arg(long)]

@@ -65,7 +65,7 @@ pub(crate) struct InitArgs {
     /// Do not start the agent. The invitations work as soon as it runs.
     #[arg(long)]
     no_start: bool,
-    /// Make only a certificate authority for this tenant, and read no file.
+    /// Only create a certificate authority for this tenant, without reading agent.toml.
     #[arg(long, value_name = "NAME", requires = "dir")]
     tenant: Option<String>,
     /// The new folder for that authority.

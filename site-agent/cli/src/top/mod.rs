@@ -35,15 +35,21 @@ use crate::local;
 /// Size of a frame where there is no terminal.
 const PAPER: (u16, u16) = (120, 40);
 
-/// What is looked at.
+const HELP: &str = "\
+Keys: the arrows or j and k select a ticket, Enter shows its details, / filters, s sorts,
+r reverses the order, Tab switches the lower panel, and q quits.
+
+Examples:
+  tierce top
+  tierce top --once > now.txt
+  tierce top --observer /run/rome.sock
+  ssh -L 9934:localhost:9934 paris tierce top --web";
+
+/// The options of `top`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Keys: arrows or j k choose a ticket, Enter shows all of it, / filters, \
-                  s sorts, Tab changes what is below, q ends.\n\n\
-                        Examples:\n  tierce top\n  tierce top --once \
-                        > now.txt\n  tierce top --observer /run/rome.sock\n  \
-                        ssh -L 9934:localhost:9934 paris tierce top --web")]
+#[command(after_help = HELP)]
 pub(crate) struct TopArgs {
-    /// Print one frame as text and end.
+    /// Print the screen once as text, and exit.
     #[arg(long)]
     once: bool,
     #[command(flatten)]

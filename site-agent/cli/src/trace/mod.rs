@@ -22,8 +22,8 @@ use crate::tickets::change;
 /// Which recordings, and what is done with them.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TraceArgs {
-    /// Recordings (.tfr), folders with recordings, or reports (.tar.gz) [default: those of this
-    /// machine].
+    /// Recordings (.tfr), folders with recordings, or reports (.tar.gz) [default: the recordings of
+    /// this machine].
     #[arg(value_name = "FILE", conflicts_with_all = ["dump", "replay"])]
     files: Vec<PathBuf>,
     /// Print one JSON object per line.
@@ -32,13 +32,13 @@ pub(crate) struct TraceArgs {
     /// Show only the newest N records.
     #[arg(long, value_name = "N", conflicts_with_all = ["dump", "replay"])]
     last: Option<usize>,
-    /// Make the daemon save a copy of its recording, and print where it is.
+    /// Make the daemon save a copy of its recording, and print the path of the copy.
     #[arg(long, conflicts_with = "replay")]
     dump: bool,
-    /// The reason for that copy, for the name of its file.
+    /// The reason for the copy. It becomes part of the file name.
     #[arg(long, value_name = "TEXT", default_value = "asked-for", requires = "dump")]
     reason: String,
-    /// Replay events that the simulator has written with --events, with breakpoints.
+    /// Replay a file that the simulator wrote with --events.
     #[arg(long, value_name = "FILE", help_heading = "Replay")]
     replay: Option<PathBuf>,
     #[command(flatten)]

@@ -26,26 +26,25 @@ use crate::limits::MAX_EVENT_BYTES;
 #[command(next_help_heading = "Replay")]
 #[group(requires = "replay")]
 pub(crate) struct ReplayArgs {
-    /// Only what happens to this member is shown; all are played. May be given several times.
+    /// Show only the events of this member. All members are still replayed. May be repeated.
     #[arg(long = "member", value_name = "NAME")]
     members: Vec<String>,
-    /// Stops at each event whose line contains this text, what follows from it included. May be
-    /// given several times.
+    /// Pause at each event that has this text in its line or in its effects. May be repeated.
     #[arg(long = "break", value_name = "TEXT")]
     breaks: Vec<String>,
-    /// Stops at the first event from this second of the recording on.
+    /// Pause at the first event at or after this second of the recording.
     #[arg(long, value_name = "SECONDS")]
     break_at: Option<f64>,
-    /// Shows nothing before this second.
+    /// Show nothing before this second.
     #[arg(long, value_name = "SECONDS", default_value_t = 0.0)]
     from: f64,
-    /// Ends there.
+    /// End the replay at this second.
     #[arg(long, value_name = "SECONDS")]
     until: Option<f64>,
-    /// Ticks that had no effect are shown too.
+    /// Also show the ticks that had no effect.
     #[arg(long)]
     all: bool,
-    /// Never asks: breakpoints are marked, and shown with the member's state.
+    /// Do not pause at breakpoints. Mark them and print the member's state instead.
     #[arg(long)]
     batch: bool,
 }

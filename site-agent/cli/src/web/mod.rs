@@ -34,16 +34,16 @@ use crate::failure::Failure;
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "As a web page")]
 pub(crate) struct WebArgs {
-    /// Serve a page for browsers. It shows everything and changes nothing.
+    /// Serve a read-only web page instead of using the terminal.
     #[arg(long, conflicts_with = "once")]
     pub(crate) web: bool,
-    /// Where to listen.
+    /// The address to listen on.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9934", requires = "web")]
     listen: SocketAddr,
-    /// Listen where other machines reach it: there is no password, so they see all of it.
+    /// Allow an address that other machines can reach. The page has no password.
     #[arg(long, requires = "web")]
     allow_remote: bool,
-    /// A name by which browsers may ask, beside addresses and localhost; may be repeated.
+    /// A host name that browsers may use, besides IP addresses and localhost. May be repeated.
     #[arg(long, value_name = "NAME", requires = "web")]
     host: Vec<String>,
 }

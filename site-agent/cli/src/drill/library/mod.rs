@@ -26,10 +26,10 @@ use crate::failure::Failure;
 /// Which folders.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DrillFolders {
-    /// Folder of drill files [default: /etc/tierce/drills].
+    /// The folder with the drill files [default: /etc/tierce/drills].
     #[arg(long, value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
-    /// Folder below which reports are kept [default: /var/lib/tierce/drills].
+    /// The folder with the reports [default: /var/lib/tierce/drills].
     #[arg(long, value_name = "DIR")]
     pub(super) kept: Option<PathBuf>,
 }

@@ -25,11 +25,11 @@ use crate::table::{Cell, Paint, Table};
 /// Which report.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ReportArgs {
-    /// Name of a drill [default: the one that was run last]; or report.json,
-    /// or the directory that it is in.
+    /// The name of a drill, a report.json, or the folder that contains one [default: the drill that
+    /// ran last].
     #[arg(value_name = "NAME_OR_PLACE")]
     what: Option<PathBuf>,
-    /// Folder below which reports are kept [default: /var/lib/tierce/drills].
+    /// The folder with the reports [default: /var/lib/tierce/drills].
     #[arg(long, value_name = "DIR")]
     kept: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! The words of the command line. Each group of commands has its own words in its own file.
+//! The top level of the command line. Each group of commands defines its options in its own file.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -17,10 +17,10 @@ use crate::{
 #[command(
     name = "tierce",
     version,
-    after_help = "Exit codes: 0 done, 1 error, 64 usage, 69 unavailable, 78 invalid file, 102 no \
-                  daemon, 105 not found, 106 no majority, 107 unsafe without force, 110 expired, \
-                  112 outcome unknown, 113 refused in this state, 124 timed out, 130 interrupted, \
-                  190 degraded."
+    after_help = "Exit codes: 0 done, 1 error, 64 usage, 69 unavailable, 75 try again, 78 invalid \
+                  file, 102 no daemon, 105 not found, 106 no majority, 107 unsafe without force, \
+                  110 expired, 112 outcome unknown, 113 refused in this state, 124 timed out, 130 \
+                  interrupted, 190 degraded."
 )]
 pub(crate) struct Cli {
     #[command(flatten)]

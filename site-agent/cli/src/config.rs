@@ -1,4 +1,4 @@
-//! `tierce config`: the site's file, without a daemon and beside one.
+//! `tierce config`: checks, shows and reloads agent.toml.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
-//! `tierce dns`: who holds a name, and whether a switch will be able to write it.
+//! `tierce dns`: shows which site a name points to, and tests whether a failover could update it.
 //!
-//! Both ask the name servers themselves, with the settings of the agent's file or of the command
-//! line, and need no daemon. `test` goes through everything that a switch goes through, the write
-//! included, and changes nothing.
+//! The command queries the name servers directly, with the settings from agent.toml or from the
+//! command line. It needs no daemon. `--test` does every step of a failover, including an update,
+//! but changes no record.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;

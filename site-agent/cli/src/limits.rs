@@ -1,4 +1,4 @@
-//! Every bound of the command in one place.
+//! The limits of the command.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! The moment that it is, with the offset of this machine's local time: dates of a CIB that have no
-//! offset of their own are in it.
+//! The current time with this machine's UTC offset. Dates in a CIB use that offset by default.
 
 use std::mem::MaybeUninit;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,7 +1,7 @@
 //! `tierce pki`: the tenant's certificate authority, and members' certificates.
 //!
-//! What goes to stdout is what is handed on: the join string and nothing else, so that it can be
-//! piped to where it is used. Everything that an operator should know besides is on stderr.
+//! An invitation is printed alone on stdout, so that it can be piped to where it is used. The notes
+//! for the operator go to stderr.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};

@@ -1,8 +1,8 @@
-//! `tierce report`: what all members can tell of what happened, in one file that opens anywhere.
+//! `tierce report`: collects the evidence of all members in one archive.
 //!
-//! This machine is asked by a function call, so that a report can also be made of an agent that is
-//! dead; the others over the link, with the site's certificate. Who does not answer is named in the
-//! report, which is made all the same: it is wanted most when something is down.
+//! It reads this machine's part directly, so it works even if the agent is dead. It asks the other
+//! members over the link, with the site's certificate. A report is needed most when something is
+//! down, so members that do not answer are only listed in it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

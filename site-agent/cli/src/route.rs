@@ -1,8 +1,9 @@
-//! `tierce route`: whom a ticket's routes reach, and whether a switch would bring them out.
+//! `tierce route`: shows which routers have a ticket's routes, and tests whether a failover could
+//! announce them.
 //!
-//! A router takes one session from a host. So while an agent runs it is the one who knows, and is
-//! asked; where none runs, `test` makes the sessions itself, with the settings of the agent's file,
-//! and announces nothing.
+//! A router accepts only one session from a host. So if an agent runs, the command asks it.
+//! Otherwise `--test` opens the sessions itself, with the settings in agent.toml, and announces
+//! nothing.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;

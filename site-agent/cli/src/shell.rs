@@ -1,4 +1,4 @@
-//! Completions and manual pages, made from the words themselves.
+//! Generates shell completions and manual pages from the command definitions.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! `crm_simulate`: what a cluster would do, from its CIB,
-//! with the options of Pacemaker's `crm_simulate`.
+//! `crm_simulate`: shows what a cluster would do with a CIB. It takes the options of Pacemaker's
+//! program.
 //!
-//! The scheduler is a pure function; reading and writing files, and the clock, are here.
+//! The scheduler is a pure function. This module reads and writes the files, and reads the clock.
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `tierce sites`: the members, and what an operator says about them.
+//! `tierce sites`: lists the members, and changes their state or membership.
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! `tierce tickets`: look at them, and ask for changes.
+//! `tierce tickets`: shows tickets and changes them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,10 +1,10 @@
-//! One question to a daemon over its control socket.
+//! Sends one request to a daemon over its control socket.
 //!
-//! The danger is a command that claims more than it knows. A connection that breaks after a change
-//! was asked for leaves the outcome unknown, and that has its own exit code; a wait that ends is a
-//! timeout; only a final `Done` is done.
+//! A command must not claim more than it knows. Only a final `Done` means success. If the
+//! connection breaks after a change was requested, the outcome is unknown, which has its own exit
+//! code. A wait that runs out is a timeout.
 //!
-//! Every wait is bounded: connecting, the daemon's silence, and the whole.
+//! Connecting, the daemon's silence and the whole request each have a time limit.
 
 use std::io::{ErrorKind, IsTerminal as _, Read as _, Write as _};
 use std::os::fd::OwnedFd;

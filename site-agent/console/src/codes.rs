@@ -18,7 +18,7 @@ pub const NO_SUCH: u8 = 105;
 pub const NO_QUORUM: u8 = 106;
 /// The command is unsafe, and was refused because it was not forced.
 pub const UNSAFE: u8 = 107;
-/// Something that the command needs has expired.
+/// The invitation has expired.
 pub const EXPIRED: u8 = 110;
 /// The change may or may not have happened. From `status --check` and `doctor`: state unknown.
 pub const OUTCOME_UNKNOWN: u8 = 112;

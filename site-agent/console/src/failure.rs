@@ -1,4 +1,4 @@
-//! Errors in four parts: what happened, what follows from it, how to look into it, the safer way.
+//! Errors in four parts: what happened, its consequence, how to investigate, and what to do.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;

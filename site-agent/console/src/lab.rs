@@ -1,7 +1,7 @@
-//! The words of `tierce demo` and `tierce lab`.
+//! The command lines of `tierce demo` and `tierce lab`.
 //!
-//! Two programs read them: `tierce`, for its help, its manual pages and its completions, and
-//! `tierce-lab`, which it starts and which does what they say.
+//! `tierce` uses them for its help, manual pages and completions. `tierce-lab` parses them and runs
+//! the commands.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

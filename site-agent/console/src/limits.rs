@@ -1,4 +1,4 @@
-//! Every bound of what the commands share.
+//! The limits of the shared code.
 
 use std::time::Duration;
 

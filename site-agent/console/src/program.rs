@@ -1,4 +1,4 @@
-//! What is done in the lab, in which order: all of it in the demo, the chosen faults in a drill.
+//! The steps of a run in the lab: all faults for the demo, or the chosen ones for a drill.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;

@@ -61,7 +61,8 @@ pub struct Config {
     pub guard: GuardConfig,
     /// The directory of the OCF resource agents. Default: `/usr/lib/ocf`.
     pub ocf_root: Option<PathBuf>,
-    /// The directory for the flight recorder, preferably on a tmpfs. Default: RECDIR.
+    /// The directory for the flight recorder, preferably on a tmpfs. Default: the first usable of
+    /// `/run/tierce`, `$XDG_RUNTIME_DIR/tierce` and `/dev/shm/tierce-UID`.
     pub recorder: Option<PathBuf>,
 }
 
@@ -121,8 +122,8 @@ pub struct NodeConfig {
     pub name: String,
     /// The number of the node, unique at its site. It must never change.
     pub id: u32,
-    /// One IP address for each ring network, in the same order for all nodes. The default port is
-    /// 5411.
+    /// One IP address for each ring network, in the same order for all nodes. The default port
+    /// is 5411.
     pub addresses: Vec<String>,
     /// The node's votes in the site's quorum. Default: 1.
     pub votes: Option<u32>,
@@ -176,9 +177,10 @@ pub struct TicketConfig {
     /// proof from a fence device or an operator that the old holder is off. "operator": proof from
     /// an operator.
     pub regrant: Option<String>,
-    /// What the holder does when it loses the lease. "stop" (default) and "fence": it stops the
-    /// service. Only the `rsc_ticket` constraint in a CIB makes it fence a node. "freeze": the
-    /// service keeps running; this needs `mode = "manual"`.
+    /// What the holder does when it loses the lease. "stop" (default): it stops the service.
+    /// "fence": the same, but the guard must be on. "freeze": the service keeps running; this needs
+    /// `mode = "manual"`. At a site with a `[cluster]`, the `rsc_ticket` constraint chooses between
+    /// stop and fence.
     pub loss_policy: Option<String>,
     /// The sites that may hold the ticket, in order of preference. Default: all sites.
     #[serde(default)]
@@ -235,8 +237,8 @@ pub struct ResourceConfig {
     pub monitor_timeout: Option<Span>,
     /// How often to monitor the resource. "0s" turns monitoring off. Default: 10s.
     pub monitor_interval: Option<Span>,
-    /// How many times the site restarts a failed resource before it gives the ticket up. Default:
-    /// 3.
+    /// How many times the site restarts a failed resource before it gives the ticket up.
+    /// Default: 3.
     pub restarts: Option<u32>,
 }
 

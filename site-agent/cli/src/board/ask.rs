@@ -1,7 +1,7 @@
-//! Asks everybody who knows something, and keeps the newest board.
+//! Queries all sources, and keeps the newest board.
 //!
-//! However many people look, the agent is asked once a second, and not at all when nobody does: it
-//! has leases to renew. Its history is read again only when something was decided.
+//! The agent has leases to renew. So it is queried once a second however many people are watching,
+//! and not at all if nobody is. Its history is read again only after a new decision.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex as Lock, PoisonError};

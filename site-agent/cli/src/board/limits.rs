@@ -1,4 +1,4 @@
-//! Every bound of the board in one place.
+//! The limits of the board.
 
 use std::time::Duration;
 

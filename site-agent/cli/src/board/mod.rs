@@ -1,8 +1,7 @@
-//! What `tierce top` and `tierce top --web` show: one model for both.
+//! The model that `tierce top` and `tierce top --web` both show.
 //!
-//! An operator who looks at the wall and one who looks at a terminal must see the same thing, so
-//! neither asks or concludes anything by itself. The agent is asked here, what it said becomes a
-//! [`Board`] here, and what is shown of a long list is chosen here.
+//! The terminal and the web page must agree, so neither queries or concludes anything itself. This
+//! module queries the agent, turns its answers into a [`Board`], and filters long lists.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -15,9 +14,8 @@
 //! | `limits` | every bound |
 //!
 //! Invariants:
-//! - an old answer is never shown as a new one: a board says since when it is stale, and why;
-//! - an overlap is shown only when it was seen twice in a row: a view that is a moment old is no
-//!   evidence.
+//! - An old answer never looks current. A stale board says since when it is stale, and why.
+//! - An overlap is shown only if two queries in a row saw it, because one may be out of date.
 
 mod ask;
 mod lanes;

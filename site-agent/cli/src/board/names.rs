@@ -1,5 +1,5 @@
-//! Who holds each name that follows a ticket. Name servers are asked now and then and never waited
-//! for: a board that hangs because a name server does is of no use when it is needed most.
+//! Finds out which site each DNS name points to. The board never waits for a name server, because
+//! it must keep working while one hangs.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};

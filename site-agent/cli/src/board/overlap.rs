@@ -1,12 +1,12 @@
-//! Whether anything ran at two sites at once.
+//! Detects a service that runs at two sites at once.
 //!
-//! What agents say is a moment old, and a planned move takes a few hundredths of a second: a ticket
-//! that was seen running at one site and a moment later at another has moved, nothing more. It
-//! counts only when two looks in a row saw it at both, under one term: nothing moved in between.
+//! An agent's answer is slightly out of date, and a planned move takes only a few hundredths of a
+//! second. So one sighting at both sites may just be a move. It counts as an overlap only if two
+//! queries in a row see it, under the same term.
 //!
-//! Times of starts and stops, told by the agents, would not show shorter ones: one that stood still
-//! learns late that the guard has stopped its service, and cannot say since when it does not run.
-//! Only the service's own answers can, and drills ask for these.
+//! The agents' start and stop times would not reveal shorter overlaps. An agent that was frozen
+//! learns late that the guard has stopped its service, and does not know when that happened. Only
+//! the service's own answers can reveal them, and drills use those.
 
 use std::collections::{BTreeMap, BTreeSet};
 

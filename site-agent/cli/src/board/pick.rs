@@ -1,4 +1,4 @@
-//! Which tickets are shown, and in which order: the same words on terminal and page.
+//! Filters and sorts the tickets, in the same way for the terminal and the web page.
 
 use std::cmp::Ordering;
 use tierce_wire::control::{Mode, TicketState};

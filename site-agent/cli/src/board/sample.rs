@@ -1,4 +1,4 @@
-//! A cluster as an agent would tell of it, for tests of what is shown.
+//! Sample answers of an agent, for tests of the board.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

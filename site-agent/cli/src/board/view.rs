@@ -1,4 +1,4 @@
-//! From what was heard to what is shown. Pure: no clock is read, nobody is asked.
+//! Turns the members' answers into a board. It reads no clock and does no I/O.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! What the agents of this machine say of a configuration.
+//! Checks a configuration against the agents that are installed on this machine.
 
 use tierce_cib::agents::{Fit, Installed, check, used};
 use tierce_cib::schema::Problem;

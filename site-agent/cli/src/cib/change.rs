@@ -1,4 +1,4 @@
-//! `tierce cib diff`: patches, made and applied.
+//! `tierce cib diff`: creates and applies patches.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,4 @@
-//! Files with a CIB, as they lie about: as text, or packed as Pacemaker packs what it has planned
-//! with (`pe-input-7.bz2`) and people what they send.
+//! Reads CIB files. They may be compressed, as Pacemaker's scheduler inputs are (`pe-input-7.bz2`).
 
 use std::io::{self, Read};
 use std::path::Path;

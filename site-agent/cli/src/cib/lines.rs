@@ -1,4 +1,4 @@
-//! A patch as lines for people.
+//! Prints a patch as readable lines.
 
 use tierce_cib::xml::{Document, Element};
 

@@ -1,4 +1,4 @@
-//! `tierce cib verify` and `resources`.
+//! `tierce cib verify` and `tierce cib show --resources`.
 
 use clap::Args;
 use serde_json::{Value, json};

@@ -1,5 +1,4 @@
-//! `tierce cluster push`: what a configuration would change, what speaks against it, and the site's
-//! answer.
+//! `tierce cluster push`: checks a new configuration, shows its effects, and submits it.
 
 use std::fmt::Write as _;
 use std::path::Path;

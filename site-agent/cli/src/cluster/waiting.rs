@@ -1,4 +1,4 @@
-//! The changes of a resource that wait for their result: restart and move.
+//! Restarts or moves a resource, and waits for the result.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What the doctor looks at, without a word on what it means.
+//! Collects the facts for `tierce doctor`, without judging them.
 
 use std::io::Write as _;
 use std::net::ToSocketAddrs as _;

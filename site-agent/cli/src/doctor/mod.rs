@@ -1,10 +1,10 @@
-//! `tierce doctor`: is this site set up as it should be?
+//! `tierce doctor`: checks that this site is set up correctly.
 //!
-//! `status` says how the cluster is; this looks at what would only show on a bad day: a disk that
-//! is slower than the lease allows, one line that leads to everybody, a certificate that ends, a
-//! fence device with a wrong password. Nothing is changed, and no machine is switched.
+//! `status` shows the current state. This command looks for faults that would show only in a
+//! failure: a disk that is too slow for the lease, a single link to all other members, an expiring
+//! certificate, a fence device with a wrong password. It changes nothing and switches no machine.
 //!
-//! `look` does the looking, this file says what it means.
+//! `look` collects the facts, and this file judges them.
 
 mod look;
 mod nodes;

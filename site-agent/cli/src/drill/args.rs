@@ -1,4 +1,4 @@
-//! Drills on the command line: words that become the same value as a file (`file`).
+//! Turns command-line options into the same value that a drill file gives (`file`).
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
-//! A drill as one typed value, and the file that it comes from. What is told on the command line
-//! becomes the same value (`args`), so there is one way in which a drill is run.
+//! The description of a drill, and its file format. The command line gives the same value (`args`),
+//! so all drills run the same way.
 //!
-//! A key that does nothing at the file's level is an error, like one that is not known: whoever
-//! wrote it expects something of it.
+//! A key that has no effect at the file's level is an error, like an unknown key, because its
+//! author expects it to do something.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Every bound of the drills in one place.
+//! The limits of drills.
 
 use std::time::Duration;
 

@@ -1,14 +1,13 @@
-//! `tierce drill`: what the demo shows, with the cluster and the tickets that are there.
+//! `tierce drill`: rehearses a failover with the real cluster and its tickets.
 //!
-//! A failover that was never tried does not work; one that is tried carelessly is an outage of its
-//! own. So a drill says beforehand what it does to whom and how long the service will be away,
-//! looks whether the day is good for it, watches all the time, ends itself when something else goes
-//! wrong, goes back, and says what it left.
+//! An untested failover often fails, and a careless test is an outage. So a drill first shows what
+//! it affects and how long the service will be down, and checks that the cluster is healthy. It
+//! watches the service throughout. If anything goes wrong, it aborts, moves the ticket back, and
+//! reports what it could not undo.
 //!
-//! A drill is a lease: if its conductor dies, nothing may be left that somebody would have to find.
-//! That is why it sets nothing, no hold and no flag. A planned move is one decision of the ledger,
-//! so after the conductor's death the ticket is at one site or at the other and moves on as its
-//! policy says.
+//! If the drill's process dies, it must leave nothing to clean up. So it sets no hold and no flag.
+//! A planned move is one decision of the ledger: the ticket ends up at one of the two sites, and
+//! its policy applies as usual.
 //!
 //! | module | what it does |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! `plan` (L0): what the loss of a site would do now. It asks and thinks; it touches nothing.
+//! `plan` (L0): predicts what the loss of a site would do now. It changes nothing.
 
 use std::time::{Duration, Instant};
 

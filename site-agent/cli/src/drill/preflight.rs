@@ -1,7 +1,7 @@
-//! What must be so before a ticket is moved for practice. Pure: views in, checks out.
+//! The checks before a drill moves a ticket. This module does no I/O.
 //!
-//! A drill adds a risk of its own on top of the day's; it is only begun on a good day. Each check
-//! says what it found, also when it is well.
+//! A drill adds risk, so it starts only if the cluster is healthy. Each check reports what it
+//! found, even if it passes.
 
 use std::path::{Path, PathBuf};
 

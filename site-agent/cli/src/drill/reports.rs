@@ -1,8 +1,7 @@
-//! Reports that are kept: a folder for each drill, and in it one for each run, named by its moment.
+//! Stores reports. Each drill has a folder, with one subfolder per run that is named by its time.
 //!
-//! They are what a schedule goes by, so a run must not be forgotten: it is written before anything
-//! is moved. Of refused runs only the last one stays, because there can be one an hour, and nothing
-//! was learnt but that the day was bad.
+//! The schedule depends on these reports, so a run is recorded before anything moves. Only the last
+//! refused run is kept, because there can be one every hour and they say little.
 
 use std::cmp::Reverse;
 use std::fs::{DirBuilder, File};

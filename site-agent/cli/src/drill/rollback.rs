@@ -1,14 +1,12 @@
-//! The way home after an abort: what is safe, and an honest word on what is left.
+//! Moves the ticket back after an abort, if that is safe, and reports what it could not undo.
 //!
-//! A drill sets nothing: no hold, no flag, no attribute. All that it can leave behind is a ticket
-//! at the other site, or a handover that is under way. So there is little to undo, and each step is
-//! an ordinary command that the ledger accepts or refuses: a handover is called off, a ticket is
-//! moved back if nothing stands against its home. What is not safe is not forced; it is left and
-//! said.
+//! A drill sets no hold, flag or attribute. It can leave behind only a ticket at the other site, or
+//! a move in progress. The rollback uses ordinary commands, which the ledger may refuse: it cancels
+//! the move, or moves the ticket back. It never forces anything.
 //!
-//! The danger is a home that has just died: for as long as its last promise runs, nothing stands
-//! against it, and a ticket that is sent there stops where it is and starts nowhere. So home must
-//! answer itself, or its promises must have been renewed since the way back began.
+//! The danger is that the original site has just died. It still looks eligible until its last
+//! promise ends, and a ticket that moves there stops and starts nowhere. So that site must answer
+//! directly, or must have renewed its promises since the rollback began.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

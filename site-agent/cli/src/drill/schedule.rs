@@ -1,10 +1,9 @@
-//! When a drill is due, and what keeps it from being run then. Pure: a file's words, what was run
-//! before and a moment in, the next moment out.
+//! Works out when a drill is due and what delays it, from its file, its earlier runs and the
+//! current time. This module does no I/O.
 //!
-//! A schedule counts in days and not in hours: the next run is so many days after the last one, at
-//! the hour that the file names, so it does not wander through the day. What was missed, because
-//! the machine was off or the day was blocked, is made up for at the same hour of the next day that
-//! is free, and never at night.
+//! A schedule counts days, not hours. The next run is a number of days after the last one, at the
+//! hour in the file, so the hour does not drift. A run is missed if the machine was off or the day
+//! was blocked. It then takes place at the same hour of the next free day.
 
 use std::time::Duration;
 

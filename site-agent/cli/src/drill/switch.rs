@@ -1,6 +1,6 @@
-//! `switch-over` (L4): a real move of a real ticket, there and back: scope, preflight, consent, and
-//! the report. The course itself is in `switchover`. A canary (L3) is the same for a ticket that is
-//! marked as one; to observe (L2) is the same without the moves.
+//! `switch-over` (L4) moves a real ticket to another site and back. This file has the scope, the
+//! preflight, the confirmation and the report. The steps are in `switchover`. `canary` (L3) does
+//! the same for a ticket that is marked as a canary. `observe` (L2) leaves out the moves.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

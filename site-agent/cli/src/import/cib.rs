@@ -1,5 +1,5 @@
-//! The `rsc_ticket` constraints of a CIB → tickets, with the time that what depends on them takes
-//! to stop.
+//! Turns the `rsc_ticket` constraints of a CIB into tickets, and works out how long their resources
+//! take to stop.
 
 use std::path::PathBuf;
 

@@ -1,9 +1,10 @@
-//! agent.toml → booth.conf, for those who want to go back.
+//! Converts agent.toml to a booth.conf, to go back to booth.
 //!
-//! booth's leases are made of guesses; these are safe ones. `expire` is at least T. Others may take
-//! a lease for ended a whole renewal before its holder does (they hear of renewals later), and the
-//! holder has yet to stop: so `acquire-after` is a renewal and the stop budget. One time is no
-//! whole number of seconds, for booth rounds what is left of a lease down to seconds otherwise.
+//! The exported times are on the safe side. `expire` is at least T. Other booth members hear of
+//! renewals late, so they may consider a lease over one renewal before its holder does, and the
+//! holder still has to stop. So `acquire-after` is one renewal plus the stop budget. One of the
+//! times is not a whole number of seconds, because booth would otherwise round the rest of a lease
+//! down to seconds.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,9 +1,8 @@
-//! `tierce config import` and `export`: from booth and Pacemaker to Tierce, and back.
+//! `tierce config import` and `tierce config show --booth`: convert to Tierce, and back.
 //!
-//! Who moves over must not lose anything on the way without being told. So a reader takes every key
-//! of the other's file, and for each there is a [`Finding`]: what became of it, or why nothing did.
-//! What the other program refuses is refused here, with its line. The new file is checked as the
-//! agent checks it before anybody gets it.
+//! No setting may get lost silently. So each key of the old file gets a [`Finding`], which says
+//! what became of it or why it was dropped. Input that the other program refuses is refused here
+//! too, with its line. The new file goes through the agent's checks before it is written.
 //!
 //! | module | what it does |
 //! |---|---|

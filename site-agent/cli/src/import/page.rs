@@ -1,4 +1,4 @@
-//! A file whose comments begin with `#`, as it is written.
+//! Builds a configuration file line by line. Its comments begin with `#`.
 
 /// Its text so far.
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Events in words.
+//! Parses the events of `--what-if`.
 
 use tierce_cib::refs::remote_names;
 use tierce_cib::values;

@@ -1,4 +1,4 @@
-//! How a plan looks: one sentence, what changes, the steps, what can not be done.
+//! Prints a plan: a summary, the changes, the steps, and what cannot be done.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

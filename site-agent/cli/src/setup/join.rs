@@ -1,4 +1,4 @@
-//! `tierce join`: this machine takes the place that an invitation offers.
+//! `tierce join`: sets up this machine from an invitation.
 
 use std::io::{BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};

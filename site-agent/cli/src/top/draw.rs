@@ -1,4 +1,4 @@
-//! One frame. Whatever a colour says stands beside it as a word or a shape, too.
+//! Draws one frame. Colour is never the only signal: a word or a shape says the same.
 
 use std::fmt::Write as _;
 use std::time::SystemTime;

@@ -1,8 +1,7 @@
-//! `tierce top`: the board on a terminal.
+//! `tierce top`: shows the board in a terminal.
 //!
-//! The terminal is the operator's, and gets back what it was however this ends: by a key, by a
-//! signal, by a panic. The agent is asked beside the keys, so a board whose agent hangs can still
-//! be read and left.
+//! It restores the terminal however it ends: by a key, a signal or a panic. It queries the agent
+//! independently of the keyboard, so the operator can still scroll and quit if the agent hangs.
 //!
 //! | module | what it does |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! What is below the tickets: lanes, routes and names, nodes, drills, the log.
+//! The panels below the tickets: the history of holders, routes and names, nodes, drills, the log.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! What keys do. No terminal is needed for it.
+//! Handles key presses. It needs no terminal.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 

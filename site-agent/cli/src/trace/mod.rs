@@ -1,5 +1,4 @@
-//! `tierce trace`: flight recordings, merged so that no effect stands before its cause; and
-//! recordings that members live through again.
+//! `tierce trace`: merges flight recordings so that causes come before effects, or replays a run.
 
 mod replay;
 

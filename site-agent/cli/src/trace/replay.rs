@@ -1,8 +1,8 @@
-//! `tierce trace --replay`: members live through a recording again, with breakpoints.
+//! `tierce trace --replay`: feeds recorded events to the members again, with breakpoints.
 //!
-//! The recording is a line of JSON for each event ([`tierce_ticket::replay`]); the simulator writes
-//! them (`tests/run sim --seed N --events FILE`). On a terminal a breakpoint stops and asks;
-//! elsewhere it marks the line and shows the member, and goes on.
+//! The recording has one line of JSON for each event ([`tierce_ticket::replay`]). The simulator
+//! writes it (`tests/run sim --seed N --events FILE`). On a terminal, a breakpoint pauses and shows
+//! a prompt. Otherwise it marks the line, prints the member's state, and continues.
 
 mod debugger;
 mod format;

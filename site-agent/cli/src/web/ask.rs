@@ -1,7 +1,7 @@
-//! What a viewer wants to see: the words behind the `?` of the page's address.
+//! The viewer's choices, as the query string of the page's address.
 //!
-//! Everything that can be chosen is in the address, so the page works without a script, a choice
-//! can be kept as a bookmark, and the stream of events asks with the same words as the page.
+//! Every choice is in the address. So the page works without a script, a view can be bookmarked,
+//! and the stream of events takes the same query as the page.
 
 use form_urlencoded::{Serializer, parse};
 

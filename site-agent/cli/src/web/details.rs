@@ -1,4 +1,4 @@
-//! Everything known of one ticket.
+//! The details of one ticket.
 
 use std::fmt::Write as _;
 use std::time::SystemTime;

@@ -1,6 +1,5 @@
-//! Who held what when, drawn to time: a track for each site, so that place and not colour says
-//! where it was. Two bars above each other would be the overlap that must not be;
-//! it is hatched and named.
+//! Draws who held each ticket when, on a time axis. Each site has its own track, so the picture
+//! does not depend on colour. An overlap shows as two bars above each other, hatched and labelled.
 
 use std::fmt::Write as _;
 use tierce_wire::control::TicketState;

@@ -1,10 +1,9 @@
-//! `tierce top --web`: the board as a page, for a wall or a colleague without a terminal.
+//! `tierce top --web`: serves the board as a read-only web page.
 //!
-//! The page shows what runs where and what is broken, so it is for people who may know that: it
-//! listens on loopback, and beyond only when told so, for there is no password. It changes nothing:
-//! there is no address that would. A page of somebody else cannot read it through a browser of
-//! ours: names that are not ours are refused (a name can be made to lead here), and nothing is
-//! shared with other origins. What a peer or a file says stays text; no script but our own runs.
+//! The page shows what runs where and what is broken, and it has no password. So it listens on
+//! loopback unless the operator allows more. Other web sites cannot read it through a browser: it
+//! refuses unknown host names (DNS rebinding), and shares nothing with other origins. Text from
+//! peers and files is escaped, and only the page's own script runs.
 //!
 //! | module | what it does |
 //! |---|---|

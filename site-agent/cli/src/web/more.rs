@@ -1,4 +1,4 @@
-//! What is below the tickets: routes and names, the site's nodes, drills, alarms, decisions.
+//! The sections below the tickets: routes and names, the site's nodes, drills, alarms, decisions.
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

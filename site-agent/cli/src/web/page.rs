@@ -1,7 +1,7 @@
-//! The page, made here and nowhere else: the script puts in place what this writes, and without a
-//! script the same stands in the document.
+//! Renders the page. The script only inserts what this module renders, so the page shows the same
+//! without the script.
 //!
-//! Everything that comes from outside goes through [`text`].
+//! All text from outside goes through [`text`].
 
 use std::fmt::Write as _;
 use std::time::SystemTime;

@@ -1,4 +1,4 @@
-//! Answers browsers: the page, its style and script, the stream of what changed, the board as JSON.
+//! The HTTP server: the page, its style and script, the stream of changes, and the board as JSON.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

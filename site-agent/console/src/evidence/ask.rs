@@ -1,5 +1,5 @@
-//! Questions to daemons over their control sockets while other things go on, with a bound on every
-//! one. (`crate::client` is for a command that asks one question and waits for nothing else.)
+//! Queries daemons over their control sockets during other work, with a time limit on each query. A
+//! command that sends one request and only waits for it uses `crate::client`.
 
 use std::path::Path;
 use std::time::Duration;

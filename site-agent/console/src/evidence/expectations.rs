@@ -1,4 +1,4 @@
-//! What somebody set out to show, beyond what every run has to show: the file of a drill says it.
+//! The additional expectations that a drill's file sets.
 
 use std::time::Duration;
 

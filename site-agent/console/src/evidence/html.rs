@@ -1,9 +1,8 @@
-//! report.html: one file without anything from outside, readable in light and dark.
+//! report.html: one self-contained file, for light and dark themes.
 //!
-//! The picture is drawn to time: a lane per site with a bar for as long as the service certainly
-//! ran there (one bar per term), what was seen from outside below with every gap in numbers, faults
-//! as lines through all of it, phases as shades behind. Two bars side by side at one moment would
-//! be the overlap that must not be.
+//! The picture has a time axis and one lane per site. A bar shows when the service certainly ran
+//! there, with one bar per term. The client's view is below, with the length of every gap. Faults
+//! are vertical lines, and phases are shaded. Bars in two lanes at the same time are an overlap.
 
 use std::fmt::Write as _;
 

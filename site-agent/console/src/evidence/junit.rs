@@ -1,4 +1,4 @@
-//! The report for machines that count tests: every check and every phase is a test case.
+//! The report as JUnit XML. Every check and every phase is a test case.
 
 use std::fmt::Write as _;
 

@@ -1,8 +1,8 @@
-//! What demo and drills have in common: what was seen, what it proves, and how it is shown.
+//! The observations, the verdict and the report, which the demo and the drills share.
 //!
-//! A drill that judged itself by another yardstick than the demo would prove nothing about either.
-//! So there is one clock, one judge of overlaps and gaps, one phase with a prediction made
-//! beforehand, one score, and one report; demo and drills only differ in what they do.
+//! Both must be judged by the same standard. So they share the clock, the detection of overlaps and
+//! gaps, the phases with their predictions, the score and the report. They differ only in what they
+//! do to the cluster.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -18,10 +18,9 @@
 //! | `ask` | questions to daemons while other things go on |
 //!
 //! Invariants:
-//! - a verdict is `passed` only when there is evidence: silence proves nothing;
-//! - any overlap makes the score zero;
-//! - what is read from a file is bounded and never reaches a page or a terminal as anything but
-//!   text.
+//! - A verdict is `passed` only if there is evidence. Silence proves nothing.
+//! - Any overlap makes the score zero.
+//! - Input from a file has a size limit, and reaches a page or a terminal only as plain text.
 
 pub mod ask;
 pub mod clock;

@@ -1,4 +1,4 @@
-//! One phase: a prediction that is made before anything is done, and whether it was kept.
+//! One phase: a prediction that is made beforehand, and whether it came true.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The report: report.json for programs, report.html for people to keep, and back from the file.
+//! The report: writes report.json and report.html, and reads report.json back.
 
 use std::collections::BTreeMap;
 use std::fs::File;

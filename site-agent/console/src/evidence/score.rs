@@ -1,9 +1,9 @@
-//! Points out of a hundred: safety 40, RTO 20, RPO 15, switch back 10, observability 10,
-//! deviation 5. Any overlap: zero overall.
+//! The score, out of a hundred: safety 40, RTO 20, RPO 15, switch back 10, observability 10,
+//! deviation 5. Any overlap makes it zero.
 //!
-//! A part that does not apply (a service without numbered writes has no RPO that could be seen)
-//! gives no points away: its weight is spread over the parts that do, and the score says so. What
-//! applies and was not seen gives no points.
+//! A part may not apply: without numbered writes, the RPO cannot be measured. Its weight is then
+//! spread over the other parts, and the score says so. A part that applies but was not observed
+//! gets no points.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! The end of a drill: its report written and shown.
+//! Writes and shows the report at the end of a drill.
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -1,8 +1,8 @@
-//! A folder of drill files: which are there, when each is due, and running them.
+//! A folder of drill files: lists them, works out when each is due, and runs them.
 //!
-//! What is due is run one at a time, and by itself only what its file allows: a timer that moves a
-//! ticket while nobody expects it would be an outage of its own. A file that is refused stops no
-//! other one, but it is said each time.
+//! Due drills run one at a time. A drill moves a ticket unattended only if its file allows that,
+//! because an unexpected move is an outage. An invalid file is reported each time, and does not
+//! stop the other drills.
 
 mod show;
 mod site;

@@ -1,4 +1,4 @@
-//! What a folder of drills and the runs of one look like.
+//! Prints the list of drills, and the runs of one drill.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,12 +1,12 @@
-//! The steps of a switch-over: baseline, move, hold, move back; and what ends it before its end.
+//! The steps of a switch-over (baseline, move, hold, move back), and the reasons to abort it.
 //!
-//! While a step runs, something else is looked for all the time: the service away for longer than
-//! it may be, the majority or a member lost, the ticket somewhere else, the service at two sites, a
-//! signal. What is found ends the drill and sends the ticket home (`rollback`). A move that was
-//! asked for is waited for in any case: nobody walks away from a command that may still be decided.
+//! During each step, the drill watches for an outage that lasts too long, the loss of the majority
+//! or of a member, a ticket at an unexpected site, a service at two sites, and signals. Any of
+//! these aborts the drill and moves the ticket back (`rollback`). The drill always waits for a move
+//! that it has requested, because the ledger may still commit it.
 //!
-//! Invariant: the outcome is `Passed` only when every phase was as predicted, every check of the
-//! validation holds, the ticket is at home again, and there was evidence.
+//! Invariant: the outcome is `Passed` only if every phase went as predicted, every validation check
+//! passed, the ticket is back at its original site, and there is evidence.
 
 mod verdict;
 

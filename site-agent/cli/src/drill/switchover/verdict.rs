@@ -1,4 +1,4 @@
-//! What is so after a move, what is left at the end, and the verdict on all of it.
+//! Checks the state after each move and at the end, and gives the verdict.
 
 use tierce_wire::control::{PolicyView, TicketView};
 use tierce_wire::control::{Proof, TicketState};

@@ -1,5 +1,5 @@
-//! Who the nodes are, wherever a corosync.conf says so: in its nodelist, as members of an interface
-//! (corosync 1), or nowhere, if they find each other by multicast.
+//! Finds the nodes in a corosync.conf: in its nodelist, or among the members of an interface
+//! (corosync 1). A file that uses multicast may list none.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 

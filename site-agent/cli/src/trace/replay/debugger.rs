@@ -1,4 +1,4 @@
-//! Who sits before a replay: what is shown, where it stops, what can be asked there.
+//! The debugger of a replay: its filters, breakpoints and prompt.
 
 use std::io::Write as _;
 

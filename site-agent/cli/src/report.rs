@@ -1,8 +1,8 @@
-//! `tierce report`: what all members can tell of what happened, in one file that opens anywhere.
+//! `tierce report`: collects the evidence of all members in one archive.
 //!
-//! This machine is asked by a function call, so that a report can also be made of an agent that is
-//! dead; the others over the link, with the site's certificate. Who does not answer is named in the
-//! report, which is made all the same: it is wanted most when something is down.
+//! It reads this machine's part directly, so it works even if the agent is dead. It asks the other
+//! members over the link, with the site's certificate. A report is needed most when something is
+//! down, so members that do not answer are only listed in it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -35,19 +35,19 @@ use crate::table::{Cell, Paint, Table};
 /// Who is asked, and where it goes.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "The report shows what is known to be harmless. [removed 1], [removed 2] and \
-                  so on stand for everything else; in the files of one member, equal numbers \
-                  are equal values. Look into it before you give it away all the same: it has \
-                  names, addresses and logs."
+    after_help = "The report keeps only what is known to be harmless. [removed 1], [removed 2] and \
+                  so on replace everything else. In the files of one member, the same number means \
+                  the same value. Check the report before you send it: it contains names, \
+                  addresses and logs."
 )]
 pub(crate) struct ReportArgs {
-    /// This site's file [default: /etc/tierce/agent.toml].
+    /// The configuration file [default: /etc/tierce/agent.toml].
     #[arg(long, value_name = "PATH")]
     config: Option<PathBuf>,
-    /// The report's file [default: tierce-report-TENANT-TIME.tar.gz in this folder].
+    /// Write the report to this file [default: tierce-report-TENANT-TIME.tar.gz].
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Ask nobody but this machine.
+    /// Collect from this machine only.
     #[arg(long)]
     here: bool,
 }

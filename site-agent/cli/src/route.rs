@@ -1,8 +1,9 @@
-//! `tierce route`: whom a ticket's routes reach, and whether a switch would bring them out.
+//! `tierce route`: shows which routers have a ticket's routes, and tests whether a failover could
+//! announce them.
 //!
-//! A router takes one session from a host. So while an agent runs it is the one who knows, and is
-//! asked; where none runs, `test` makes the sessions itself, with the settings of the agent's file,
-//! and announces nothing.
+//! A router accepts only one session from a host. So if an agent runs, the command asks it.
+//! Otherwise `--test` opens the sessions itself, with the settings in agent.toml, and announces
+//! nothing.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -27,15 +28,15 @@ use crate::table::{Cell, Paint, Table};
 #[derive(Clone, Debug, Args)]
 #[command(group(clap::ArgGroup::new("from_file").args(["test", "setup"])))]
 pub(crate) struct RouteArgs {
-    /// Try all that a switch-over needs of the routers. Announces nothing.
+    /// Test everything that a failover needs from the routers. Announces no route.
     #[arg(long)]
     test: bool,
-    /// Print the lines that the site's own routing daemon needs in its configuration.
+    /// Print the lines to add to the configuration of this site's routing daemon.
     #[arg(long)]
     setup: bool,
-    /// The ticket [default: all that have a route].
+    /// The ticket [default: all tickets with a route].
     ticket: Option<String>,
-    /// The agent's file [default: /etc/tierce/agent.toml].
+    /// The configuration file [default: /etc/tierce/agent.toml].
     #[arg(long, value_name = "PATH", requires = "from_file")]
     config: Option<PathBuf>,
 }

@@ -1,7 +1,7 @@
-//! Asks everybody who knows something, and keeps the newest board.
+//! Queries all sources, and keeps the newest board.
 //!
-//! However many people look, the agent is asked once a second, and not at all when nobody does: it
-//! has leases to renew. Its history is read again only when something was decided.
+//! The agent has leases to renew. So it is queried once a second however many people are watching,
+//! and not at all if nobody is. Its history is read again only after a new decision.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex as Lock, PoisonError};
@@ -27,14 +27,15 @@ use crate::evidence::ask::{Unanswered, ask, status};
 use crate::failure::Failure;
 use crate::local;
 
-/// Who is asked beside the agent.
+/// Other sources to query besides the local agent.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BoardArgs {
-    /// Control socket of another site's agent: with its word, an overlap is seen; may be repeated.
+    /// Also query another site's agent at this control socket, to detect a service that runs at two
+    /// sites. May be repeated.
     #[arg(long, value_name = "PATH")]
     observer: Vec<PathBuf>,
-    /// The agent's file, for the names that follow tickets [default: /etc/tierce/agent.toml if it
-    /// is the file of the agent that is asked].
+    /// The configuration file with the DNS names to watch [default: /etc/tierce/agent.toml, if it
+    /// belongs to the agent that is queried].
     #[arg(long, value_name = "PATH")]
     config: Option<PathBuf>,
 }

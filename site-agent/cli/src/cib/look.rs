@@ -1,4 +1,4 @@
-//! `tierce cib verify` and `resources`.
+//! `tierce cib verify` and `tierce cib show --resources`.
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ use crate::format::plain;
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     source: Source,
-    /// Warnings count as errors.
+    /// Treat warnings as errors.
     #[arg(long)]
     strict: bool,
 }

@@ -1,9 +1,8 @@
-//! `tierce config import` and `export`: from booth and Pacemaker to Tierce, and back.
+//! `tierce config import` and `tierce config show --booth`: convert to Tierce, and back.
 //!
-//! Who moves over must not lose anything on the way without being told. So a reader takes every key
-//! of the other's file, and for each there is a [`Finding`]: what became of it, or why nothing did.
-//! What the other program refuses is refused here, with its line. The new file is checked as the
-//! agent checks it before anybody gets it.
+//! No setting may get lost silently. So each key of the old file gets a [`Finding`], which says
+//! what became of it or why it was dropped. Input that the other program refuses is refused here
+//! too, with its line. The new file goes through the agent's checks before it is written.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -39,11 +38,11 @@ use crate::table::{Cell, Table};
 /// Whose file.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ImportCommand {
-    /// Makes the site's file from a booth.conf.
+    /// Creates agent.toml from a booth.conf.
     Booth(booth::BoothArgs),
-    /// Makes the keys for the site's nodes from a corosync.conf.
+    /// Creates the node settings of agent.toml from a corosync.conf.
     Corosync(corosync::CorosyncArgs),
-    /// Makes the tickets from the rsc_ticket constraints of a CIB.
+    /// Creates the tickets of agent.toml from the rsc_ticket constraints of a CIB.
     Cib(cib::CibArgs),
 }
 
@@ -315,7 +314,7 @@ fn usage(whose: &str, what: impl Into<String>, next: impl Into<String>) -> Failu
 /// Where the new file goes.
 #[derive(Clone, Debug, clap::Args)]
 struct To {
-    /// Write a new file, not to stdout; one that is there is left alone.
+    /// Write to this file instead of standard output. An existing file is never overwritten.
     #[arg(long, value_name = "PATH")]
     to: Option<PathBuf>,
 }

@@ -1,10 +1,9 @@
-//! `tierce top --web`: the board as a page, for a wall or a colleague without a terminal.
+//! `tierce top --web`: serves the board as a read-only web page.
 //!
-//! The page shows what runs where and what is broken, so it is for people who may know that: it
-//! listens on loopback, and beyond only when told so, for there is no password. It changes nothing:
-//! there is no address that would. A page of somebody else cannot read it through a browser of
-//! ours: names that are not ours are refused (a name can be made to lead here), and nothing is
-//! shared with other origins. What a peer or a file says stays text; no script but our own runs.
+//! The page shows what runs where and what is broken, and it has no password. So it listens on
+//! loopback unless the operator allows more. Other web sites cannot read it through a browser: it
+//! refuses unknown host names (DNS rebinding), and shares nothing with other origins. Text from
+//! peers and files is escaped, and only the page's own script runs.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -34,16 +33,16 @@ use crate::failure::Failure;
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "As a web page")]
 pub(crate) struct WebArgs {
-    /// Serve a page for browsers. It shows everything and changes nothing.
+    /// Serve a read-only web page instead of using the terminal.
     #[arg(long, conflicts_with = "once")]
     pub(crate) web: bool,
-    /// Where to listen.
+    /// The address to listen on.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9934", requires = "web")]
     listen: SocketAddr,
-    /// Listen where other machines reach it: there is no password, so they see all of it.
+    /// Allow an address that other machines can reach. The page has no password.
     #[arg(long, requires = "web")]
     allow_remote: bool,
-    /// A name by which browsers may ask, beside addresses and localhost; may be repeated.
+    /// A host name that browsers may use, besides IP addresses and localhost. May be repeated.
     #[arg(long, value_name = "NAME", requires = "web")]
     host: Vec<String>,
 }

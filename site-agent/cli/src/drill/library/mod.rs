@@ -1,8 +1,8 @@
-//! A folder of drill files: which are there, when each is due, and running them.
+//! A folder of drill files: lists them, works out when each is due, and runs them.
 //!
-//! What is due is run one at a time, and by itself only what its file allows: a timer that moves a
-//! ticket while nobody expects it would be an outage of its own. A file that is refused stops no
-//! other one, but it is said each time.
+//! Due drills run one at a time. A drill moves a ticket unattended only if its file allows that,
+//! because an unexpected move is an outage. An invalid file is reported each time, and does not
+//! stop the other drills.
 
 mod show;
 mod site;
@@ -26,10 +26,10 @@ use crate::failure::Failure;
 /// Which folders.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DrillFolders {
-    /// Folder of drill files [default: /etc/tierce/drills].
+    /// The folder with the drill files [default: /etc/tierce/drills].
     #[arg(long, value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
-    /// Folder below which reports are kept [default: /var/lib/tierce/drills].
+    /// The folder with the reports [default: /var/lib/tierce/drills].
     #[arg(long, value_name = "DIR")]
     pub(super) kept: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! What a folder of drills and the runs of one look like.
+//! Prints the list of drills, and the runs of one drill.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -25,11 +25,11 @@ use crate::table::{Cell, Paint, Table};
 /// Which report.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ReportArgs {
-    /// Name of a drill [default: the one that was run last]; or report.json,
-    /// or the directory that it is in.
+    /// The name of a drill, a report.json, or the folder that contains one [default: the drill that
+    /// ran last].
     #[arg(value_name = "NAME_OR_PLACE")]
     what: Option<PathBuf>,
-    /// Folder below which reports are kept [default: /var/lib/tierce/drills].
+    /// The folder with the reports [default: /var/lib/tierce/drills].
     #[arg(long, value_name = "DIR")]
     kept: Option<PathBuf>,
 }

@@ -92,6 +92,7 @@ mod unpack;
 pub use error::Error;
 pub use families::{Families, Family};
 pub use jobs::{Ending, Job, Operation, Work};
+pub use model::Unusable;
 pub use plan::{Plan, schedule};
 pub use prepared::{Needs, Prepared};
 pub use reasons::{ActionReason, Explanation, Fate, NodeReason, Part, Why};

@@ -162,7 +162,7 @@ pub(crate) struct Node<'a> {
 
 /// Why a node can take nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unusable {
+pub enum Unusable {
     /// Its state is not known.
     Unclean,
     /// It is not there.

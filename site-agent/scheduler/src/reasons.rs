@@ -81,7 +81,7 @@ pub enum Fate {
     /// A score below zero.
     Banned,
     /// The node can take nothing, because of this.
-    Unusable(&'static str),
+    Unusable(Unusable),
     /// No constraint lists it.
     NotListed,
     /// It was not asked: the resource stays as it is, or all are stopped.
@@ -346,15 +346,17 @@ fn promoted_for(why: Promotion) -> &'static str {
     }
 }
 
-fn unusable_for(why: Unusable) -> &'static str {
-    match why {
-        Unusable::Unclean => "the node's state is not known, it is to be fenced",
-        Unusable::Offline => "the node is offline",
-        Unusable::ShuttingDown => "the node is shutting down",
-        Unusable::Pending => "the node is still joining",
-        Unusable::Standby => "the node is on standby",
-        Unusable::StandbyOnFail => "the node is on standby since something failed there",
-        Unusable::Maintenance => "the node is in maintenance",
+impl fmt::Display for Unusable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unclean => "the node's state is not known, it is to be fenced",
+            Self::Offline => "the node is offline",
+            Self::ShuttingDown => "the node is shutting down",
+            Self::Pending => "the node is still joining",
+            Self::Standby => "the node is on standby",
+            Self::StandbyOnFail => "the node is on standby since something failed there",
+            Self::Maintenance => "the node is in maintenance",
+        })
     }
 }
 
@@ -402,7 +404,7 @@ impl Transition<'_> {
             return Fate::Chosen;
         }
         if let Some(why) = self.nodes[node].unusable(&self.status[node]) {
-            return Fate::Unusable(unusable_for(why));
+            return Fate::Unusable(why);
         }
         if !place.listed {
             return Fate::NotListed;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tierce_cib::values::INFINITY;
-use tierce_scheduler::{Explanation, Fate, NodeReason};
+use tierce_scheduler::{Explanation, Fate, NodeReason, Unusable};
 
 use crate::format::CURE;
 
@@ -24,18 +24,13 @@ pub(super) enum Down {
 impl Down {
     /// What keeps a resource from every node.
     pub(super) fn stopped(why: &Explanation) -> Self {
-        let rests = |node: &&NodeReason| {
-            matches!(
-                node.fate,
-                Fate::Unusable(why) if why.ends_with("standby")
-            )
-        };
+        let rests = |node: &&NodeReason| matches!(node.fate, Fate::Unusable(Unusable::Standby));
         if let Some(node) = why.nodes.iter().find(rests) {
             return Self::Standby { node: node.node.clone() };
         }
         let reason = |node: &NodeReason| match node.fate {
             Fate::NotAsked => why.verdict.to_owned(),
-            Fate::Unusable(why) => why.to_owned(),
+            Fate::Unusable(why) => why.to_string(),
             fate => {
                 let against = node.parts.iter().rev().find(|part| part.score <= -INFINITY);
                 against.map_or_else(|| fate.to_string(), |part| part.why.to_string())

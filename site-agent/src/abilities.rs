@@ -1,7 +1,7 @@
-//! What a site can do, as the other sites read it.
+//! Publishes what a site can do, for the other sites.
 //!
-//! A site's resources and fence devices are its own business, so the sites' files may differ in
-//! them. Each site publishes two lists of names, and status compares them. They decide no takeover.
+//! Each site has its own resources and fence devices, so the sites' files may differ there. Each
+//! site publishes two lists of names, and status compares them. They do not affect a takeover.
 
 use tierce_ticket::entry::{Mode, Regrant};
 use tierce_ticket::ids::MemberName;
@@ -17,8 +17,8 @@ const FENCES: &str = "tierce.fences";
 const ALL: &str = "*";
 const NONE: &str = "-";
 
-/// This site's attributes and their values. `unused`:
-/// no resource of its cluster needs these tickets.
+/// This site's attributes and their values. `unused` lists the tickets that no resource of its
+/// cluster needs.
 pub(crate) fn attributes(config: &Config, unused: &[String]) -> [(String, Option<String>); 2] {
     let serves = config.tickets.iter().filter(|t| {
         let in_cluster = config.cluster.is_some() && !unused.contains(&t.name);

@@ -34,8 +34,8 @@ pub(crate) fn serve_newcomers(link: &Link, config: &Config) {
     }
 }
 
-/// Enforces what the authority has taken back. The old list stays in force while it does not
-/// answer. An error is for people: it does not pass by itself.
+/// Fetches and enforces the authority's revocation list. The old list stays in force while the
+/// authority does not answer. An error needs an operator: it will not clear by itself.
 pub(crate) async fn take_up_revocations(link: &Link, config: &Config) -> Result<(), String> {
     let tenant = tenant(config)?;
     let newer = if let Some(dir) = config.ca.clone() {

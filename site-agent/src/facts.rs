@@ -1,7 +1,7 @@
-//! What the member knows at one moment, taken out of its task as plain data.
+//! A copy of the member's state at one moment, as plain data.
 //!
-//! The member's task has leases to renew, so nobody looks at it for long: one short look copies
-//! what is needed, and views are made from the copy, elsewhere.
+//! The member's task must renew leases, so nothing may occupy it for long. One short read copies
+//! what is needed. Views are then built from the copy, outside that task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::health::CONCERN;
 use crate::limits::MAX_ELIGIBILITY;
 use crate::runner::Concern;
 
-/// For which tickets it is asked what stands against each site.
+/// The tickets for which to check each site's eligibility.
 #[derive(Clone, Debug)]
 pub(crate) enum Eligibility {
     /// For the first [`MAX_ELIGIBILITY`].
@@ -111,7 +111,7 @@ impl Facts {
             leads: member.leads(),
             session: holder.and_then(Holder::session),
             deadline: holder.and_then(Holder::deadline_d),
-            // Who takes no part any more has another reason, which is in its standing.
+            // A member that is out of service has another reason, which its standing gives.
             distrusted: holder
                 .and_then(Holder::distrusted)
                 .filter(|_| *member.standing() == Standing::TakingPart)

@@ -1,8 +1,8 @@
-//! What is wrong at this site, in the form in which the other sites read it.
+//! This site's faults, in the form that the other sites read.
 //!
-//! Only a site knows whether its service runs and can be reached. It writes its faults into
-//! attributes of the ledger (`agent::publish`), so that status is the same at every site. A healthy
-//! site writes no fault. These attributes decide no takeover.
+//! Only a site itself knows whether its service runs and is reachable. It writes its faults into
+//! attributes in the ledger (`agent::publish`), so that status is the same at every site. A healthy
+//! site writes no fault. These attributes do not affect a takeover.
 
 use std::collections::BTreeMap;
 

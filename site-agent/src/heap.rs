@@ -2,12 +2,12 @@
 
 use crate::limits::{LARGE_BLOCK_BYTES, MAX_HEAPS, TRIM_EVERY};
 
-/// Tells the allocator what this process is like; of 33 MB with 1,000 tickets it saves 7.
+/// Tunes the allocator for this process. With 1,000 tickets, that saves 7 of 33 MB.
 ///
-/// Large blocks come from the system and go back to it whole. Otherwise, once one is freed, glibc
-/// serves larger and larger ones from its heap: the text of a file with a thousand tickets is such
-/// a block, and the tables of the history, which stay nearly empty, fill what it left and are
-/// zeroed there. And one thread does nearly all the work here: the dozen others need no heap each.
+/// Large blocks always come from the system and return to it. By default, glibc serves ever larger
+/// blocks from its heap once one was freed. The text of a file with a thousand tickets is such a
+/// block. The history's nearly empty tables would then reuse that space and be zeroed there. Also,
+/// one thread does nearly all the work, so the dozen others do not need a heap each.
 #[cfg(target_env = "gnu")]
 pub(crate) fn configure() {
     for (what, value) in

@@ -1,11 +1,11 @@
-//! The history of decisions at this member: rows of the index, written as entries are applied.
+//! This member's history of decisions. Each applied entry adds rows to an index.
 //!
-//! Nothing safety depends on is here: the ledger is the truth, the index answers questions. Its
-//! writes go through a thread of their own, for they touch the disk, and the agent's own thread has
-//! leases to renew. An index that cannot keep up or is damaged loses rows, never time.
+//! Safety does not depend on the history: the ledger is authoritative, and the index only answers
+//! queries. A separate thread writes it, because the agent's own thread must renew leases and
+//! cannot wait for the disk. A slow or damaged index loses rows, but never delays the agent.
 //!
-//! After a restart the member applies again what its journal retains, so the mark of the index (how
-//! far it got) tells old entries from new ones: [`History::is_new`].
+//! After a restart, the member applies the entries in its journal again. The index's mark (how far
+//! it got) tells old entries from new ones: [`History::is_new`].
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,9 +1,9 @@
-//! The node daemon of a site: voter, session and runner of its resources.
+//! The agent of a site. It votes, holds the site's session and runs its resources.
 //!
-//! The protocol (`tierce-ticket`) decides; the member driver (`tierce-member`) carries its messages
-//! and keeps its journal; this crate does what is left at a site: it reads the site's file, lets
-//! the runner start and stop what depends on the tickets, answers the operator on the control
-//! socket, and leaves in order when asked to.
+//! The protocol (`tierce-ticket`) decides. The member driver (`tierce-member`) carries its messages
+//! and keeps its journal. This crate does the rest of a site's work. It reads the site's file, has
+//! the runner start and stop the tickets' dependents, answers operators on the control socket, and
+//! leaves cleanly when asked.
 //!
 //! | module | what it does |
 //! |---|---|

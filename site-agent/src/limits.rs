@@ -22,12 +22,11 @@ pub const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 pub const LOGGED_EVENTS: usize = 64;
 /// Time for one step of switching a whole site off, levels of its devices included.
 pub const SWITCH_OFF_WITHIN: Duration = Duration::from_mins(1);
-/// So often it is looked whether a site that was switched off may have its power back.
+/// How often to check whether a site that was switched off may get its power back.
 pub const SETTLED_EVERY: Duration = Duration::from_millis(200);
 /// Copies of the flight recorder that may wait: as many as may be made in a row.
 pub const DUMPS_WAITING: usize = 4;
-/// Blocks of memory from this size on are returned to the system when freed:
-/// glibc's own first value.
+/// Freed blocks of at least this size return to the system. It is glibc's initial value.
 pub const LARGE_BLOCK_BYTES: i32 = 128 * 1024;
 /// Heaps of the allocator: one for the thread that does the work, one for all others.
 pub const MAX_HEAPS: i32 = 2;
@@ -38,7 +37,8 @@ pub const MAX_HISTORY: u32 = 10_000;
 
 /// An agent whose disk is full looks this often whether there is room again.
 pub const ROOM_EVERY: Duration = Duration::from_secs(1);
-/// What it asks of its service manager each time, so that it is not taken for one that hangs.
+/// The extra time that it requests from its service manager at each check, so it does not look
+/// hung.
 pub const ROOM_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A command looks this long for the agent that acts: a hand-over fits into it.
@@ -49,7 +49,7 @@ pub const LAST_RENEWAL: Duration = Duration::from_secs(1);
 pub const TURN_RETRY: Duration = Duration::from_millis(100);
 /// An agent of a site of many nodes looks this often whether it has a link to the other members.
 pub const UPLINK_LOOK: Duration = Duration::from_millis(100);
-/// It believes what so many looks in a row have shown.
+/// It trusts a result after this many checks in a row agree.
 pub const UPLINK_LOOKS: u32 = 3;
 /// For these looks, the members' names are resolved again after this long.
 pub const RESOLVE_AGAIN: Duration = Duration::from_secs(10);
@@ -70,11 +70,11 @@ pub const MAX_ALARMS: usize = 64;
 pub const MAX_REQUESTS: usize = 16;
 /// Rows that may wait for the history's thread: a batch of a dead site with every ticket, twice.
 pub const HISTORY_QUEUE: usize = 1_024;
-/// The history's file is synced this often: what a power cut may make us rebuild.
+/// How often the history's file is synced. This bounds what must be rebuilt after a power cut.
 pub const HISTORY_SYNC: Duration = Duration::from_mins(1);
 
-/// Tickets for which status says what stands against each site; beyond, `tickets show` does. Each
-/// is some microseconds on the member's own task, which has leases to renew.
+/// The most tickets for which status shows each site's eligibility. For the rest, use
+/// `tickets show`. Each costs a few microseconds on the member's task, which must renew leases.
 pub const MAX_ELIGIBILITY: usize = 256;
 /// Commands of the agent itself that are under way at once (making tickets, telling results).
 pub const OWN_COMMANDS: usize = 32;
@@ -114,7 +114,7 @@ pub const ASSUMED_FSYNC: Duration = Duration::from_millis(2);
 pub const REPORT_ASKS: Duration = Duration::from_secs(4);
 /// Longest answer of a command in a report.
 pub const REPORT_TEXT_BYTES: usize = 8 << 20;
-/// Clients must reach a service so soon after its start. Otherwise the ticket goes back or on.
+/// Clients must reach a service within this time after its start, or the ticket moves away.
 pub const REACH_WAIT: Duration = Duration::from_secs(10);
 
 /// Default TTL of DNS records, seconds.
@@ -125,10 +125,10 @@ pub const BGP_HOLD: Duration = Duration::from_secs(9);
 pub const ROUTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A routing daemon that did not do as told is told again after this long.
 pub const ROUTER_RETRY: Duration = Duration::from_secs(1);
-/// From telling a routing daemon to looking what its neighbours know: FRR saves up for 60 ms.
+/// The wait between updating a routing daemon and checking its neighbours. FRR batches for 60 ms.
 pub const ROUTER_SETTLE: Duration = Duration::from_secs(1);
 /// Between two looks at what a routing daemon's neighbours have been told.
 pub const ROUTER_LOOK: Duration = Duration::from_secs(10);
-/// A route that an earlier agent left with a daemon is taken away after this long, if nobody wants
-/// it: an agent that is restarted has its tickets again before that.
+/// An unclaimed route that an earlier agent left in a routing daemon is withdrawn after this long.
+/// A restarted agent has its tickets back before then.
 pub const ROUTER_LEFT: Duration = Duration::from_mins(1);

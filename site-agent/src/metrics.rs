@@ -1,11 +1,11 @@
 //! Prometheus metrics and health, on a local address of their own.
 //!
-//! Everything is made from one look at the agent for each scrape: no counter is kept twice. A
-//! scrape delays no step of the protocol: the member's task copies a bounded number of tickets, the
-//! text is made on another thread, and who asks again within a second gets the same.
+//! Each scrape computes all values from one read of the agent's state, so no counter is kept twice.
+//! A scrape never delays the protocol. The member's task copies a bounded number of tickets,
+//! another thread builds the text, and a second scrape within a second gets the same text.
 //!
-//! `/healthz` says that the process works; `/readyz` that this member reaches a majority and could
-//! hold tickets, so that a deployment waits for it.
+//! `/healthz` says that the process works. `/readyz` says that this member reaches a majority and
+//! could hold tickets, so a deployment can wait for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

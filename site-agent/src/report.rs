@@ -1,9 +1,8 @@
-//! What this machine can tell of what happened, for `tierce report`: asked here, or by the command
-//! at another site.
+//! Collects this machine's part of `tierce report`, whether the command runs here or at another
+//! site.
 //!
-//! Secrets stay where they are: it shows what is known to be harmless, and nothing else
-//! ([`Redactor`]). Configurations are judged by what their keys mean (`shown`), everything else as
-//! text.
+//! A report contains no secrets: it shows only what is known to be harmless ([`Redactor`]).
+//! Configurations are redacted by the meaning of their keys (`shown`), and everything else as text.
 
 mod shown;
 
@@ -46,8 +45,8 @@ const SYSTEM: &[(&str, &[&str])] = &[
     ("processes.txt", &["ps", "-eo", "pid,ppid,stat,etime,rss,wchan:20,comm"]),
 ];
 
-/// Gathers it. Takes as long as the slowest question, some seconds at the most; what cannot be had
-/// says why. What was removed is told, to be looked for in what others say.
+/// Collects the report. It takes as long as the slowest query, a few seconds at most. A missing
+/// part says why. Also returns what was redacted, to look for in the reports of other machines.
 pub fn gather(config: &Config) -> (Parcel, Redactions) {
     let mut parcel = Parcel::default();
     parcel.add("status.json", told(&config.control_path()));
@@ -95,7 +94,7 @@ fn without_secrets(
     if let Ok(place) = tierce_trace::default_recorder_dir() {
         redactor.word(&place.display().to_string());
     }
-    // What the configurations say to be secret is known before the logs are read.
+    // Learn the secrets from the configurations before redacting the logs.
     let file = shown::file(config, &mut redactor);
     let cib = cib.map(|text| shown::cib(&String::from_utf8_lossy(text), &mut redactor));
     parcel.redact(&mut redactor);
@@ -109,8 +108,8 @@ fn without_secrets(
     (parcel, sought)
 }
 
-/// Those of this cluster: there may be others on this machine. `usual`: where daemons record that
-/// are told no other place, such as the site's node.
+/// Adds the recordings of this cluster only; the machine may have others. `usual` is the default
+/// folder for recordings, which daemons such as the site's node use.
 fn recordings(parcel: &mut Parcel, config: &Config, usual: Option<&Path>) {
     let mut folders = vec![("dumps", config.data.join("dumps"))];
     for place in config.recorder.as_deref().into_iter().chain(usual) {

@@ -1,4 +1,4 @@
-//! What the main loop, the control socket and the metrics all look at.
+//! The state that the main loop, the control socket and the metrics share.
 //!
 //! The main loop writes, the others read and wait for changes. Nothing here decides anything.
 
@@ -201,8 +201,8 @@ impl Shared {
         changed
     }
 
-    /// One name, as soon as an event needs it. The runner has not heard of it yet: without its
-    /// number it would never report what its handlers refuse.
+    /// Records one name as soon as an event needs it. The runner must still be told, because
+    /// without the ticket's number it could never report a handler's refusal.
     pub(crate) fn learn_name(&self, ticket: TicketId, name: String) {
         let mut state = self.state();
         state.names_untold |= state.names.insert(ticket, name).is_none();
@@ -244,7 +244,7 @@ impl State {
     }
 }
 
-/// A sentence that other members accept: of the reason in it, as much as fits.
+/// Builds a note that fits the bound of other members, by shortening the reason.
 pub(crate) fn note(before: &str, why: &str, after: &str) -> String {
     let room = NOTE_BYTES.saturating_sub(before.len() + after.len());
     format!("{before}{}{after}", &why[..why.floor_char_boundary(room)])

@@ -1,11 +1,12 @@
 //! What a site tells the others about a grant: whether the resources run.
 //!
-//! The ledger knows who holds a ticket, not whether what depends on it has started. A client that
-//! asked for a move at another site must not hear "done" before the service runs, and must hear it
-//! when it failed. So the new holder's agent sets one attribute of the ticket at its site once its
-//! runner is through: the term, and what became of it. Starts are told where people asked for the
-//! grant (someone may wait for them), failures always:
-//! a takeover of 10,000 tickets writes nothing extra.
+//! The ledger knows who holds a ticket, but not whether its dependents have started. A client that
+//! asked for a move at another site must not hear "done" before the service runs, and must hear of
+//! a failure. So when its runner finishes, the new holder sets an attribute of the ticket at its
+//! site, with the term and the result.
+//!
+//! A failure is always reported. A success is reported only if an operator asked for the grant and
+//! may be waiting. So a takeover of 10,000 tickets writes nothing extra.
 
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ impl StartReport {
         }
     }
 
-    /// Reads the value; nothing when it is none (anybody may set attributes).
+    /// Parses the value. `None` if it is malformed, since anybody may set attributes.
     pub(crate) fn read(value: &str) -> Option<Self> {
         let (term, rest) = value.split_once(' ')?;
         let term = Term(term.parse().ok()?);

@@ -1,12 +1,13 @@
-//! The clock audit: does this node's clock run like the voters' clocks?
+//! The clock audit: checks that this node's clock runs at the same rate as the voters' clocks.
 //!
-//! Leases rest on one assumption, that no clock runs wrong by more than ρ. Nobody can prove it
-//! beforehand, but every answer carries the voter's clock, so a node that was paused from outside
-//! (its clocks stood still, so it saw nothing) or that drifts finds itself out afterwards, stops
-//! what it runs and says so.
+//! Leases assume that no clock's rate is wrong by more than ρ. Nobody can prove that in advance,
+//! but every answer carries the voter's clock. So a node detects afterwards that its clock drifts,
+//! or that it was paused from outside (its clocks stood still, so it did not notice). It then stops
+//! its services and raises an alarm.
 //!
-//! Between two answers the voter's clock advanced by `ec`. The holder's clock, between the same two
-//! readings, advanced by something between `sent₁ − received₀` and `received₁ − sent₀`.
+//! Suppose that the voter's clock advanced by `ec` between two answers. Between the same two
+//! readings, the holder's clock advanced by at least `sent₁ − received₀` and at most
+//! `received₁ − sent₀`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,8 +23,7 @@ use crate::timing::{Timing, show};
 pub struct Finding {
     /// Which voter.
     pub voter: MemberId,
-    /// By how much its clock went ahead (positive) or fell behind, in microseconds,
-    /// beyond the bound.
+    /// How far its clock exceeded the bound, in microseconds. Positive: ahead. Negative: behind.
     pub excess_us: i64,
     /// Over which time on the holder's clock.
     pub over: Duration,
@@ -55,12 +55,12 @@ impl ClockAudit {
         self.timing = timing;
     }
 
-    /// The window over which rates are compared: long enough for ρ to stand out of the round trip.
+    /// The window for comparing rates. It is long enough to tell ρ from the round-trip time.
     fn window(&self) -> Duration {
         self.timing.promise * 10
     }
 
-    /// Takes in one answer; a finding when the voter's clock is beyond the bound.
+    /// Records one answer. Returns a finding if the voter's clock is beyond the bound.
     pub fn sample(
         &mut self,
         voter: MemberId,
@@ -77,7 +77,7 @@ impl ClockAudit {
             return None;
         };
         if clock < base.clock {
-            // The voter restarted on another boot: its clock began anew.
+            // The voter's machine has rebooted, so its clock started again.
             self.base.insert(voter, now);
             return None;
         }
@@ -88,8 +88,7 @@ impl ClockAudit {
             self.base.insert(voter, now);
         }
         let slack = self.timing.slack;
-        // Stretch: the most that a good voter's clock can show for `most`,
-        // and the least for `least`.
+        // The most that a correct voter's clock can show for `most`, and the least for `least`.
         let limit_fast = self.stretch(most) + slack;
         let limit_slow = self.timing.shrink(least).saturating_sub(slack);
         let excess = if theirs > limit_fast {
@@ -110,9 +109,9 @@ impl ClockAudit {
         Duration::from_micros(us as u64)
     }
 
-    /// Why this node's own clock is not to be trusted: a majority of the voters has gone ahead of
-    /// it beyond the bound. (One voter ahead is that voter's fault; clocks behind ours only make
-    /// leases longer at the voters.)
+    /// Returns a reason to distrust this node's clock if a majority of the voters has run ahead of
+    /// it beyond the bound. If only one voter is ahead, that voter is at fault. A clock that is
+    /// behind ours only makes the promises of its voter last longer.
     pub fn verdict(&self, voters: &BTreeSet<MemberId>) -> Option<String> {
         if !rules::clock_audit_distrusts(voters, self.ahead.keys()) {
             return None;

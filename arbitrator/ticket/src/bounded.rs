@@ -1,11 +1,11 @@
-//! Values whose bounds hold while they are read, not afterwards.
+//! Deserializers that enforce a bound while they read a value, not afterwards.
 //!
-//! Durations are added and multiplied everywhere. One that is as long as the type allows would
-//! overflow, and end the process.
+//! The code adds and multiplies durations everywhere. A duration near the maximum of its type would
+//! overflow and end the process.
 //!
-//! An operation of two bytes on the wire takes a hundred in memory, so a frame of 4 MiB that is
-//! decoded first and refused then would hold 300 MB meanwhile: enough to end an arbitrator that
-//! serves a thousand other tenants. A list read here ends with an error at its bound.
+//! An operation takes two bytes on the wire and a hundred in memory. Decoding a frame of 4 MiB
+//! before refusing it would take 300 MB. That is enough to kill an arbitrator that serves a
+//! thousand other tenants. So reading a list fails as soon as the list exceeds its bound.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,7 +24,7 @@ pub(crate) fn duration<'de, D: Deserializer<'de>>(d: D) -> Result<Duration, D::E
     checked(Duration::deserialize(d)?)
 }
 
-/// The same where there may be none.
+/// An optional duration with the same bound.
 pub(crate) fn maybe_duration<'de, D: Deserializer<'de>>(
     d: D,
 ) -> Result<Option<Duration>, D::Error> {
@@ -47,7 +47,7 @@ pub(crate) fn losses<'de, D: Deserializer<'de>>(d: D) -> Result<u32, D::Error> {
     if losses <= MOST_LOSSES { Ok(losses) } else { Err(D::Error::custom("too many losses")) }
 }
 
-/// Room made at once for what a list claims to hold; the rest comes as its items come.
+/// The largest initial capacity, whatever length a list claims. The list grows as items arrive.
 const FIRST_ROOM: usize = 64;
 
 /// A list of at most `MAX` items.
@@ -60,7 +60,7 @@ where
     d.deserialize_seq(Bounded { items: MAX, weight: MAX, weigh: one, of: PhantomData })
 }
 
-/// The entries of one append, whose operations have a bound in all.
+/// The entries of one append. The total number of their operations is bounded.
 pub(crate) fn entries<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<Entry>, D::Error> {
     // The largest batch may come with others that are empty.
     let (items, weight) = (MAX_APPEND_ENTRIES, MAX_BATCH_OPS + MAX_APPEND_ENTRIES);

@@ -1,4 +1,4 @@
-//! What operators and agents ask of the ledger, and what becomes of it.
+//! The commands that operators and agents send to the ledger, and their outcomes.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub enum Command {
     SetAttribute { scope: AttributeScope, name: AttributeName, value: Option<String> },
     /// Declares what a site is.
     DeclareSite { site: MemberName, state: SiteState, note: Note },
-    /// An operator's or a device's word that an ended session's nodes are down.
+    /// An operator or a device confirms that the nodes of an ended session are down.
     ConfirmDown { site: MemberName, proof: Proof, note: Note },
     /// Admits a member that lost its store, or a new one (R5a, R11).
     Admit {
@@ -53,8 +53,8 @@ pub enum Command {
     Remove { name: MemberName },
     /// Changes the lease times.
     SetTiming(Timing),
-    /// Reads: answered when this member's registry is as new as the ledger was when asked
-    /// (ReadIndex).
+    /// A read (ReadIndex). It is answered when this member's registry has caught up with the ledger
+    /// as of the request.
     Read,
     /// An agent opens its session.
     OpenSession { site: MemberName, incarnation: Incarnation, supersedes: Option<SessionId> },
@@ -100,8 +100,8 @@ impl AttributeScope {
 /// What became of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Decided at this index. For a grant: with this term. For a move, revoke or forced revoke:
-    /// begun; its end shows in the registry.
+    /// Decided at this index. A grant also returns its term. A move, revoke or forced revoke has
+    /// only begun; the registry shows when it ends.
     Done {
         /// Ledger index of the decision (for reads: as new as this).
         index: LogIndex,

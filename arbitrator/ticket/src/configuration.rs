@@ -1,5 +1,4 @@
-//! Who votes: the configuration of a cluster, brought by ledger entries and changed one voter at a
-//! time (R11).
+//! The configuration of a cluster: who votes. Ledger entries change it, one voter at a time (R11).
 
 use std::collections::{BTreeMap, BTreeSet};
 

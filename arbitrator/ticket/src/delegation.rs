@@ -1,8 +1,9 @@
-//! Delegation within a site (R16): the other nodes pull the time that is left.
+//! Delegation within a site (R16): the other nodes ask for the time that is left.
 //!
-//! A node asks the coordinator and counts from when it *sent* its question, on its own clock,
-//! scaled by (1−ρ)/(1+ρ): so it ends before the coordinator does, whatever the network did between.
-//! Nothing is ever pushed: a message that lay in a queue cannot bring time with it.
+//! A node asks the coordinator. It scales the answer by (1−ρ)/(1+ρ) and counts on its own clock
+//! from the moment when it *sent* the question. So its time ends before the coordinator's, whatever
+//! the network did in between. The coordinator never pushes time, so a message that waited in a
+//! queue cannot extend a lease.
 
 use std::time::Duration;
 
@@ -42,15 +43,15 @@ pub struct Delegated {
 }
 
 impl Delegated {
-    /// A new question; an older one still open counts no more.
+    /// Starts a new question. An answer to an older one no longer counts.
     pub fn ask(&mut self, now: HolderTime, ticket: TicketId) -> Pull {
         self.next_seq += 1;
         self.asked = Some((self.next_seq, now));
         Pull { seq: self.next_seq, ticket }
     }
 
-    /// Takes in an answer: counted from the question's own send stamp. An older term never
-    /// replaces a newer one, and an answer never shortens what an earlier one of its term allowed.
+    /// Records an answer, counting from when the question was sent. An older term never replaces a
+    /// newer one. An answer never shortens the time that an earlier answer of the same term gave.
     pub fn answer(&mut self, timing: &Timing, answer: Remaining) {
         let Some((seq, sent)) = self.asked else { return };
         if seq != answer.seq || answer.left.is_zero() {

@@ -1,6 +1,7 @@
 //! What a member must never forget, as records of its journal.
 //!
-//! The rest (promises, leases, readiness) is forgotten on purpose: R4's quarantine replaces it.
+//! A restart deliberately forgets the rest (promises, leases, readiness). The quarantine of R4
+//! makes up for that.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,12 +26,12 @@ pub enum Record {
     },
     /// Ledger state.
     Ledger(LedgerRecord),
-    /// A fence vote (R2, R3): durable before anybody hears of it.
+    /// A fence vote (R2, R3). It is durable before it is sent.
     Fence(FenceVote),
     /// The largest T ever promised (R1, R2).
     MaxPromise(#[serde(deserialize_with = "crate::bounded::duration")] Duration),
-    /// How far another member's store had come when it was last heard of (R5b). This store's own:
-    /// it was found to be a copy of what had come so far, and is not used any more.
+    /// The last known age of another member's store (R5b). If the record names this member's own
+    /// store, then that store is an older copy of one with this age, and is no longer used.
     Seen {
         /// Whose.
         store: StoreId,
@@ -41,8 +42,8 @@ pub enum Record {
     },
 }
 
-/// How far a store has come (R5b). It only grows; a store that comes back with less is a copy that
-/// was made earlier.
+/// How far a store has advanced (R5b). The age only grows. A store that comes back with a smaller
+/// age is an older copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Age {
     /// How often it was opened.
@@ -52,7 +53,7 @@ pub struct Age {
 }
 
 impl Age {
-    /// Whether a store that was once of this age may be of that age at a later opening.
+    /// Whether a store of this age can have the age `later` at a later opening.
     pub fn may_become(self, later: Age) -> bool {
         self.opened < later.opened && (later.written == 0 || self.written <= later.written)
     }
@@ -64,7 +65,7 @@ impl fmt::Display for Age {
     }
 }
 
-/// Why a journal does not make a member.
+/// Why a member cannot start from a journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the journal's records do not fit together: {0}; this store must be re-admitted (R5a)")]
 pub struct Inconsistent(pub String);
@@ -80,7 +81,8 @@ pub struct Durable {
     pub fences: BTreeMap<FenceTarget, FenceVote>,
     /// Largest T ever promised.
     pub max_promise: Duration,
-    /// How far other stores had come, and in which start; this one itself if it was found out.
+    /// The age of each other store, and the start that reported it. It includes this member's own
+    /// store if that is known to be an older copy.
     pub seen: BTreeMap<StoreId, (Age, Incarnation)>,
 }
 

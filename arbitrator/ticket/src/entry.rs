@@ -1,7 +1,7 @@
 //! What the ledger is made of: entries, and the decisions in them.
 //!
-//! A batch is applied whole: R10 puts the expiry of a dead site's session and all grants that
-//! follow from it into one, so the death of a site with 10,000 tickets costs one round.
+//! A batch is applied as a whole. R10 puts the expiry of a dead site's session and all resulting
+//! grants into one batch. So losing a site with 10,000 tickets costs one round.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl Entry {
 pub enum Payload {
     /// A new leader's first entry (R7).
     Noop,
-    /// A new configuration; in force from its append on.
+    /// A new configuration. It takes effect when it is appended.
     Configuration(Box<Configuration>),
     /// Decisions on sessions and tickets, applied in order and whole.
     Batch(
@@ -72,11 +72,11 @@ crate::keywords! {
         /// People only.
         #[default]
         Manual = "manual",
-        /// Records what it would have done.
+        /// Only records what `auto` would have done.
         Observe = "observe",
-        /// Asks; silence means no.
+        /// Asks an operator, and does nothing without an answer.
         Confirm = "confirm",
-        /// By itself.
+        /// Tierce takes over automatically.
         Auto = "auto",
     }
 
@@ -106,7 +106,7 @@ pub struct Policy {
     /// Sites that may hold it, most wanted first; empty: all sites, by name.
     #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_VOTERS }>")]
     pub prefer: Vec<MemberName>,
-    /// After one automatic move it holds for this long; zero: no such window.
+    /// After an automatic move, the ticket stays in place for this long. Zero disables that.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub one_move_per: Duration,
     /// Attributes that a site must have, with the value, to be granted the ticket.
@@ -121,7 +121,7 @@ pub struct Policy {
 }
 
 crate::keywords! {
-    /// On which proof a grant rests; goes into the audit history.
+    /// The proof that a grant relies on. The audit history records it.
     pub enum Proof {
         /// Nobody held it before.
         New = "new",
@@ -145,14 +145,14 @@ pub enum FenceTarget {
     Ticket(TicketId, Term),
 }
 
-/// A voter's durable word never to promise the target again (R2, R3).
+/// A voter's durable commitment never to promise the target again (R2, R3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceVote {
     /// Who votes.
     pub voter: MemberId,
     /// What is fenced.
     pub target: FenceTarget,
-    /// Why it may: `Lapsed`, or `Fenced`/`Operator` where a proof stood in for the timer.
+    /// `Lapsed` if the timer ran out, or `Fenced`/`Operator` if a proof replaced the timer.
     pub basis: Proof,
 }
 
@@ -174,14 +174,14 @@ crate::keywords! {
         Normal = "normal",
         /// Planned outage: nothing is granted to it.
         Outage = "outage",
-        /// Lost: nothing is granted to it, and the operator answers for its being down.
+        /// Lost: nothing is granted to it, and the operator guarantees that it is down.
         Disaster = "disaster",
         /// Cut off by decision: nothing is granted to it.
         Disconnect = "disconnect",
     }
 }
 
-/// Why a move stands still, or who asked for it: goes into the history.
+/// Text for the history, such as why a move is stalled or who asked for it.
 pub type Note = String;
 
 /// One decision.
@@ -203,7 +203,7 @@ pub enum Op {
     Grant { ticket: TicketId, to: SessionId, automatic: bool },
     /// Its holder gives the ticket up; stopped and confirmed (R17).
     Release { ticket: TicketId, session: SessionId, term: Term },
-    /// The holder is asked to stop and release; the successor is named, or nobody for a revoke.
+    /// Asks the holder to stop and release. A move names the successor; a revoke names nobody.
     Handover { ticket: TicketId, term: Term, to: Option<MemberName>, note: Note },
     /// A handover that has not ended is called off: the holder keeps the ticket.
     CancelHandover { ticket: TicketId, term: Term, note: Note },
@@ -227,11 +227,11 @@ pub enum Op {
     Hold { ticket: TicketId, note: Note },
     /// Ends a hold or a one-move window.
     Resume { ticket: TicketId },
-    /// Records what `auto` would have done (mode `observe`), or asks for a word (mode `confirm`).
+    /// Records what `auto` would have done (mode `observe`), or asks an operator (mode `confirm`).
     Propose { ticket: TicketId, to: MemberName, note: Note },
     /// Sets an attribute; `None` removes it.
     SetAttribute { scope: Scope, name: AttributeName, value: Option<String> },
-    /// An operator's word on a site.
+    /// An operator declares the state of a site.
     DeclareSite { site: MemberName, state: SiteState, note: Note },
     /// The keys of all voters. From here on, operations need signatures (R21).
     EnforceSignatures(

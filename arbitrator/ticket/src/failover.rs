@@ -1,11 +1,12 @@
-//! The failover controller: what the ledger's leader does besides keeping the log. It notices
-//! sessions whose promises run out, gathers fence votes, and turns them into one batch of expiry
-//! and grants (R8 to R10); it takes single tickets back, and it decides who takes over.
+//! The failover controller: the leader's duties besides the log. It detects sessions whose promises
+//! are running out and collects fence votes. It turns the votes into one batch with the expiry and
+//! the grants (R8 to R10). It also carries out forced revokes and chooses the site that takes over.
 //!
-//! Asking is not voting: other voters are asked first, and this voter fences only when its own vote
-//! completes a majority. So a cut that only this member sees fences nobody.
+//! The leader asks the other voters first. It votes itself only when its vote completes a majority.
+//! So a link failure that only the leader sees fences nobody.
 //!
-//! Everything here is volatile. A new leader starts empty and asks again; votes given stay given.
+//! All state here is volatile. A new leader starts empty and asks again. Votes that were already
+//! cast remain valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -95,9 +96,10 @@ struct Looked {
     alive: Vec<SessionId>,
 }
 
-/// One-move windows, counted on this leader's clock from when it first saw them: a new leader
-/// counts anew, so a window is never cut short. Kept by their ends, because after the loss of a
-/// site every ticket has one, for an hour, and a leader looks at them hundreds of times a second.
+/// The one-move windows. The leader times each on its own clock, from when it first saw the window.
+/// A new leader starts counting again, so a window is never cut short. The windows are sorted by
+/// their end: after a site is lost, every ticket has one for an hour, and the leader checks them
+/// hundreds of times a second.
 #[derive(Debug, Default)]
 struct Windows {
     as_of: Option<LogIndex>,
@@ -141,7 +143,7 @@ pub struct FailoverController {
     reports: u64,
     undecided: Option<LogIndex>,
     windows: Windows,
-    /// What was looked at when no ticket could be granted: until it differs, none can.
+    /// The inputs of the last attempt that granted nothing. No grant is possible until they change.
     in_vain: Option<Looked>,
     lead: Option<(RaftTerm, VoterTime)>,
     wishes: Vec<Wish>,
@@ -153,7 +155,7 @@ pub struct Scene<'a> {
     pub me: MemberId,
     /// Its clock.
     pub now: VoterTime,
-    /// Wall clock for entries that are tried out.
+    /// The wall clock, for entries that are applied as a trial.
     pub wall_ms: u64,
     /// The newest configuration's voters (R8).
     pub voters: &'a BTreeSet<MemberId>,
@@ -254,7 +256,7 @@ impl FailoverController {
         self.suspicions.keys().copied()
     }
 
-    /// Looks around and wishes. Does nothing unless leading.
+    /// Checks sessions and tickets, and queues wishes. Does nothing unless this member leads.
     pub fn tick(&mut self, scene: &Scene<'_>) {
         if self.lead.is_none() {
             return;
@@ -282,7 +284,7 @@ impl FailoverController {
         });
         let mut targets = BTreeSet::new();
         for (session, _) in scene.registry.open_sessions() {
-            // Asked a little early: a voter keeps the question until its own timer has run out.
+            // Ask a little early. A voter keeps the request until its own timer has run out.
             let left = scene.promises.free_at(FenceTarget::Session(session)).since(scene.now);
             let silent = left <= scene.timing.promise / 4 && scene.registry.may_expire(session);
             if silent || self.device_proofs.contains_key(&session) {
@@ -365,7 +367,7 @@ impl FailoverController {
         ops
     }
 
-    /// Tickets that nobody may have are looked at again only when something has changed for them.
+    /// Checks tickets without an eligible site again only after something has changed.
     fn takeovers_if_news(&mut self, scene: &Scene<'_>) -> Vec<Op> {
         let sessions = scene.registry.open_sessions().map(|(id, _)| id);
         let looked = Some(Looked {
@@ -389,7 +391,7 @@ impl FailoverController {
             if t.proof_missing().is_some() {
                 continue;
             }
-            // An operator's word goes before mode, preference and hold.
+            // An operator's choice overrides mode, preference and hold.
             let named = successor.as_ref().and_then(|s| self.eligible(scene, registry, t, s).ok());
             if let Some(session) = named {
                 ops.push(Op::Grant { ticket: t.id, to: session, automatic: false });
@@ -410,8 +412,9 @@ impl FailoverController {
                 FreeBecause::Lost { site, .. } | FreeBecause::Released { by: site } => Some(site),
                 FreeBecause::New => None,
             };
-            // A return to where it was is no move. Held in place it does nothing else; soon after a
-            // move it goes elsewhere only if that site cannot serve.
+            // Returning to the previous site is not a move. Under an operator's hold, the ticket
+            // can only return. In a one-move window, it goes elsewhere only if that site is not
+            // eligible.
             let mut candidates: Vec<&MemberName> = match t.hold {
                 Some(_) => home.into_iter().collect(),
                 None => Vec::new(),
@@ -469,7 +472,7 @@ impl FailoverController {
         Ok(session)
     }
 
-    /// Gates as the site reported them.
+    /// Checks the gates that the site has reported.
     fn ready(
         &self,
         ticket: &Ticket,
@@ -518,7 +521,7 @@ impl FailoverController {
             }
         }
         next = earlier(next, self.windows.next());
-        // Never a deadline in the past that nothing would clear: look again a little later.
+        // Never return a deadline in the past, because nothing might clear it. Check again soon.
         next.map(|t| t.max(scene.now + Duration::from_millis(1)))
     }
 }

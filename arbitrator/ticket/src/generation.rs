@@ -6,8 +6,9 @@
 use crate::configuration::{Configuration, MemberInfo, Role};
 use crate::ids::{Generation, MemberId, RaftTerm};
 
-/// Indexes and Raft terms that each generation skips: the others may have used some that the
-/// founder never saw. The route metrics of `tierce-bgp` and `tierce-ospf` depend on this number.
+/// The number of indexes and Raft terms that each generation skips. The other members may have used
+/// some that the founder never saw. The route metrics of `tierce-bgp` and `tierce-ospf` depend on
+/// this number.
 pub(crate) const GAP: u64 = 1 << 24;
 
 impl Generation {
@@ -34,8 +35,8 @@ impl Configuration {
 
     /// The site of a pair that has not caught up with a forced grant yet.
     ///
-    /// It is a learner. A member that is being admitted is one too, but it has the newest member
-    /// number: a forced grant skips a number to tell the two apart.
+    /// It is a learner. So is a member that is being admitted, but that one has the newest member
+    /// number. A forced grant skips a number to tell the two apart.
     pub fn left_behind(&self) -> Option<(MemberId, &MemberInfo)> {
         let (id, info) = self.learners.first_key_value()?;
         let two = self.voters.len() == 1 && self.learners.len() == 1 && info.role == Role::Site;
@@ -43,8 +44,8 @@ impl Configuration {
         (two && forced).then_some((*id, info))
     }
 
-    /// The next generation that site `me` may found, after it has seen `raft_term`. The sites take
-    /// turns by name, so two that do not hear each other never found the same one.
+    /// The next generation that site `me` may found after it has seen `raft_term`. The sites take
+    /// turns in the order of their names, so two disconnected sites never found the same one.
     pub(crate) fn next_generation(&self, me: MemberId, raft_term: RaftTerm) -> Option<Generation> {
         let own = &self.member(me)?.name;
         let sites = || self.members().filter(|(_, m)| m.role == Role::Site);

@@ -1,6 +1,6 @@
-//! Names and numbers of the protocol, each its own type so that none can stand in for another.
+//! The protocol's names and numbers. Each has its own type, so they cannot be mixed up.
 //!
-//! All of them travel on the wire and lie in the journal: widths are fixed here and nowhere else.
+//! All of them appear on the wire and in the journal. Only this file defines their widths.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -158,7 +158,7 @@ macro_rules! number_type {
         #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         pub struct $name(pub $inner);
 
-        /// Reads no number from which nothing could be counted up any more.
+        /// Rejects a number that is too large to count up from.
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
                 let number = <$inner>::deserialize(d)?;
@@ -186,7 +186,7 @@ macro_rules! number_type {
 
 number_type!(
     /// A voter as the ledger knows it: one store of one member. A member that lost its store comes
-    /// back under a new number (R5a), so a number never speaks with two memories. 0 is nobody.
+    /// back under a new number (R5a), so a number never stands for two stores. 0 is nobody.
     MemberId(u32) up to limits::LAST_NUMBER
 );
 number_type!(
@@ -202,7 +202,8 @@ number_type!(
     SessionId(u64) up to limits::LAST_INDEX
 );
 number_type!(
-    /// A ticket's short number, given by the ledger when the ticket is made; never used again.
+    /// A ticket's short number. The ledger assigns it when the ticket is created and never reuses
+    /// it.
     TicketId(u32) up to limits::LAST_NUMBER
 );
 number_type!(
@@ -210,8 +211,8 @@ number_type!(
     ConfigIndex(u64) up to limits::LAST_INDEX
 );
 number_type!(
-    /// How often this cluster was founded anew over older data (disaster recovery);
-    /// prefix of terms.
+    /// How often the cluster was founded again from older data (disaster recovery). It prefixes
+    /// terms.
     Generation(u16)
 );
 number_type!(

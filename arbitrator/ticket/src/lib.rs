@@ -1,23 +1,24 @@
-//! The ticket protocol: who may run a service, decided so that no two sites ever may at once.
+//! The ticket protocol. It decides which site may run a service, so that two never may at once.
 //!
-//! State machines without I/O, clock, thread, randomness or log call: inputs with a local time go
-//! in, effects come out. The same code runs in the daemons, the model checker and the simulator.
-//! The rules R1 to R21 and the inequalities I1 to I5 that comments cite are in docs/protocol.md.
-//! `rules.rs` has a function for each decision by a rule, with the mutants that break it.
+//! The crate consists of state machines without I/O, clocks, threads, randomness or logging. They
+//! take inputs with a local time and return effects. The same code runs in the daemons, the model
+//! checker and the simulator. Comments cite the rules R1 to R21 and the inequalities I1 to I5 from
+//! docs/protocol.md. `rules.rs` has a function for each decision that a rule makes, together with
+//! the mutants that break it.
 //!
-//! Begin with [`member`]: one member of one cluster, which puts the parts together:
+//! Start with [`member`]. It is one member of one cluster, and combines these parts:
 //!
 //! | part | what it does |
 //! |---|---|
 //! | [`ledger`] | the replicated log of decisions (R7, R11); uses no clock for safety |
-//! | [`registry`] | what the decisions add up to: sessions, tickets, attributes (R8 to R10) |
+//! | [`registry`] | the state that decisions produce: sessions, tickets, attributes (R8 to R10) |
 //! | [`promise`] | a voter's leases to sessions, and its fence votes (R1 to R4) |
 //! | [`failover`] | the leader's duties: expire, grant, revoke by force |
 //! | [`holder`] | a site's session: deadline, run and stop (R12 to R18) |
 //! | [`signature`] | what members sign, so that a leader cannot forge it (R21) |
-//! | [`audit`] | does this node's clock run like the others' |
+//! | [`audit`] | checks that this node's clock runs at the same rate as the others |
 //! | [`delegation`] | how the other nodes of a site count the time left (R16) |
-//! | [`replay`] | recordings of what happened to members, and living through them again |
+//! | [`replay`] | records the inputs of members and replays them |
 //! | [`timing`] | lease times and their inequalities |
 #![forbid(unsafe_code)]
 

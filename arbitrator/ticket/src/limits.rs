@@ -2,13 +2,13 @@
 
 use core::time::Duration;
 
-/// The longest duration that is read from anywhere: a window of a year is long, and sums of some
-/// still fit.
+/// The longest duration accepted from any input. A year is long enough for a window, and a sum of
+/// several still fits.
 pub const LONGEST: Duration = Duration::from_hours(366 * 24);
 /// Lost renewals that a timing may allow for; three are usual.
 pub const MOST_LOSSES: u32 = 1_000;
-/// The last position in the ledger that is read: terms have 48 bits for it, and it is counted on
-/// from there.
+/// The greatest ledger index accepted from any input. Terms have 48 bits for the index, and this
+/// leaves room to count on.
 pub const LAST_INDEX: u64 = (1 << 48) - (1 << 32);
 /// The last number of a member or ticket that is read.
 pub const LAST_NUMBER: u32 = u32::MAX / 2;
@@ -18,7 +18,7 @@ pub const MAX_VOTERS: usize = 7;
 pub const MAX_LEARNERS: usize = 64;
 /// Tickets of one tenant. One grant is about ten bytes, so a batch of all fits into one entry.
 pub const MAX_TICKETS: usize = 16_384;
-/// Operations in one batch: the death of a site with every ticket, expire and grants, in one entry.
+/// Operations in one batch. A lost site's expiry and the grants of all tickets fit into one entry.
 pub const MAX_BATCH_OPS: usize = 2 * MAX_TICKETS + 64;
 /// Longest member name: a DNS label with room for a prefix.
 pub const MEMBER_NAME_BYTES: usize = 32;
@@ -36,15 +36,15 @@ pub const MAX_ADDRESSES: usize = 8;
 pub const ADDRESS_BYTES: usize = 262;
 /// Reasons, causes and operator notes that go into the ledger.
 pub const NOTE_BYTES: usize = 255;
-/// Tickets being revoked by force from one session, and those that were: they are named in every
-/// answer, which must fit one datagram of 1,200 bytes.
+/// Current and completed forced revokes of one session. Every answer names them, and must fit into
+/// one datagram of 1,200 bytes.
 pub const MAX_REVOKING: usize = 200;
-/// Tickets that were revoked by force from one session, after which its site opens a new one.
+/// A site opens a new session after it has lost this many tickets to forced revokes.
 pub const MAX_TAKEN: usize = 50;
 /// Fence requests that a voter keeps waiting for its timers.
 pub const MAX_PENDING_FENCES: usize = 64;
-/// After a fencing that proved nothing a site is switched off again this much later: devices have
-/// answered or given up by then, and a machine that was switched on again has come up.
+/// The wait before a site is switched off again after a fencing that proved nothing. By then the
+/// devices have answered or given up, and a machine that was switched back on has booted.
 pub const SWITCH_OFF_AGAIN: Duration = Duration::from_secs(30);
 /// Client commands waiting for their outcome at one member.
 pub const MAX_PENDING_COMMANDS: usize = 4_096;
@@ -57,8 +57,8 @@ pub const SNAPSHOT_EVERY_ENTRIES: u64 = 4_096;
 pub const LOG_KEEP_OPS: usize = 2 * MAX_BATCH_OPS;
 /// Operations applied since the last snapshot that make the next one due.
 pub const SNAPSHOT_EVERY_OPS: usize = 2 * MAX_BATCH_OPS;
-/// Operations that a follower takes in before some of them are final. A leader that works has fewer
-/// under way; one that does not would fill the follower's memory and disk.
+/// Uncommitted operations that a follower accepts. A working leader has fewer in flight. A broken
+/// one would otherwise fill the follower's memory and disk.
 pub const MAX_UNSETTLED_OPS: usize = 4 * MAX_BATCH_OPS;
 /// Entries in one append message.
 pub const MAX_APPEND_ENTRIES: usize = 64;
@@ -68,8 +68,8 @@ pub const MAX_INFLIGHT_APPENDS: usize = 16;
 pub const SNAPSHOT_PART_BYTES: usize = 256 * 1024;
 /// Bytes of a whole snapshot: 16,384 tickets with attributes stay well below.
 pub const SNAPSHOT_BYTES: usize = 64 * 1024 * 1024;
-/// How long a command rests after a refusal by one that does not lead (yet): a leader is in charge
-/// some round trips and one write after its election.
+/// The wait before a command is retried after a member that does not lead (yet) refused it. A new
+/// leader needs a few round trips and one write before it can decide.
 pub const COMMAND_AGAIN: Duration = Duration::from_millis(20);
 /// How long a command waits for its outcome before it is reported as unknown.
 pub const COMMAND_WAIT: Duration = Duration::from_secs(10);

@@ -1,8 +1,8 @@
-//! What members say to each other. Encoding and versions are the wire crate's.
+//! The messages between members. The wire crate handles their encoding and versions.
 //!
-//! The sender's name comes from its certificate, never from the message; `from` is checked against
-//! it. A message of another cluster, or of a member number that is not that name's, is refused
-//! before any state is touched.
+//! The sender's name comes from its certificate, never from the message. The receiver checks `from`
+//! against that name. It refuses a message from another cluster, or with another member's number,
+//! before it changes any state.
 
 use std::time::Duration;
 
@@ -21,15 +21,15 @@ use crate::limits;
 use crate::signature::{PublicKey, Signed};
 use crate::time::VoterTime;
 
-/// One message with its address of origin.
+/// One message, with its sender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     /// The sender's cluster; all zero before it has one.
     pub cluster: ClusterId,
     /// The sender's number there; 0 before it has one.
     pub from: MemberId,
-    /// How far the sender's store has come when this leaves (R5b): what is on its disk, and in
-    /// which opening, for this may come late. All zero: not told.
+    /// The age of the sender's store when it sends this (R5b). It includes the opening as well as
+    /// the records on disk, because the message may arrive late. All zero if not reported.
     pub age: Age,
     /// What it says.
     pub message: Message,
@@ -120,19 +120,19 @@ pub struct Hello {
     pub digest: [u8; 16],
     /// Newest configuration that it knows to be final.
     pub config_index: ConfigIndex,
-    /// The sender's wall clock, milliseconds since 1970, to tell people of skew.
+    /// The sender's wall clock in milliseconds since 1970, to warn operators of skew.
     pub wall_ms: u64,
-    /// Answer to the receiver's own hello, when this is one, and which start of the receiver had
-    /// sent that: an answer to its hello before a restart says nothing of it as it is now.
+    /// Set if this hello answers the receiver's hello. It names the start of the receiver that sent
+    /// that hello, because an answer from before a restart says nothing about the current start.
     pub reply: Option<(Incarnation, HelloReply)>,
 }
 
 /// What a member says to another's hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HelloReply {
-    /// Its store is the one that the cluster knows, and no older copy as far as is seen here.
+    /// The cluster knows its store, and this member has seen no newer copy.
     Known,
-    /// Its store was seen to have come further: this one is an older copy, or a second one (R5c).
+    /// This member has seen a greater age, so the store is an older copy or a second one (R5c).
     Older {
         /// How far.
         seen: Age,

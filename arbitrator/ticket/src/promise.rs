@@ -1,10 +1,9 @@
 //! Promises: what a voter owes to sessions, and when it may vote to fence them (R1 to R4).
 //!
-//! A promise is a timer on the voter's own clock, set from the *receipt* of a renewal. Nobody reads
-//! it but this voter. It is volatile: after a restart the voter has forgotten what it promised, and
-//! instead counts every session as promised for the largest T it ever gave (the quarantine, R2,
-//! R4). A fence vote is the opposite: durable before anybody hears of it,
-//! and never withdrawn (R3).
+//! A promise is a timer on the voter's own clock. It starts when a renewal *arrives*, and only this
+//! voter reads it. Promises are volatile. After a restart, the voter treats every session as
+//! promised for the largest T that it ever gave (the quarantine, R2, R4). A fence vote is
+//! different: it is durable before it is sent, and it is never withdrawn (R3).
 //!
 //! Invariants: `never_promise_fenced` (R3), `fence_only_after_timer` (R2), both asserted where the
 //! decision is made.
@@ -41,7 +40,7 @@ pub struct Promises {
 }
 
 impl Promises {
-    /// A voter that starts now, with what it must not have forgotten.
+    /// Creates a voter that starts now, from its durable state.
     pub fn new(
         me: MemberId,
         started: VoterTime,
@@ -87,8 +86,8 @@ impl Promises {
         match registry.session(session).map(|s| s.state) {
             Some(SessionState::Open) => {}
             Some(_) => return Verdict::Refused(Refused::Ended),
-            // Session numbers are ledger indexes: one at or below the applied index that is not
-            // in the registry has ended, one above it is news.
+            // Session numbers are ledger indexes. A missing session at or below the applied index
+            // has ended. One above it is not known here yet.
             None if session.0 <= registry.applied().0 => return Verdict::Refused(Refused::Ended),
             None => return Verdict::Refused(Refused::UnknownSession),
         }
@@ -181,7 +180,7 @@ impl Promises {
         }
     }
 
-    /// R2: votes. The caller makes the vote durable before anybody hears of it.
+    /// R2: casts a vote. The caller must make it durable before sending it.
     ///
     /// # Panics
     /// When the timers do not allow it (`fence_only_after_timer`): callers ask `may_fence` first.
@@ -229,12 +228,12 @@ impl Promises {
         due
     }
 
-    /// When `due` has something to say next.
+    /// When `due` will next return a vote.
     pub fn deadline(&self) -> Option<VoterTime> {
         self.pending.iter().fold(None, |d, p| earlier(d, Some(self.free_at(p.target))))
     }
 
-    /// The registry was replaced by a snapshot: what is new in it counts as seen from now on.
+    /// Handles a snapshot. Its new sessions and forced revokes count as first seen now.
     pub fn registry_replaced(&mut self, now: VoterTime, registry: &Registry, promise: Duration) {
         for (session, _) in registry.open_sessions() {
             let until = now + promise.max(self.max_promise);
@@ -245,9 +244,9 @@ impl Promises {
         }
     }
 
-    /// Drops what a snapshot of this registry leaves behind. Only a snapshot may: after a restart
-    /// the registry begins there, so a vote on a session that is still open in it must be
-    /// remembered (R3), however long ago the session ended.
+    /// Drops the timers and votes that a snapshot of this registry makes obsolete. Call it only for
+    /// a snapshot. A restart begins from the snapshot, so the voter must keep its vote on any
+    /// session that is still open there (R3), however long ago that session ended.
     pub fn prune(&mut self, registry: &Registry) {
         let open = |s: SessionId| {
             s.0 > registry.applied().0

@@ -1,14 +1,15 @@
-//! Remote fencing: when a member switches off the machines of a site that no majority hears.
+//! Remote fencing: when a member switches off the machines of a site that a majority cannot hear.
 //!
-//! A device's proof of power-off stands in for a voter's timer (R2) and for the operator's word
-//! where a ticket's policy asks for more than a lapse. Somebody has to give the order. This part
-//! says when that is worth it, and sees that the proof reaches the leader, whoever that is by then.
+//! A device's proof of power-off replaces a voter's timer (R2). It also replaces an operator's
+//! confirmation if a ticket's policy requires more than a lapse. This module decides when to order
+//! the power-off. It also makes sure that the proof reaches whichever member leads by then.
 //!
-//! No safety rests on when it speaks: the proof is what counts. What it prevents is that a site is
-//! switched off which still serves: a member that hears nothing of a site may itself be the one
-//! that is cut off. So it speaks when the ledger has expired the site's session and a ticket waits
-//! for proof; or, where that is wished, when a majority of voters has heard nothing for so long
-//! that the site has begun to stop by itself (R14).
+//! Safety depends on the proof, not on when the order is given. The timing only protects a site
+//! that still serves, because a member that cannot hear a site may itself be cut off. So the order
+//! is given in two cases:
+//! - The ledger has expired the site's session, and a ticket waits for proof.
+//! - Early fencing is configured, and a majority of voters has heard nothing for so long that the
+//!   site has begun to stop by itself (R14).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -57,7 +58,7 @@ pub enum Wish {
 #[derive(Debug, Default)]
 struct About {
     session: SessionId,
-    /// Voters that hear nothing of it either, and when they said so.
+    /// The other voters that do not hear it either, and when they said so.
     deaf: BTreeMap<MemberId, VoterTime>,
     asked: Option<VoterTime>,
     ordered: Option<VoterTime>,
@@ -84,7 +85,7 @@ impl RemoteFencing {
         self.proven.insert(session, None);
     }
 
-    /// A voter has answered a question about a session: its timer runs for so long yet.
+    /// Records a voter's answer about a session. `left` is the time left on its timer.
     pub fn reply(
         &mut self,
         now: VoterTime,
@@ -103,7 +104,7 @@ impl RemoteFencing {
         }
     }
 
-    /// Looks around.
+    /// Checks each site, and returns what to do.
     pub fn tick(&mut self, scene: &Scene<'_>) -> Vec<Wish> {
         let mut wishes = Vec::new();
         self.tell_proofs(scene, &mut wishes);
@@ -131,7 +132,8 @@ impl RemoteFencing {
         wishes
     }
 
-    /// Voters hear of a proof until it has had its effect: a message may be lost, a leader be new.
+    /// Resends each proof until it has taken effect. A message may be lost, or the leader may be
+    /// new.
     fn tell_proofs(&mut self, scene: &Scene<'_>, wishes: &mut Vec<Wish>) {
         let again = scene.timing.promise / 4;
         self.proven.retain(|session, _| {
@@ -176,8 +178,8 @@ impl RemoteFencing {
 }
 
 impl About {
-    /// Whether a majority has heard nothing of the site for so long that it stops;
-    /// asks where that is not known.
+    /// Whether a majority has not heard the site for so long that it stops. If that is not known
+    /// yet, asks the other voters.
     fn no_majority_hears(&mut self, scene: &Scene<'_>, wishes: &mut Vec<Wish>) -> bool {
         let left = scene.promises.free_at(FenceTarget::Session(self.session)).since(scene.now);
         if left > lost_at(scene.timing) {
@@ -209,7 +211,7 @@ fn lost_at(timing: &Timing) -> Duration {
     timing.promise.saturating_sub(serves.saturating_sub(timing.stop_budget))
 }
 
-/// The session that is to be silent, and all those of the site that want a proof.
+/// The session that must be silent, and all sessions of the site that need a proof.
 fn subject(
     registry: &Registry,
     site: &MemberName,

@@ -1,9 +1,9 @@
-//! Recordings of what happened to members, input by input, and members that live through it again.
+//! Records the inputs of members one by one, and replays them.
 //!
-//! A member is a function of what it is told: settings, journal, inputs, clock readings. So a
-//! recording of those brings back every state that it was in, and a fault that took a thousand
-//! hours to show itself can be looked at as often as one likes. With each event goes a fingerprint
-//! of the effects that it had: where a replay's differ, it is another version of this code.
+//! A member is a function of its settings, journal, inputs and clock readings. So a recording of
+//! these reproduces every state that it was in. A fault that took a thousand hours to appear can
+//! then be examined any number of times. Each event carries a fingerprint of its effects. If the
+//! fingerprint differs in a replay, the recording comes from another version of this code.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ pub struct Stage {
 /// Why an event cannot be played.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlayError {
-    /// The journal in it makes no member.
+    /// The member cannot start from the event's journal.
     #[error("{member} cannot start: {why}; the rest of the recording was not played")]
     Start {
         /// Which member.
@@ -65,7 +65,7 @@ pub enum PlayError {
         /// Why.
         why: Inconsistent,
     },
-    /// It tells something to a member that was not started.
+    /// The event is an input for a member that was not started.
     #[error("{0} is told something before it starts; the recording lacks its beginning")]
     NotStarted(MemberName),
 }
@@ -121,8 +121,8 @@ impl Stage {
     }
 }
 
-/// Fingerprint of effects: FNV-1a, 64 bits, over what they look like when printed. It tells
-/// versions apart, nothing more.
+/// A fingerprint of effects: the 64-bit FNV-1a hash of their debug output. It serves only to tell
+/// versions apart.
 pub fn fingerprint(effects: &[Effect]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for e in effects {

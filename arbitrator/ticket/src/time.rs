@@ -1,8 +1,8 @@
-//! Local instants. Two clocks exist and they are two types, so that they cannot be mixed.
+//! Local instants. The two clocks have separate types, so they cannot be mixed up.
 //!
-//! A holder reads `CLOCK_BOOTTIME` (it counts suspend, so a holder that slept finds itself late); a
-//! voter reads `CLOCK_MONOTONIC` (it does not, so a voter that slept waits longer): each errs on
-//! its safe side. Wall-clock time decides nothing and is carried for people only.
+//! A holder reads `CLOCK_BOOTTIME`, which counts suspend. So a holder that slept sees that it is
+//! late. A voter reads `CLOCK_MONOTONIC`, which does not. So a voter that slept waits longer. Both
+//! err on the safe side. Wall-clock time is only shown to people, and decides nothing.
 
 use core::fmt;
 use core::ops::{Add, Sub};

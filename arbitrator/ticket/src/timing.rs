@@ -1,8 +1,9 @@
 //! Lease times and the inequalities that make them safe (I1 to I5).
 //!
-//! Names as in docs/protocol.md: T promise time, H what the holder makes of it, W watchdog time, B
-//! stop budget, P renewal period, ρ bound on the rate error of any clock, g granularity and slack.
-//! A configuration that breaks an inequality is refused with the numbers of the one that fails.
+//! The names are those of docs/protocol.md: T is the promise time, H the part of it that the holder
+//! uses, W the watchdog time, B the stop budget and P the renewal period. ρ bounds the rate error
+//! of any clock, and g covers granularity and slack. A configuration that breaks an inequality is
+//! refused, and the error shows the numbers.
 
 use std::fmt;
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub struct Timing {
     /// P: how often a session renews.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub renew_every: Duration,
-    /// ρ in parts per million: no clock runs faster or slower than real time by more.
+    /// ρ in parts per million: the most by which any clock runs faster or slower than real time.
     #[serde(deserialize_with = "crate::bounded::ppm")]
     pub rho_ppm: u32,
     /// g: granularity of timers and slack of the holder.
@@ -97,8 +98,8 @@ impl Profile {
         }
     }
 
-    /// The lease times of this profile. Shares of T are the same in all: a sixth for the last
-    /// resort at most, a third for stopping, the rest is the blip budget.
+    /// The lease times of this profile. All profiles divide T alike: at most a sixth for the last
+    /// resort, a third for stopping, and the rest for the blip budget.
     pub fn timing(self) -> Timing {
         let ms = Duration::from_millis;
         let base = |promise, watchdog, stop_budget, renew_every, rtt_max, election| Timing {
@@ -128,7 +129,7 @@ impl fmt::Display for Profile {
     }
 }
 
-/// A duration as people write it: the largest unit that keeps it whole.
+/// Formats a duration in the largest unit that gives a whole number.
 pub fn show(d: Duration) -> String {
     let us = d.as_micros();
     match us {
@@ -149,7 +150,7 @@ impl Timing {
     /// Greatest ρ: a clock worse than 10 % is broken.
     pub const MAX_RHO_PPM: u32 = 100_000;
 
-    /// H of a promise of `promise`: I1 taken as an equation, rounded down to the microsecond.
+    /// H for a promise of this length: the bound of I1, rounded down to the microsecond.
     pub fn holder_time_of(&self, promise: Duration) -> Duration {
         rules::i1_holder_time(promise, self)
     }
@@ -173,8 +174,8 @@ impl Timing {
         Duration::from_micros(us as u64)
     }
 
-    /// How long a cut may last without any effect on a ticket with stop budget `stop_budget`:
-    /// the right side of I3 less one renewal period, for the worst phase.
+    /// How long a network outage may last without affecting a ticket with this `stop_budget`. It is
+    /// the right side of I3, less one renewal period for the worst phase.
     pub fn blip_budget(&self, stop_budget: Duration) -> Duration {
         self.holder_time()
             .saturating_sub(self.watchdog)

@@ -1,12 +1,12 @@
 //! The envelope of every message between members.
 //!
-//! One message is: version (1 byte), hybrid logical time (8 bytes, little endian), then the
-//! envelope in postcard. The version is agreed by ALPN when a connection begins and repeated in
-//! each message, so that a recording can be read without its connection. A member speaks this
-//! version and the one before it: a rolling upgrade never splits a cluster.
+//! A message consists of the version (1 byte), a hybrid logical time (8 bytes, little endian) and
+//! the envelope in postcard. ALPN agrees on the version when a connection opens. Each message
+//! repeats it, so a recording can be read without its connection. A member speaks this version and
+//! the previous one, so a rolling upgrade never splits a cluster.
 //!
-//! Decoding is total: any bytes give a message within its bounds or an error, never a panic, and
-//! never more memory than a small multiple of the input.
+//! Any bytes decode to a message within its bounds or to an error. Decoding never panics, and never
+//! uses more memory than a small multiple of the input.
 
 use serde::{Deserialize, Serialize};
 use tierce_ticket::command::Command;
@@ -123,7 +123,7 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, WireError> {
     Ok(Decoded { version, hlc: u64::from_le_bytes(hlc), envelope })
 }
 
-/// Bounds that the types do not carry. What is semantic is checked where it is used.
+/// Checks the bounds that the types do not enforce. The meaning is checked where it is used.
 fn check(envelope: &Envelope) -> Result<(), WireError> {
     let bound = |ok: bool, what| if ok { Ok(()) } else { Err(WireError::Bounds(what)) };
     match &envelope.message {

@@ -1,8 +1,8 @@
-//! The control socket: what a local client asks of a daemon and what it hears.
+//! The control socket: the requests of local clients and the replies of a daemon.
 //!
-//! One JSON object a line, both ways, over a unix socket. A client sends one [`Request`]; the
+//! Both sides send one JSON object per line over a unix socket. A client sends one [`Request`]. The
 //! daemon answers with any number of [`Reply::Progress`] lines and one final line. Fields are only
-//! ever added; `apiVersion` names the format. The same views are what `tierce ... -o json` prints.
+//! ever added, and `apiVersion` names the format. `tierce ... -o json` prints the same views.
 //!
 //! Programs decide by enums and numbers. Sentences are for people. `compat.rs` lists the few that
 //! the previous release still parses.
@@ -212,7 +212,7 @@ pub struct StatusView {
     pub alarms: Vec<AlarmView>,
     /// Days until this member's certificate ends.
     pub certificate_days: Option<f64>,
-    /// Why this site's clock is not to be trusted, if the clock audit found it out.
+    /// Why this site's clock is not trusted, if the clock audit has found a fault.
     #[serde(default)]
     pub distrusted: Option<String>,
     /// Whether the ledger enforces signatures; `None` without a cluster.
@@ -268,7 +268,7 @@ pub struct TicketView {
     pub term: Option<u64>,
     /// Since when, RFC 3339 UTC.
     pub since: String,
-    /// Until when the state holds by itself (lease, window, wait), in words; empty: no bound.
+    /// When the state ends by itself (lease, window, wait), in words. Empty if it does not.
     pub until: String,
     /// Why it is so.
     pub because: String,
@@ -283,7 +283,7 @@ pub struct TicketView {
     pub lacks_guard: Option<bool>,
     /// Longest cut that never moves it, milliseconds.
     pub blip_budget_ms: u64,
-    /// Sites with what stands against a grant there; empty: nothing.
+    /// For each site, what prevents a grant there. Empty if nothing does.
     pub sites: BTreeMap<String, String>,
     /// Attributes as "site/name" or "name".
     pub attributes: BTreeMap<String, String>,

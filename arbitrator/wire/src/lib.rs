@@ -1,6 +1,6 @@
-//! What goes over the wire between members ([`codec`]), and over the control socket between a
-//! daemon and its local clients ([`control`]). How people write durations and shares is here as
-//! well ([`units`]), because files, commands and answers have them alike.
+//! The messages between members ([`codec`]), and between a daemon and its local clients on the
+//! control socket ([`control`]). It also has the notation for durations and shares ([`units`]),
+//! which files, commands and answers all use.
 #![forbid(unsafe_code)]
 
 pub mod codec;

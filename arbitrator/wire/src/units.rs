@@ -1,8 +1,8 @@
 //! Durations and shares as people write them. A duration is a number and its unit: `300ms`, `1.5s`,
 //! `10s`, `5m`, `1h`, `2d`.
 //!
-//! A bare number is refused: a file that says `10` leaves the reader to guess, and a lease time
-//! that is a thousand times too long looks like a working one until a site dies.
+//! A bare number is refused, because `10` leaves the reader to guess the unit. A lease time that is
+//! a thousand times too long seems to work until a site dies.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Longest duration that a file may name: a year. Everything beyond is a slip.
+/// The longest duration that a file may name: a year. Anything longer is a typo.
 const MAX: Duration = Duration::from_hours(366 * 24);
 
 /// Units with their nanoseconds, longest first, as they are printed.

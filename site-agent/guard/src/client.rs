@@ -1,9 +1,11 @@
-//! The agent's end of the socket. Never blocks: use it from any event loop through [`AsFd`].
+//! The agent's end of the socket. It never blocks, so any event loop can use it through [`AsFd`].
 //!
-//! Reconnecting is the caller's: a guard that was restarted has forgotten everything, so after
-//! every connect the caller sends `hello`, then a stop command per ticket, then `arm`, and lets
-//! dependents run only once these are acknowledged. A full socket is an error, not a wait: a guard
-//! that does not read is a guard that may be frozen, and the agent should know at once.
+//! The caller must reconnect by itself. A restarted guard has forgotten everything. So after every
+//! connect, the caller sends `hello`, then a stop command per ticket, then `arm`. It lets
+//! dependents run only after the guard has acknowledged these.
+//!
+//! A full socket is an error, and the client does not wait. A guard that does not read may be
+//! frozen, and the agent should know that at once.
 
 use crate::core::{Lease, Term, Ticket};
 use crate::limits::{MAX_BATCH, MAX_PACKET};
@@ -18,7 +20,7 @@ use std::path::Path;
 use std::time::Duration;
 use thiserror::Error;
 
-/// Why the guard was not reached. In every case the node is not guarded until it is resolved.
+/// Why the guard was not reached. The node is unguarded until the error is resolved.
 #[derive(Debug, Error)]
 pub enum ClientError {
     /// No guard listens there, or it does not let this user in.
@@ -62,15 +64,16 @@ impl GuardClient {
         Ok(Self { fd, seq: 0 })
     }
 
-    /// Says who this is and W. Returns the sequence number that the answer will carry; so do all
-    /// other requests.
+    /// Sends this client's role and W. Like all requests, it returns the sequence number that the
+    /// answer will carry.
     pub fn hello(&mut self, role: Role, margin: Duration) -> Result<u32, ClientError> {
         let margin_ms = u32::try_from(margin.as_millis()).unwrap_or(u32::MAX);
         self.request(|seq| Ok(Frame::hello(seq, role, margin_ms)))
     }
 
-    /// Registers how the guard stops the dependents of a ticket: absolute path and arguments. Also
-    /// set in its environment: `TIERCE_TICKET_ID`, `TIERCE_TERM`. Exit status 0 says: stopped.
+    /// Registers the command that stops a ticket's dependents: an absolute path and arguments. The
+    /// guard sets `TIERCE_TICKET_ID` and `TIERCE_TERM` in its environment. Exit status 0 means that
+    /// the dependents have stopped.
     pub fn set_stop(&mut self, ticket: Ticket, words: &[&[u8]]) -> Result<u32, ClientError> {
         self.request(|seq| Frame::set_stop(seq, ticket, words))
     }
@@ -98,7 +101,7 @@ impl GuardClient {
         self.request(|seq| Ok(Frame::pin(seq, ticket, term)))
     }
 
-    /// Says that dependents are stopped, confirmed. Returns the last sequence number.
+    /// Confirms that the dependents have stopped. Returns the last sequence number.
     pub fn disarm(&mut self, entries: &[(Ticket, Term)]) -> Result<u32, ClientError> {
         for chunk in entries.chunks(MAX_BATCH) {
             self.request(|seq| Frame::disarm(seq, chunk))?;

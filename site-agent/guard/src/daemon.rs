@@ -1,9 +1,9 @@
-//! The loop: sockets, signals, one timer, and the core in the middle.
+//! The event loop. It connects the core to sockets, signals and one timer.
 //!
-//! Order of one turn: commands that ended, new connections, packets, and only then the verdict on
-//! time, so that a renewal that waits in the socket goes before a stop. The timer is absolute and
-//! on `CLOCK_BOOTTIME`; it only wakes, every decision reads the clock again. After [`Daemon::open`]
-//! nothing allocates (tests/no_alloc.rs counts).
+//! Each turn handles finished commands, new connections and packets, and only then checks the
+//! deadlines. So a renewal that waits in the socket prevents a stop. The timer is absolute and uses
+//! `CLOCK_BOOTTIME`. It only wakes the loop; every decision reads the clock again. Nothing
+//! allocates after [`Daemon::open`] (tests/no_alloc.rs checks that).
 
 use crate::core::{BootTime, Effect, Guard, Input, Report, Slot, Term, Ticket, Verdict};
 use crate::last_resort::{Group, LastResort, LastResortError, Order, Outcome};
@@ -92,8 +92,7 @@ pub struct Daemon {
     guard: Guard,
     stopper: Stopper,
     resort: Box<dyn LastResort>,
-    /// Grown, within its capacity, as places are given out;
-    /// without capacity unless groups are used.
+    /// Grows within its capacity as slots are assigned. It has no capacity unless groups are used.
     groups: Vec<[Option<Group>; MAX_GROUPS]>,
     listener: OwnedFd,
     clients: [Option<Client>; MAX_CLIENTS],
@@ -110,8 +109,8 @@ pub struct Daemon {
     _lock: Flock<File>,
 }
 
-/// Runs until told to end. For the binary: it becomes a session of its own, so that signals to the
-/// group or terminal of whoever started it do not reach it.
+/// Runs the binary until it is told to end. It starts its own session, so that signals to its
+/// parent's process group or terminal do not reach it.
 pub fn run(options: &Options) -> ExitCode {
     let _ = setsid(); // fails only where this already leads a group: as good
     let result = Daemon::open(options).and_then(|mut daemon| {
@@ -132,13 +131,14 @@ pub fn run(options: &Options) -> ExitCode {
 }
 
 impl Daemon {
-    /// Takes the lock, opens everything, lays out every table, locks memory, says what it protects.
+    /// Takes the lock, opens everything, allocates the tables, locks memory and logs its
+    /// protection.
     pub fn open(options: &Options) -> Result<Self, GuardError> {
         Self::with_resort(options, || options.last_resort.open(options.watchdog_timeout))
     }
 
-    /// A watchdog device runs from the moment that it is open, and resets the node though nothing
-    /// is wrong with it if nobody pets it. So it is opened last: whatever fails before fails alone.
+    /// A watchdog device starts when it is opened, and resets even a healthy node if nobody pets
+    /// it. So it is opened last, and an earlier failure does not reset the node.
     fn with_resort(
         options: &Options,
         open: impl FnOnce() -> Result<Box<dyn LastResort>, LastResortError>,
@@ -288,7 +288,7 @@ impl Daemon {
         self.clients[place] = Some(Client { fd, role: None, born: self.born });
     }
 
-    /// A free place; when all are taken, the oldest that is not the agent gives way to the new.
+    /// Finds a free client slot. If all are taken, evicts the oldest client that is not the agent.
     fn free_place(&mut self) -> usize {
         let rank = |client: &Option<Client>| match client {
             None => (0, 0),
@@ -381,7 +381,7 @@ impl Daemon {
         (code, 0)
     }
 
-    /// All entries are given to the core; the answer names the first that was not taken.
+    /// Passes all entries to the core. The answer names the first one that was not accepted.
     fn each(&mut self, inputs: impl Iterator<Item = Input>) -> (Code, u16) {
         let mut first = (Code::Done, 0);
         for (index, input) in inputs.enumerate() {
@@ -560,7 +560,7 @@ impl Daemon {
         false
     }
 
-    /// A watchdog device stops with the guard only where there is nothing that it protects.
+    /// Stops the watchdog device along with the guard, but only if it protects nothing.
     fn release(&mut self) {
         if self.guard.guarded() == 0 && self.guard.counts().reset == 0 {
             self.resort.release();

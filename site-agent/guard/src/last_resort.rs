@@ -113,7 +113,7 @@ fn open(name: &'static str, path: &Path, how: &OpenOptions) -> Result<File, Last
     how.open(path).map_err(|source| LastResortError::Open { name, path: path.into(), source })
 }
 
-/// A process group with the start time of its leader, so that a reused number is not taken for it.
+/// A process group. The start time of its leader tells it from a group that reuses the number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Group {
     id: i32,
@@ -126,8 +126,8 @@ impl Group {
         (id > 1).then(|| Self { id, started: start_time(id).unwrap_or(0) })
     }
 
-    /// True unless the leader's process number now belongs to somebody else. A group without its
-    /// leader keeps the number occupied, so an absent leader is no sign of reuse.
+    /// True unless another process now has the leader's ID. A group without a leader still reserves
+    /// that ID, so a missing leader does not indicate reuse.
     fn is_same(self) -> bool {
         start_time(self.id).is_none_or(|started| started == self.started)
     }
@@ -181,15 +181,15 @@ pub trait LastResort {
     fn name(&self) -> &'static str;
     /// Its number in status packets.
     fn number(&self) -> u8;
-    /// Within what time the hardware fires after the last pet, where there is hardware.
+    /// How long after the last pet the hardware fires. `None` without hardware.
     fn timeout(&self) -> Option<Duration> {
         None
     }
-    /// The node is in order.
+    /// Tells the watchdog that the node is healthy.
     fn pet(&mut self) {}
-    /// Now.
+    /// Carries out the last resort now.
     fn reset(&mut self, order: &Order<'_>) -> Outcome;
-    /// The guard ends in order, nothing is guarded.
+    /// Called when the guard ends cleanly and guards nothing.
     fn release(&mut self) {}
 }
 
@@ -206,7 +206,7 @@ impl WatchdogDevice {
         let mut file = open("watchdog", path, OpenOptions::new().write(true))?;
         let set = sys::watchdog_timeout(file.as_raw_fd(), asked);
         if set != Ok(asked) {
-            // Opening has started it: a magic close keeps a refused start from resetting the node.
+            // Opening started the watchdog. The magic close keeps it from resetting the node.
             let _ = file.write_all(b"V");
             let got = match set {
                 Ok(seconds) => format!("the driver made {seconds} s of it"),
@@ -237,7 +237,7 @@ impl LastResort for WatchdogDevice {
     }
 
     fn reset(&mut self, _order: &Order<'_>) -> Outcome {
-        // At once where the kernel can; and the hardware, not petted any more, in any case.
+        // Reset at once if the kernel can. In any case the hardware fires, as petting has stopped.
         if let Some(sysrq) = &mut self.sysrq {
             let _ = sysrq.write_all(b"b");
         }

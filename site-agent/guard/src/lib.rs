@@ -1,9 +1,9 @@
-//! The node's own dead man: stops dependents and resets the node when a deadline passes.
+//! The node's dead man's switch. It stops dependents and resets the node when a deadline passes.
 //!
-//! An agent that holds a ticket promises that nothing of it runs past the deadline. This crate is
-//! the process that keeps the promise when the agent is killed, frozen or starved (layer L2 of
-//! "The deadline is enforced on every node"). It is small on purpose: no runtime, memory locked,
-//! nothing allocated after start, real-time scheduling where permitted, a socket and a clock.
+//! An agent that holds a ticket promises that none of its services runs past the deadline. This
+//! process keeps that promise if the agent is killed, frozen or starved (protection layer L2). It
+//! is deliberately small and needs only a socket and a clock. It has no async runtime, locks its
+//! memory, allocates nothing after the start, and uses real-time scheduling where permitted.
 //!
 //! - [`core`]: what to do when, as a state machine without clock or I/O (rules R13, R14).
 //! - [`wire`], [`client`]: the protocol between agent and guard, and the agent's end.
@@ -11,14 +11,14 @@
 //! - [`last_resort`]: the last resort: watchdog device, sysrq, kill, or a recording for tests.
 //! - [`daemon`]: the loop; [`options`]: the command line.
 //!
-//! How it behaves that an operator may not expect:
-//! - The agent gone is no reason to stop anything before `stop_at`: it may be restarted in time.
-//! - SIGTERM and SIGINT are refused, with a line in the log, while anything is guarded: stop the
-//!   agent first. `--force` changes that, and leaves the node unguarded (a watchdog device is then
-//!   left running, so that the node is reset).
-//! - A guard that was itself held up past D − W first reads the renewals that wait in its socket.
-//!   Only if none of them helps does it reset.
-//! - It knows nothing across its own restarts: the agent registers every ticket again.
+//! Behaviour that may surprise an operator:
+//! - If the agent is gone, the guard stops nothing before `stop_at`. The agent may restart in time.
+//! - While it guards anything, the guard refuses SIGTERM and SIGINT and logs that. Stop the agent
+//!   first. `--force` overrides this and leaves the node unguarded. A watchdog device then keeps
+//!   running, and resets the node.
+//! - A guard that was itself delayed past D − W first reads the renewals that wait in its socket.
+//!   It resets the node only if none of them helps.
+//! - The guard forgets everything when it restarts. The agent registers every ticket again.
 
 #[forbid(unsafe_code)]
 pub mod client;

@@ -18,11 +18,11 @@ pub const MAX_GROUPS: usize = 8;
 pub const MAX_CLIENTS: usize = 4;
 /// Longest packet in either direction.
 pub const MAX_PACKET: usize = 2_560;
-/// Packets read from one client before the clock is looked at again: a flood cannot starve it.
+/// Packets read from one client between two clock checks, so that a flood cannot delay a stop.
 pub const MAX_PACKETS_PER_TURN: usize = 256;
 /// A failed stop command is run again after this long, until the reset is due.
 pub const STOP_RETRY: Duration = Duration::from_millis(200);
-/// No lease reaches further than this: a later deadline is a fault of the agent, not a lease.
+/// The longest lease. A later deadline can only be a fault of the agent.
 pub const MAX_LEASE: Duration = Duration::from_hours(24);
 /// Longest spacing of watchdog pets; shorter timeouts are petted four times within them.
 pub const MAX_PET_SPACING: Duration = Duration::from_secs(1);

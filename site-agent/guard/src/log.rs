@@ -1,9 +1,10 @@
-//! One line per event, built on the stack: to standard error, and to the event file if asked for.
+//! Logs one line per event to standard error, and optionally to the event file. Lines are built on
+//! the stack.
 //!
-//! A line that cannot be written is lost, never waited for: the deadline matters more. A file on a
-//! disk that hangs, or a journal that does not read, would hold up whoever writes to it, so lines
-//! go through a pipe that never blocks, to a thread that does nothing else. What does not fit into
-//! the pipe is counted, and said when there is room again.
+//! The guard drops a line rather than wait for it, because the deadline matters more. A hung disk
+//! or a journal that does not read would block the writer. So lines go through a non-blocking pipe
+//! to a dedicated thread. The guard counts the lines that do not fit into the pipe, and reports
+//! that number when there is room again.
 
 use crate::sys::boot_now;
 use nix::fcntl::OFlag;
@@ -49,7 +50,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Starts the thread that writes; before memory is locked and anything is real-time.
+    /// Starts the writer thread. Call it before locking memory and enabling real-time scheduling.
     pub(crate) fn new(events: Option<File>) -> std::io::Result<Self> {
         let (from, to) = pipe2(OFlag::O_CLOEXEC)?;
         let flags = nix::fcntl::FcntlArg::F_SETFL(OFlag::O_NONBLOCK);
@@ -87,7 +88,7 @@ impl Log {
         }
     }
 
-    /// Whether it fitted into the pipe: a piece below PIPE_BUF does whole or not at all (pipe(7)).
+    /// Returns whether the line fit into the pipe. A write below `PIPE_BUF` is atomic (pipe(7)).
     fn put(&mut self, text: Arguments<'_>, event: bool) -> bool {
         let now = boot_now().0;
         let (seconds, nanos) = (now / 1_000_000_000, now % 1_000_000_000);
@@ -109,7 +110,7 @@ impl Log {
     }
 }
 
-/// The last lines of a clean end are waited for, for a moment.
+/// Waits briefly for the last lines on a clean exit.
 impl Drop for Log {
     fn drop(&mut self) {
         self.pipe = None;
@@ -124,7 +125,7 @@ fn frame(into: &mut [u8], to: u8, line: &[u8]) -> usize {
     HEAD + line.len()
 }
 
-/// Writes what comes out of the pipe, as slowly as the places allow, until the other end is closed.
+/// Copies lines from the pipe to their outputs, however slow those are, until the pipe is closed.
 fn write_all(mut from: File, mut events: Option<File>) {
     let (mut head, mut line) = ([0; HEAD], [0; LINE]);
     while from.read_exact(&mut head).is_ok() {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // As `tierce_trace::abort_on_panic`, of which the guard knows nothing: no half of it goes on.
+    // Abort on any panic, like `tierce_trace::abort_on_panic`, which the guard does not depend on.
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         usual(info);

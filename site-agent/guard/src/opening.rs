@@ -1,4 +1,4 @@
-//! What is opened, taken and locked once, at start. Each step says what is missing without it.
+//! What the guard opens and locks once, at start. A step that fails reports the consequence.
 
 use crate::daemon::GuardError;
 use crate::limits::MAX_CLIENTS;

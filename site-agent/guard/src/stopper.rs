@@ -1,8 +1,8 @@
 //! Stop commands: registered beforehand, run without allocating, several at a time.
 //!
-//! `posix_spawn` clones with shared memory and a stack of its own, so nothing here touches the
-//! allocator between the deadline and the command. Each command is its own process group, reads
-//! `/dev/null`, writes to the guard's standard error, and runs in ordinary scheduling.
+//! `posix_spawn` clones with shared memory and its own stack, so nothing calls the allocator
+//! between the deadline and the command. Each command gets its own process group, reads
+//! `/dev/null`, writes to the guard's standard error, and uses ordinary scheduling.
 
 use crate::core::{SlotId, Term, Ticket};
 use crate::limits::{MAX_COMMAND, MAX_PARALLEL_STOPS, MAX_WORDS};

@@ -7,15 +7,15 @@ use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 
 /// Now, by `CLOCK_BOOTTIME`.
 pub fn boot_now() -> BootTime {
-    // The clock exists since Linux 2.6.39 and cannot fail with a valid id; should it ever, the far
-    // future is the safe side: everything counts as due.
+    // This clock exists since Linux 2.6.39 and cannot fail with a valid ID. If it ever does, the
+    // far future is the safe answer, because everything then counts as due.
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(BootTime::NEVER, |now| {
         BootTime(now.tv_sec() as u64 * 1_000_000_000 + now.tv_nsec() as u64)
     })
 }
 
-/// Locks what is mapped now. With `on_fault`, pages not yet touched are locked when they are:
-/// for large tables, whose pages are touched when a ticket is registered, long before a deadline.
+/// Locks the current mappings. With `on_fault`, untouched pages are locked on first use. That suits
+/// the large tables: registering a ticket touches their pages long before any deadline.
 pub(crate) fn lock_memory(on_fault: bool) -> Result<(), Errno> {
     let flags = libc::MCL_CURRENT | if on_fault { libc::MCL_ONFAULT } else { 0 };
     // SAFETY: mlockall takes flags only and changes no memory contents.

@@ -1,9 +1,9 @@
 //! Packets between agent and guard: one `SOCK_SEQPACKET` packet is one message.
 //!
-//! Both run on the same node, so numbers are little-endian and widths fixed. Decoding is total:
-//! any bytes give a message or a [`WireError`], never a panic, and allocate nothing. Head of every
-//! packet, 16 bytes: magic `TGRD`, version u16, kind u8, count u8, sequence u32, reserved u32.
-//! The guard answers each request with the sequence number of it; events carry sequence 0.
+//! Both run on the same node, so numbers are little-endian with fixed widths. Decoding never panics
+//! or allocates: any bytes give a message or a [`WireError`]. Every packet has a 16-byte header:
+//! magic `TGRD`, version u16, kind u8, count u8, sequence u32, reserved u32. An answer carries the
+//! sequence number of its request. Events carry sequence 0.
 
 use crate::core::{BootTime, Lease, Term, Ticket, Verdict};
 use crate::limits::{MAX_BATCH, MAX_COMMAND, MAX_GROUPS, MAX_PACKET, MAX_WORDS};
@@ -110,7 +110,7 @@ impl<'a, T: Entry> Entries<'a, T> {
     }
 }
 
-/// Something of fixed width that stands several times in a packet.
+/// A fixed-width item that is repeated in a packet.
 pub trait Entry: Sized {
     /// Bytes of one.
     const WIDTH: usize;

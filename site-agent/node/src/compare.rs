@@ -1,8 +1,8 @@
-//! What a configuration would do to the site that runs, said before it is taken.
+//! Predicts what a new configuration would do to the running site, before it is accepted.
 //!
-//! Most of what ends a service is no fault of a machine: it is the wrong file, an old one, a line
-//! that was lost. Each of these is a valid configuration, so only the site itself can tell: by its
-//! nodes, its version, its tickets, and by what it would do next.
+//! Most outages are not caused by a machine but by the wrong file, an old file or a lost line. Each
+//! of these is a valid configuration. So only the site itself can detect the mistake, from its
+//! nodes, its version, its tickets and its next plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,7 +23,7 @@ use tierce_scheduler::{Error, schedule};
 
 use crate::node_list::{NodeList, fit, members, nodes};
 
-/// Something that somebody should know before a configuration is taken.
+/// Something that an operator should know before a configuration is accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Finding {
     /// It has nodes that the site does not have.
@@ -38,12 +38,12 @@ pub enum Finding {
         /// Their names.
         names: Vec<String>,
     },
-    /// Nodes go by the numbers of others.
+    /// Nodes have the numbers of other nodes.
     Swapped {
         /// Their names.
         names: Vec<String>,
     },
-    /// It was made from an older one than the site has.
+    /// It is based on an older version than the site's.
     Older {
         /// Its version; none: it has none.
         file: Option<String>,
@@ -77,7 +77,7 @@ pub enum Finding {
         /// Why.
         why: String,
     },
-    /// No device names nodes any more that one names now.
+    /// These nodes would lose their last fence device.
     Unfenced {
         /// Their names.
         names: Vec<String>,
@@ -94,18 +94,19 @@ pub enum Finding {
         /// How that comes.
         by: By,
     },
-    /// What runs would be away for a moment: restarted, or moved.
+    /// Running resources would be interrupted by a restart or a move.
     Interrupts {
         /// What.
         resources: Vec<String>,
     },
-    /// Agents that are not on the machine that was asked, so nothing is said of what they take.
+    /// Resource agents that are missing on the machine that checked, so their parameters are
+    /// unchecked.
     Absent {
         /// Their names.
         agents: Vec<String>,
     },
-    /// A resource does not fit its agent. Only a machine that has the agents can tell: whoever
-    /// hands the configuration over asks them (`tierce_cib::agents`).
+    /// A resource does not fit its agent. Only a machine that has the agents can check that, so the
+    /// caller that submits the configuration asks them (`tierce_cib::agents`).
     Unfit {
         /// What is wrong, with its line.
         what: String,
@@ -140,16 +141,16 @@ impl Protection {
 /// Why something stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum By {
-    /// What has changed is about it.
+    /// The change concerns this resource.
     Change,
-    /// What has changed is about something else.
+    /// The change concerns something else.
     Chance,
-    /// It is not there any more, as most of what runs here.
+    /// The new configuration lacks it, along with most of what runs here.
     Absence,
 }
 
 impl Finding {
-    /// Whether the configuration is not taken for it, unless somebody insists.
+    /// Whether it blocks the configuration, unless that is forced.
     pub fn refuses(&self) -> bool {
         match self {
             Self::Missing { .. }
@@ -171,13 +172,12 @@ impl Finding {
         }
     }
 
-    /// Whether it speaks against a single change by a command, too, which nobody can insist on
-    /// there.
+    /// Whether it also blocks a single change by a command, which cannot be forced.
     fn concerns_commands(&self) -> bool {
         matches!(self, Self::Foreign { .. } | Self::Swapped { .. } | Self::Untied { .. })
     }
 
-    /// What happens if somebody insists.
+    /// What happens if the configuration is forced.
     pub fn then(&self) -> String {
         match self {
             Self::Foreign { names, .. } => format!("{} left out", are(names)),
@@ -300,7 +300,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The site's CIB with another configuration; the nodes are those that there are.
+/// The site's CIB with a new configuration, adjusted to the nodes that really exist.
 pub(crate) fn taken(live: &Document, new: &Document, node_list: &NodeList) -> Document {
     let mut doc = live.clone();
     let root = doc.root().node_id();
@@ -325,7 +325,7 @@ pub(crate) fn taken(live: &Document, new: &Document, node_list: &NodeList) -> Do
     doc
 }
 
-/// What speaks against a whole configuration that somebody gives to the site.
+/// The findings against a whole configuration that is pushed to the site.
 pub fn compare(live: &Document, new: &Document, node_list: &NodeList, now: Moment) -> Vec<Finding> {
     let mut found: Vec<Finding> = older(live, new).into_iter().collect();
     found.extend(names(live, new, node_list));
@@ -337,8 +337,8 @@ pub fn compare(live: &Document, new: &Document, node_list: &NodeList, now: Momen
     found
 }
 
-/// What speaks against a change that a command makes. Who has changed one thing has meant that:
-/// nothing is said of what stops by it.
+/// The findings against a single change by a command. Such a change is deliberate, so resources
+/// that it stops are not reported.
 pub(crate) fn compare_change(
     live: &Document,
     new: &Document,
@@ -361,7 +361,7 @@ fn names(live: &Document, new: &Document, node_list: &NodeList) -> Vec<Finding> 
     let owned = |names: BTreeSet<&str>| names.into_iter().map(str::to_owned).collect::<Vec<_>>();
     let named: BTreeSet<&str> = members(new).map(|(name, _)| name).collect();
     let before: BTreeSet<&str> = members(live).map(|(name, _)| name).collect();
-    // Not by the file's own status: that of another site knows its own nodes well.
+    // Ignore the file's status section: in another site's file, it lists that site's nodes.
     let remote = new.root().child("configuration").map(remote_names).unwrap_or_default();
     let foreign = named.iter().copied().filter(|name| {
         let brought = remote.iter().any(|remote| remote == name);
@@ -422,7 +422,7 @@ fn tickets(live: &Document, after: &Document) -> Vec<Finding> {
     found
 }
 
-/// The nodes that fence devices name; none: one of them names nobody, and may know all.
+/// The nodes that fence devices name. `None` if a device has no host list and may know all nodes.
 fn fenceable(doc: &Document) -> Option<BTreeSet<&str>> {
     let mut named = BTreeSet::new();
     let resources = doc.root().child("configuration").and_then(|c| c.child("resources"));
@@ -475,7 +475,7 @@ fn unprotected(live: &Document, after: &Document, now: Moment) -> Vec<Finding> {
 struct Next {
     /// Nodes that are switched off, and why.
     fences: BTreeMap<String, String>,
-    /// Of how many copies of a resource, and where.
+    /// For each resource, the node of each instance that stops.
     stops: BTreeMap<String, Vec<String>>,
     interrupts: BTreeSet<String>,
 }
@@ -522,8 +522,8 @@ fn running(doc: &Document, now: Moment) -> BTreeMap<String, usize> {
     all
 }
 
-/// All words of what differs in two configurations: whoever is among them may be what the change is
-/// about.
+/// All values in the parts that differ between two configurations. The change may concern anything
+/// that they name.
 fn words(live: &Document, after: &Document) -> BTreeSet<String> {
     let parts = |doc: &Document| -> BTreeMap<String, Vec<String>> {
         let sections = doc.root().child("configuration").into_iter().flat_map(Element::children);
@@ -541,7 +541,7 @@ fn words(live: &Document, after: &Document) -> BTreeSet<String> {
 }
 
 fn plans(live: &Document, after: &Document, now: Moment) -> Vec<Finding> {
-    // What is under way by the live configuration is not the new one's doing.
+    // Do not blame the new configuration for what the live one already plans.
     let before = next(live.clone(), now);
     let then = match next(after.clone(), now) {
         Ok(then) => then,

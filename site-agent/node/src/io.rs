@@ -1,4 +1,4 @@
-//! What a node is told, and what it wants done.
+//! A node's inputs and effects.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::node_list::NodeList;
 /// What time it is.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
-    /// Since anything that stays the same.
+    /// Time since a fixed origin.
     pub since: Duration,
     /// By the calendar, for rules and histories.
     pub moment: Moment,
@@ -31,8 +31,8 @@ pub struct Held {
     pub ticket: String,
     /// Its term: an older one is refused.
     pub term: u64,
-    /// When what it allows begins to stop, unless this is said again; on [`Clock::since`]. Said and
-    /// heard on one machine, it does not matter how long that takes.
+    /// When its resources begin to stop unless it is renewed, on [`Clock::since`]. Sender and
+    /// receiver share one machine, so a delay between them does not matter.
     pub until: Duration,
     /// How long after that the lease itself ends, and another site may begin.
     pub rest: Duration,
@@ -80,14 +80,14 @@ pub enum Input {
         /// The patchset.
         text: String,
     },
-    /// Somebody gives the site another configuration as a whole;
-    /// [`Node::compare`](crate::Node::compare) says what speaks against it.
+    /// Replaces the whole configuration. [`Node::compare`](crate::Node::compare) lists the findings
+    /// against it.
     Push {
         /// The caller's number, given back with [`Effect::Answer`].
         number: u64,
         /// The CIB; its status counts for nothing.
         new: Box<Document>,
-        /// Whatever speaks against it.
+        /// Apply it despite any findings.
         force: bool,
     },
     /// Something that belongs into the status: tickets, attributes.
@@ -106,8 +106,8 @@ pub enum Input {
         /// Its name.
         node: String,
     },
-    /// A process on this node holds a ticket for the site, and may until then.
-    /// Answered when the site has it.
+    /// A process on this node holds a ticket for the site until the given time. Answered when the
+    /// site has it.
     Hold {
         /// The caller's number, given back with [`Effect::Answer`].
         number: u64,
@@ -120,11 +120,11 @@ pub enum Input {
         number: u64,
         /// The ticket.
         ticket: String,
-        /// Its term: under a newer one it stays as it is. None: whatever it is.
+        /// The term to release; a newer term is left alone. `None` releases any term.
         term: Option<u64>,
     },
-    /// The agent that acts starts a service again under a term that it has given back to the nodes
-    /// only: it has stopped the service, and kept the ticket.
+    /// The acting agent restarts a service under a term that it has released only to the nodes. It
+    /// had stopped the service but kept the ticket.
     Reopen {
         /// The caller's number, given back with [`Effect::Answer`].
         number: u64,
@@ -133,9 +133,9 @@ pub enum Input {
         /// When the agent asked, on [`Clock::since`].
         at: Duration,
     },
-    /// An agent of the site is here and waits for its turn to act, with a random identity for a
-    /// journal that has none yet; or it is gone, and does nothing any more. One that is there again
-    /// after its death is told as there.
+    /// `Some`: an agent is connected and waits for its turn. The value is a random identity for a
+    /// journal that has none yet. `None`: the agent is gone and does nothing any more. An agent
+    /// that died and came back is reported as connected.
     Agent(Option<[u8; 16]>),
     /// The acting agent writes to its journal; [`Effect::Written`] follows.
     Write {
@@ -146,7 +146,7 @@ pub enum Input {
     },
     /// The ledger's other members have confirmed that nothing is missing from the journal.
     Whole,
-    /// Give the journal up, for it is no voter's any more; answered when that is so.
+    /// Discards the journal, because it no longer belongs to a voter. Answered when that is done.
     Forget {
         /// The caller's number, given back with [`Effect::Answer`].
         number: u64,
@@ -171,7 +171,7 @@ pub enum Effect {
         /// When it is delivered.
         guarantee: Guarantee,
     },
-    /// What the ring is to tell of this node at its next change.
+    /// What the ring announces about this node at its next change.
     Card(Bytes),
     /// Something to do here; [`Input::Ended`] or [`Input::Done`] answers it.
     Order {
@@ -195,9 +195,9 @@ pub enum Effect {
     Store,
     /// The agent here acts for the site from now on, as long as the ring is quorate.
     Act(Box<Journal>),
-    /// It must not any more, and why; [`Input::Agent`] says when it does nothing more.
+    /// The agent must stop acting, for this reason. [`Input::Agent`] reports when it has stopped.
     Rest(String),
-    /// The journal has changed: keep that on disk, with how far it has come by it.
+    /// Write this change of the journal to disk, with the journal's new head.
     Keep(Head, Write),
     /// A write of the agent can not be lost any more, once it is on this node's disk.
     Written {
@@ -215,7 +215,7 @@ pub enum Effect {
     },
     /// What the controller tells (only where it runs).
     Tell(Told),
-    /// This node has taken another part's copy: what it asks again and again is over.
+    /// This node has taken another partition's copy. Cancel its recurring operations.
     Reset,
     /// Its part has changed.
     Role(Role),
@@ -254,13 +254,13 @@ pub enum Refused {
         /// The term that was named.
         term: u64,
     },
-    /// An agent goes by the journal.
+    /// An agent is using the journal.
     #[error("the agent of {node} acts by this journal; nothing was changed; stop it first")]
     InUse {
         /// Whose.
         node: String,
     },
-    /// It would do what nobody has meant.
+    /// It would have effects that nobody intended.
     #[error("{0}; nothing was changed")]
     Found(String),
     /// This node has no copy yet.

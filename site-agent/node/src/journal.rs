@@ -1,15 +1,15 @@
-//! What the site keeps for its agent: which node's agent acts, and the journal that it acts by.
+//! The state that the site keeps for its agent: which node's agent acts, and its journal.
 //!
-//! To other sites a site is one member of the ticket ledger, whose promises and votes outlive every
-//! node. So its journal is the site's: each write is a message that all nodes have before the agent
-//! counts it as durable, and an agent that takes over on another node goes on as if it had been
-//! started again.
+//! To other sites, a site is one member of the ticket ledger, and its promises and votes must
+//! outlive any node. So the journal belongs to the site. Each write is a message that all nodes
+//! have before the agent counts it as durable. An agent that takes over on another node continues
+//! as after a restart.
 
 use serde::{Deserialize, Serialize};
 
 use crate::limits::MAX_WRITE;
 
-/// A record. What it says is the agent's affair.
+/// A record. Only the agent interprets it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// Its kind.
@@ -34,13 +34,13 @@ pub struct Head {
     pub opened: u64,
     /// Records written to it in all.
     pub written: u64,
-    /// The last quorate ring in which the site has changed anything. Kept on disk beside the rest;
-    /// nodes tell each other by their cards.
+    /// The last quorate ring in which the site changed anything. It is stored on disk next to the
+    /// rest, and nodes exchange it in their cards.
     #[serde(skip)]
     pub ring: u64,
 }
 
-/// All that a member is made of when it starts again.
+/// Everything that a member needs to restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
     /// How far it has come.
@@ -54,7 +54,7 @@ pub struct Journal {
 /// A change of the journal, as the agent wants it and as each node's disk gets it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
-    /// A checkpoint: it says all that the records before it have said.
+    /// A checkpoint, which replaces all earlier records.
     pub checkpoint: bool,
     /// The records.
     pub records: Vec<Record>,
@@ -77,7 +77,7 @@ pub(crate) struct Agency {
     /// The node whose agent acts for the site.
     pub(crate) acting: Option<String>,
     pub(crate) journal: Journal,
-    /// What has come of a write that takes several messages.
+    /// The received part of a write that spans several messages.
     piece: Vec<u8>,
 }
 
@@ -97,7 +97,7 @@ impl Agency {
         self.piece.clear();
     }
 
-    /// A piece of a write; the write, when it was the last one.
+    /// Adds a piece of a write. Returns the write after its last piece.
     pub(crate) fn piece(&mut self, bytes: &[u8], last: bool) -> Option<Result<Write, String>> {
         if self.piece.len() + bytes.len() > MAX_WRITE {
             self.piece.clear();

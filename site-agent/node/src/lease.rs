@@ -1,11 +1,10 @@
-//! Time that tickets of other sites leave this one.
+//! Tracks the time left on the tickets that this site shares with other sites.
 //!
-//! A ticket that several sites compete for is held for a time, which its holder prolongs again and
-//! again. A process on one node of the site does that, and tells its node until when. The others
-//! *pull* what is left: they count from when they asked, on their own clock and a little faster
-//! than it, so that they end before the holder does, whatever the network did between (R16 of the
-//! ticket protocol). Nothing is ever pushed: a message that lay in a queue cannot bring time with
-//! it.
+//! A site holds such a ticket for a limited time, and keeps renewing it. A process on one node does
+//! that, and tells its node the deadline. The other nodes *pull* the time that is left. They count
+//! from when they asked, and slightly faster than their own clock. So their time ends before the
+//! holder's, whatever the network did in between (R16 of the ticket protocol). Time is never
+//! pushed, so a message that waited in a queue cannot extend a lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -86,7 +85,8 @@ impl Leases {
         known.filter(|(of, _)| *of == term).map(|(_, until)| *until).max()
     }
 
-    /// When what it allows begins to stop here: before the guard would see to it at `until`.
+    /// When the ticket's resources begin to stop here, shortly before the guard would act at
+    /// `until`.
     pub(crate) fn ends(&self, ticket: &str, term: u64) -> Option<Duration> {
         self.until(ticket, term).map(|until| until.saturating_sub(HEAD_START))
     }

@@ -1,4 +1,4 @@
-//! What nodes tell each other, in the one order of their ring.
+//! The messages between nodes. The ring delivers them in the same order to all.
 
 use serde::{Deserialize, Serialize};
 use tierce_scheduler::Operation;
@@ -11,8 +11,7 @@ use crate::spare::Spared;
 /// A message to all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// A piece of a copy of the CIB, as it was when this ring began. One that comes around in a
-    /// later ring is of no use there.
+    /// A piece of a copy of the CIB as of the start of this ring. It is useless in a later ring.
     Copy { ring: u64, bytes: Vec<u8>, last: bool, stamp: Stamp },
     /// The status changes.
     Status(Vec<Change>),
@@ -24,22 +23,22 @@ pub(crate) enum Message {
     Answer { call: u64, ok: bool, changes: Vec<Change> },
     /// A recurring operation has another result than before.
     News { what: String, changes: Vec<Change> },
-    /// Everybody notes the digest of the CIB at this place in the order.
+    /// Every node notes its CIB's digest at this point in the order.
     Mark,
     /// The coordinator's digest at the last mark.
     Digest(String),
-    /// A node's copy is not like the others': it takes another one from this place on.
+    /// A node's copy differs from the others. It takes a new one as of this point.
     Wants { node: String },
     /// A node is about to leave, with nothing running.
     Leaves { node: String },
     /// How much time have tickets left?
     Pull { node: String, question: u64 },
-    /// So much.
+    /// The answer to `Pull`.
     Remaining { to: String, question: u64, left: Vec<Left> },
-    /// Nothing runs under a ticket any more, or something does not end, and why.
+    /// Nothing runs under a ticket any more, or the reason why something does not stop.
     Released { ticket: String, result: Result<(), String> },
-    /// A node's agent wants to act for the site. `store`: the journal's identity, if there is none
-    /// yet; `ring`: where it has seen that this ring is the site.
+    /// A node's agent wants to act for the site. `store` is the identity for a journal that has
+    /// none yet. `ring` is the quorate ring in which the node asked.
     Acts { node: String, store: [u8; 16], ring: u64 },
     /// A piece of what the acting agent writes to its journal.
     Write { opened: u64, bytes: Vec<u8>, last: bool },
@@ -51,16 +50,16 @@ pub(crate) enum Message {
     Forget,
     /// The CIB names other nodes than there are: these are the site's.
     Nodes(NodeList),
-    /// Whom the coordinator does not have switched off, although its plan says so.
+    /// The nodes that the coordinator does not switch off, although its plan says so.
     Spares(Vec<Spared>),
 }
 
 /// What a node is to do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// Ask an agent. With an interval it goes on asking, and tells when the answer is another.
+    /// Run a resource agent. With an interval, repeat it and report when the result changes.
     Operation(Box<Operation>),
-    /// Go on asking no more.
+    /// Cancel a recurring operation.
     Cancel {
         /// The resource's name in the history.
         rsc: String,
@@ -78,7 +77,7 @@ pub enum Order {
     Leave,
 }
 
-/// Which of two copies goes on: the greater.
+/// Decides which of two copies wins: the one with the greater stamp.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Stamp {
     /// The last ring in which it was changed by a majority.
@@ -87,7 +86,7 @@ pub(crate) struct Stamp {
     pub(crate) version: [u64; 3],
     /// How far the agent's journal has come: openings, records.
     pub(crate) journal: (u64, u64),
-    /// What all messages since the copy's beginning come to: equal for equal histories.
+    /// A hash over all changes of the copy. It is equal for equal histories.
     pub(crate) chain: u64,
 }
 
@@ -99,6 +98,7 @@ pub(crate) struct Card {
     pub(crate) stamp: Option<Stamp>,
     /// Whether it coordinates.
     pub(crate) coordinates: bool,
-    /// Whether it was in no ring yet: its copy is from its disk, and like nobody else's.
+    /// Whether it has not been in a ring yet. Its copy then comes from its disk and matches no
+    /// other.
     pub(crate) fresh: bool,
 }

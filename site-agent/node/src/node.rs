@@ -1,4 +1,4 @@
-//! Views, orders and answers, and what the coordinator does besides.
+//! The node's state machine: views, orders and answers, and the coordinator's extra duties.
 
 mod agent;
 mod change;
@@ -49,18 +49,18 @@ pub struct Node {
     view: Option<View>,
     coordinator: Option<NodeId>,
     controller: Option<Controller>,
-    /// Lost tickets that a plan was asked for, while it waits for our own writes.
+    /// Set while a requested plan waits for our own writes. It lists the lost tickets.
     plan: Option<Vec<String>>,
     /// Tags of the controller's own writes that have not come around.
     writes: BTreeSet<u64>,
-    /// Tags of changes that somebody waits for, and his number.
+    /// Tags of changes that a caller waits for, with the caller's number.
     asked: BTreeMap<u64, u64>,
     /// Of these, whole configurations that are on their way.
     pushes: BTreeMap<u64, Push>,
     /// Messages that the ring had no room for.
     again: BTreeMap<u64, (Bytes, Guarantee)>,
     sent: BTreeMap<u64, (Bytes, Guarantee)>,
-    /// Members that came from elsewhere when this ring began: they take the copy.
+    /// The members that joined this ring from elsewhere. They take our copy.
     takers: Vec<u32>,
     /// What is left of a copy that this node gives.
     copying: VecDeque<Message>,
@@ -77,11 +77,11 @@ pub struct Node {
     releases: BTreeMap<String, Vec<u64>>,
     /// An agent of the site is here.
     agent: Option<[u8; 16]>,
-    /// It acts, since the journal was opened for so many times.
+    /// Set while it acts: the journal's count of openings when its turn began.
     acts: Option<u64>,
     /// It was told to end, and has not yet.
     ending: bool,
-    /// The wish to act, or to do it no more, that has not come around.
+    /// The tag of an undelivered request to start or stop acting.
     seeking: Option<u64>,
     /// Tags of the agent's writes, and its numbers.
     written: BTreeMap<u64, u64>,
@@ -192,7 +192,7 @@ impl Node {
                 self.submit(&Message::Answer { call, ok, changes }, Guarantee::Agreed);
             }
             Input::Done { call, ok } => match self.orders.remove(&call) {
-                // It was taken back before it had begun: its history must not have it under way for
+                // It was cancelled before it began. Its history must not show it as pending for
                 // ever.
                 Some(operation) if !ok => self.let_be(call, &operation),
                 _ => {
@@ -262,7 +262,7 @@ impl Node {
     fn refused(&mut self, tag: u64, why: Refusal) {
         let Some(message) = self.sent.remove(&tag) else { return };
         match why {
-            // There is room when something has come around.
+            // Retry after the next delivery, which frees room.
             Refusal::Full => drop(self.again.insert(tag, message)),
             why if self.seeking == Some(tag) => {
                 self.seeking = None;
@@ -286,7 +286,7 @@ impl Node {
         self.effects.push_back(Effect::Alarm(what));
     }
 
-    /// What the others know this node by in every ring, from the first one on.
+    /// The card that identifies this node to the others in every ring, including the first.
     pub fn card(&self) -> Bytes {
         let (name, stamp) = (self.name.clone(), self.replica.stamp());
         let (coordinates, fresh) = (self.controller.is_some(), self.view.is_none());
@@ -311,12 +311,12 @@ impl Node {
         }
         if !same {
             self.fences.spared.clear();
-            // Whoever ordered them may not know of them any more.
+            // The coordinator that ordered them may have forgotten them.
             for (_, call, operation) in std::mem::take(&mut self.untimely) {
                 self.let_be(call, &operation);
             }
             self.meet();
-            // Who was back before a ring without it has forgotten its orders, as those that left.
+            // A node that came back before a ring formed without it has also lost its orders.
             let gone = left.iter().map(|id| id.0).chain(self.takers.clone());
             for name in gone.filter_map(|id| names.get(&id)) {
                 self.control(clock, controller::Input::NodeGone { node: name.clone() });
@@ -342,8 +342,8 @@ impl Node {
         self.view.as_ref().map_or((0, false), |view| (view.ring.seq, view.quorum.quorate))
     }
 
-    /// Nodes meet in a new ring: whose copy goes on (own-lineage), who gives it, who coordinates.
-    /// All of them come to the same from the same cards.
+    /// Decides for a new ring whose copy wins (own-lineage), who sends it and who coordinates. All
+    /// nodes reach the same result from the same cards.
     fn meet(&mut self) {
         let cards = self.cards();
         let with_copy = cards.iter().filter(|(_, _, card)| card.stamp.is_some());
@@ -421,7 +421,7 @@ impl Node {
         let known = is_true(self.replica.doc().root().attr("have-quorum"));
         if self.controller.is_some() && known != quorate {
             let quorum = Message::Status(vec![Change::Quorum(quorate)]);
-            // No plan before it has come around: without quorum nobody may be fenced.
+            // Do not plan until this is delivered: without quorum, no node may be fenced.
             let tag = self.submit(&quorum, Guarantee::Agreed);
             self.writes.insert(tag);
         }
@@ -444,7 +444,7 @@ impl Node {
         let ring = self.ring();
         let sure = ring.1 && !delivery.transitional;
         let held = Held { message, own: delivery.own, ring, sure };
-        // These are no changes, and wait for no copy.
+        // These messages change nothing, so they need not wait for a copy.
         let held = match held.message {
             Message::Copy { ring, bytes, last, stamp } => {
                 if ring == held.ring.0 {
@@ -534,15 +534,15 @@ impl Node {
                 for ticket in lost {
                     self.control(clock, controller::Input::TicketLost { ticket });
                 }
-                // It may have changed back while the word was on its way.
+                // Quorum may have changed back while the message was in flight.
                 if changes.iter().any(|change| matches!(change, Change::Quorum(_))) {
                     self.tell_quorum();
                 }
                 if let Some(number) = own.and_then(|tag| self.asked.remove(&tag)) {
                     self.answer(number, Ok(()));
                 }
-                // What people may want to know of a fencing makes no plan outdated: what follows
-                // from it begins at once.
+                // A fencing record is only informational and does not invalidate a plan. So the
+                // actions that follow the fencing begin at once.
                 let (told, others): (Vec<_>, Vec<_>) =
                     changes.iter().partition(|change| matches!(change, Change::Fencing(_)));
                 if !told.is_empty() {
@@ -597,7 +597,7 @@ impl Node {
             }
             Message::Wants { node } => {
                 if node == self.name {
-                    // Nobody is new in this ring: what the copy says of its members holds.
+                    // No node is new in this ring, so the copy's view of the members is correct.
                     self.takers.clear();
                     self.pieces.clear();
                     self.replica.await_copy();
@@ -679,8 +679,7 @@ impl Node {
             Wanted::Interrupt { call, node } => (call, node, Order::Interrupt { call: call.0 }),
             Wanted::Leave { call, node } => (call, node, Order::Leave),
         };
-        // What nobody does any more is no part of the history:
-        // the next plan would take it for done.
+        // Remove a cancelled operation from the history, or the next plan would count it as done.
         let pending = match &order {
             Order::Operation(operation) => operation.pending(clock.moment.epoch()),
             Order::Cancel { rsc, task, interval } => {

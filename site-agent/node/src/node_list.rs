@@ -1,9 +1,9 @@
-//! Which nodes a site has, and a CIB that says so.
+//! The nodes of a site, and how the CIB is kept in line with them.
 //!
-//! Who is a node of the site is written in the nodes' own files, and the ring knows who is there. A
-//! configuration can say otherwise: somebody has pushed that of another site, or lost a line. Then
-//! it is the configuration that is wrong: nothing is planned for names that nobody has, and
-//! nobody's history is taken for that of another.
+//! The nodes' own files say who belongs to the site, and the ring knows who is present. A
+//! configuration can disagree, if somebody has pushed another site's or lost a line. The
+//! configuration is then the one that is wrong. Nothing is planned for a node that does not exist,
+//! and no node's history is mistaken for another's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,7 @@ impl NodeList {
     }
 }
 
-/// A node in the configuration that is to be a member: others come by resources.
+/// The nodes in the configuration that are ring members. Resources provide the other nodes.
 pub(crate) fn members(doc: &Document) -> impl Iterator<Item = (&str, Element<'_>)> {
     let nodes = doc.root().child("configuration").and_then(|c| c.child("nodes"));
     let nodes = nodes.into_iter().flat_map(|nodes| nodes.children_named("node"));
@@ -66,8 +66,8 @@ pub(crate) fn was_seen(state: Element<'_>) -> bool {
     state.attr("in_ccm").is_some()
 }
 
-/// Names that are neither nodes of the site nor brought by resources. Who was a member and has gone
-/// without a word is none of them, whatever the files say now: nobody knows what it runs.
+/// Names that are neither nodes of the site nor provided by resources. A member that vanished
+/// without leaving is never one of them, whatever the files say now: nobody knows what it runs.
 pub(crate) fn strangers<'a>(doc: &'a Document, node_list: &NodeList) -> BTreeSet<&'a str> {
     let remote = doc.root().child("configuration").map(remote_names).unwrap_or_default();
     let owed = |state: Element<'_>| was_seen(state) && state.attr("expected") == Some("member");
@@ -78,10 +78,10 @@ pub(crate) fn strangers<'a>(doc: &'a Document, node_list: &NodeList) -> BTreeSet
     names.filter(|name| !known(name) && !remote.iter().any(|remote| remote == name)).collect()
 }
 
-/// Something that a CIB has otherwise than the site.
+/// A difference between a CIB and the site's real nodes.
 #[derive(Debug)]
 enum Wrong {
-    /// It is about nobody, or stands there twice.
+    /// The element names no real node, or is a duplicate.
     Spare(NodeId),
     /// A node goes by another one's number.
     Number(NodeId, u32),
@@ -115,13 +115,13 @@ fn wrong(doc: &Document, node_list: &NodeList) -> Vec<Wrong> {
     found
 }
 
-/// Whether a CIB says what is so.
+/// Whether a CIB matches the site's nodes.
 pub(crate) fn fits(doc: &Document, node_list: &NodeList) -> bool {
     wrong(doc, node_list).is_empty()
 }
 
-/// Makes a CIB say what is so. The same on every node, for it hangs on the copy and the node list
-/// alone.
+/// Corrects a CIB's nodes. The result is the same on every node, because it depends only on the
+/// copy and the node list.
 pub(crate) fn fit(doc: &mut Document, node_list: &NodeList) {
     for wrong in wrong(doc, node_list) {
         match wrong {

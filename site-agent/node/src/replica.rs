@@ -1,7 +1,7 @@
 //! This node's copy of the CIB.
 //!
-//! It changes by messages alone. A node that comes from another part of the site, or from nowhere,
-//! waits for a copy; what is told meanwhile waits with it, and is applied on top.
+//! Only messages change it. A node that is new, or comes from another partition, waits for a copy.
+//! Messages that arrive meanwhile are held, and applied on top of that copy.
 
 use tierce_cib::patch::apply;
 use tierce_cib::version::{Change as Part, Version};
@@ -31,7 +31,7 @@ pub(crate) struct Held {
     pub(crate) own: Option<u64>,
     /// The ring's number and whether it is quorate.
     pub(crate) ring: (u64, bool),
-    /// Whether all members of that ring have it, and are the site.
+    /// Whether that ring is quorate and all its members have the message.
     pub(crate) sure: bool,
 }
 
@@ -170,8 +170,9 @@ impl Replica {
         });
     }
 
-    /// Makes the status say who is here. The same on every node, for it hangs on the members and
-    /// the copy alone. `others`: members that come from elsewhere; of them nothing is known.
+    /// Writes the ring's members into the status. The result is the same on every node, because it
+    /// depends only on the members and the copy. `others` are members that come from elsewhere,
+    /// whose state is unknown.
     pub(crate) fn presence(
         &mut self,
         members: &[(u32, String)],
@@ -234,8 +235,8 @@ pub(crate) fn fencings(doc: &Document) -> Vec<(i64, Change)> {
     list.map(said).collect()
 }
 
-/// What of a CIB outlives its nodes: the configuration, and who was switched off for what reason.
-/// All else in the status counts from the start of the site.
+/// The part of a CIB that survives a restart of all nodes: the configuration and the fencing
+/// history. The rest of the status starts afresh with the site.
 pub fn to_keep(doc: &Document) -> Document {
     let mut doc = doc.clone();
     let root = doc.root();

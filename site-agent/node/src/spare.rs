@@ -1,9 +1,9 @@
-//! Which nodes are not switched off, whatever the configuration and the plan say.
+//! Decides which nodes are not switched off, whatever the configuration and the plan say.
 //!
-//! A site that switches its own majority off has no service left that could be saved by it, and
-//! what wants that is nearly always a mistake: a wrong file, a wrong parameter. So a plan ends at
-//! most so many living members that the rest has quorum. And a machine that nobody has seen since
-//! the site began is probably booting, as the others just did.
+//! A site that switches off its own majority has no service left to protect. A plan that asks for
+//! that is nearly always a mistake, such as a wrong file or parameter. So a plan may switch off
+//! live members only while the rest keeps quorum. Also, a machine that nobody has seen since the
+//! site started is probably still booting, as the others just were.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -32,9 +32,9 @@ pub enum Because {
         /// Until when it is waited for, seconds since 1970.
         until: i64,
     },
-    /// Without all that should be, the others would have no quorum.
+    /// Switching off all the requested nodes would leave the rest without quorum.
     Quorum {
-        /// All that should be.
+        /// All the requested nodes.
         all: Vec<String>,
     },
 }
@@ -99,13 +99,13 @@ impl Scene<'_> {
     }
 }
 
-/// Who of these is not switched off. `wanted`: names, and why.
+/// The nodes in `wanted` (names with reasons) that are not switched off.
 pub(crate) fn spare(scene: &Scene<'_>, wanted: &BTreeMap<String, String>) -> Vec<Spared> {
     let living = wanted.keys().map(String::as_str).filter(|name| scene.alive.contains_key(name));
     let living: Vec<&str> = living.collect();
     let asked = living.iter().copied().filter(|name| scene.asked.contains(name));
     let asked: Vec<&str> = asked.collect();
-    // A person's word is for these nodes and no others; but not for the whole site either.
+    // An operator's request covers only the named nodes, and must leave quorum too.
     let allowed: &[&str] = match () {
         () if living.is_empty() || scene.goes_on(&living) => &living,
         () if !asked.is_empty() && scene.goes_on(&asked) => &asked,

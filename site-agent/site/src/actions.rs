@@ -16,7 +16,8 @@ use crate::error::SiteError;
 use crate::limits::SHORTEST_INTERVAL;
 use crate::settings::File;
 
-/// The feature set that agents are told: they ask it which options the commands have.
+/// The feature set reported to resource agents. They use it to know which options the commands
+/// have.
 const FEATURES: &str = "3.19.0";
 
 /// How agents are run on this node.
@@ -28,8 +29,8 @@ pub(crate) struct Agents {
 }
 
 impl Agents {
-    /// Makes the commands that they call, and tells them where these are. What the process before
-    /// this one has begun may go on for so long.
+    /// Creates the commands that resource agents call, and tells the agents where they are. Actions
+    /// of the previous process may continue for `patience`.
     pub(crate) fn new(file: &File, patience: Duration) -> Result<Self, SiteError> {
         let folder = file.folder.join("commands");
         let made = crate::commands::link(&folder);
@@ -64,8 +65,8 @@ impl Agents {
     }
 }
 
-/// Runs an action once as the node of this file would, for people who want to see what an agent
-/// does. The node does not hear of it.
+/// Runs an action once, as this file's node would, so that an operator can see what an agent does.
+/// The node is not told.
 pub async fn attempt(
     file: &File,
     spec: &ResourceSpec,
@@ -94,7 +95,7 @@ impl Agents {
 pub(crate) async fn run(agents: &Agents, operation: &Operation) -> Ending {
     let (spec, action, context) = match described(operation, &agents.env) {
         Ok(described) => described,
-        // What has run may still do so, whatever the configuration makes of its agent now.
+        // A resource that has run may still be running, even if its agent is now misconfigured.
         Err(why) if agents.executor.has_run(&operation.record.rsc) => {
             return ending(1, Some(Ended::Failed), why, Duration::ZERO);
         }
@@ -119,8 +120,8 @@ pub(crate) async fn run(agents: &Agents, operation: &Operation) -> Ending {
     Ending { noted, blameless: outcome.cancelled, ..told(&outcome) }
 }
 
-/// Beside the digest of all parameters the history has one of those whose change takes a restart,
-/// so that others can be changed while the resource runs.
+/// The history has a second digest, of the parameters whose change needs a restart. The other
+/// parameters can then change while the resource runs.
 fn takes_a_restart(operation: &Operation, reload: &Reload<'_>) -> Vec<(String, String)> {
     let parameters =
         operation.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -133,7 +134,7 @@ fn takes_a_restart(operation: &Operation, reload: &Reload<'_>) -> Vec<(String, S
     ]
 }
 
-/// Runs a recurring operation again and again, and returns when its result is another than before.
+/// Repeats a recurring operation, and returns when its result changes.
 pub(crate) async fn watch(agents: Agents, operation: Arc<Operation>, mut last: i32) -> Ending {
     let interval = Duration::from_millis(operation.record.interval).max(SHORTEST_INTERVAL);
     loop {

@@ -1,15 +1,15 @@
-//! The site's agent and its node: a connection on which one lets the other act for the site.
+//! The connection on which a node lets its agent act for the site.
 //!
-//! On each node there may be an agent, a process of its own; one of them acts for the site. It
-//! connects and waits until its node says [`FromNode::Acts`], with the journal that the site has
-//! kept. Then it may act until the moment that it was told last ([`FromNode::Until`]) and no
-//! longer; what it writes to its journal is durable when its node says so ([`FromNode::Written`]).
-//! When the connection ends it has to end, too, and to begin anew.
+//! Each node may have an agent, which is a separate process. One of these agents acts for the site.
+//! An agent connects and waits until its node sends [`FromNode::Acts`] with the site's journal. It
+//! may then act until the latest time that it was given ([`FromNode::Until`]), and no longer. A
+//! write to its journal is durable when the node says so ([`FromNode::Written`]). When the
+//! connection ends, the agent must end too, and start again.
 //!
 //! Invariants:
-//! - `one-here`: one agent on a node, by a lock that it holds as long as it may act: whoever
-//!   connects proves that the one before has ended, and a node that starts waits until an agent
-//!   that it does not know of has ended.
+//! - `one-here`: a node has one agent, which holds a lock as long as it may act. So an agent that
+//!   connects proves that the previous one has ended. A starting node waits until any agent that it
+//!   does not know has ended.
 
 use std::fs::File;
 use std::io;
@@ -104,7 +104,8 @@ impl AgentConnection {
         Ok(Self { from, to, lock })
     }
 
-    /// Both halves. The agent is alive, to other agents, as long as the first one is there.
+    /// Splits it into both halves. Other agents count this one as alive while the first half
+    /// exists.
     pub fn split(self) -> (Speaker, Listener) {
         (Speaker { to: self.to, _lock: self.lock }, Listener(self.from))
     }
@@ -140,8 +141,8 @@ fn lock(socket: &Path) -> io::Result<Option<Flock<File>>> {
     }
 }
 
-/// Waits until no agent lives here, or what one was told last must be over.
-/// An error is no proof that none does.
+/// Waits until no agent runs here, or until its last granted time must be over. An error does not
+/// prove that none runs.
 pub(crate) async fn wait_for_end(socket: &Path, longest: Duration) {
     let until = Instant::now() + longest;
     while !matches!(lock(socket), Ok(Some(_))) && Instant::now() < until {

@@ -1,5 +1,5 @@
-//! Asks the tenant's arbitrator whether this node's ring goes on,
-//! while it has just half of the site's votes.
+//! Asks the tenant's arbitrator whether this node's ring may continue with exactly half of the
+//! site's votes.
 
 use std::future::pending;
 use std::time::Duration;

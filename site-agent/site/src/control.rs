@@ -38,7 +38,7 @@ pub enum Question {
     Membership,
     /// Change the configuration by this v2 patchset.
     Patch(String),
-    /// What speaks against giving the site this CIB's configuration: [`Finding`]s.
+    /// The findings against giving the site this CIB's configuration: [`Finding`]s.
     Compare(String),
     /// Give the site the configuration of this CIB.
     Push {
@@ -61,8 +61,8 @@ pub enum Question {
     Hold(Vec<Held>),
     /// Whether anything may run under a ticket, or still does: `true` or `false`.
     Uses(String),
-    /// Give a ticket back; answered when nothing runs under it any more. With a term:
-    /// under a newer one it stays.
+    /// Release a ticket. Answered when nothing runs under it any more. If a term is given, a newer
+    /// term is left alone.
     Release(String, Option<u64>),
     /// The agent that acts may hold a ticket again under the term that it has released. With the
     /// time of the request, on `CLOCK_BOOTTIME`.
@@ -100,7 +100,7 @@ pub fn ask(path: &Path, question: &Question) -> Result<String, ControlError> {
     told(path, asked())
 }
 
-/// The same for who has more to do than to wait. The caller knows for how long it is worth it.
+/// The async version. It has no timeout; the caller decides how long to wait.
 pub async fn question(path: &Path, question: &Question) -> Result<String, ControlError> {
     let asked = async {
         let mut stream = UnixStream::connect(path).await?;
@@ -132,7 +132,7 @@ pub fn membership(path: &Path) -> Result<MembershipView, ControlError> {
     read(path, &Question::Membership)
 }
 
-/// What speaks against giving the site of the node at a socket this CIB's configuration.
+/// Asks the node at a socket for its findings against this CIB's configuration.
 pub fn compare(path: &Path, cib: &Document) -> Result<Vec<Finding>, ControlError> {
     read(path, &Question::Compare(cib.write()))
 }
@@ -152,7 +152,7 @@ fn read<T: DeserializeOwned>(path: &Path, question: &Question) -> Result<T, Cont
     serde_json::from_str(&text).map_err(|e| ControlError::Refused(e.to_string()))
 }
 
-/// Answers whoever has connected. Who hangs up, or asks nothing, is not answered.
+/// Answers one client. A client that hangs up or asks nothing gets no answer.
 pub async fn serve(site: Site, mut stream: UnixStream) -> std::io::Result<()> {
     let first = timeout(ANSWER, stream.read_u8()).await??;
     if first == agent::AGENT {

@@ -27,7 +27,7 @@ pub struct State {
     pub role: NodeRole,
     /// Number of the node that coordinates.
     pub coordinator: Option<u32>,
-    /// Whether it may take itself for a part of a site with quorum.
+    /// Whether it belongs to a quorate partition.
     pub quorate: bool,
     /// The ring, as corosync's tools write it.
     pub ring: Option<String>,
@@ -82,7 +82,8 @@ pub enum Ask {
     Release(String, Option<u64>, oneshot::Sender<Result<(), String>>),
     /// The agent asked at this time to use a released term again.
     Reopen(String, Duration, oneshot::Sender<Result<(), String>>),
-    /// The site's agent is here, and hears this way; answered with a number for its connection.
+    /// The site's agent has connected, with this channel. Answered with a number for its
+    /// connection.
     Agent(mpsc::Sender<FromNode>, oneshot::Sender<u64>),
     /// It has said something.
     Said(u64, ToNode),
@@ -96,19 +97,19 @@ pub enum Ask {
     Forget(oneshot::Sender<Result<(), String>>),
     /// Its file has changed: other nodes, other keys.
     Reload(Box<File>, oneshot::Sender<Result<(), SiteError>>),
-    /// Everything stops here, and the node leaves the site; it has when the sender is dropped.
+    /// Stops everything here and leaves the site. The sender is dropped when the node has left.
     Leave(oneshot::Sender<()>),
 }
 
-/// A running node. It leaves the ring when all handles of it are dropped; what it runs is left to
-/// the others to fence or find.
+/// A running node. It leaves the ring when all its handles are dropped. The other nodes must then
+/// fence it or find what it still runs.
 #[derive(Clone, Debug)]
 pub struct Site {
     pub(crate) asks: mpsc::Sender<Ask>,
 }
 
 impl Site {
-    /// Asks something; the answer comes by the question's own way.
+    /// Sends a request. The answer comes through the request's own channel.
     pub async fn ask(&self, ask: Ask) -> Result<(), SiteError> {
         self.asks.send(ask).await.map_err(|_| SiteError::Ended)
     }

@@ -1,4 +1,4 @@
-//! The agents of this machine and what they say of themselves, for who checks a configuration.
+//! The agents on this machine and their metadata, for checking a configuration.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -70,7 +70,7 @@ fn names(ocf: &Path, fence: &Path, used: &BTreeSet<String>) -> BTreeSet<String> 
         UNITS.iter().flat_map(|folder| files(Path::new(folder))).map(|(name, _)| name).collect();
     let services = units.iter().filter_map(|unit| unit.strip_suffix(".service"));
     let services = services.flat_map(|name| [format!("systemd:{name}"), format!("service:{name}")]);
-    // A unit may be named whole, and one of a template by its instance.
+    // A unit may be named with its suffix, and a template unit by its instance.
     let is_unit = |name: &str| {
         let whole = if name.contains('.') { name.to_owned() } else { format!("{name}.service") };
         let template = whole.split_once('@').and_then(|(template, instance)| {
@@ -88,7 +88,7 @@ fn names(ocf: &Path, fence: &Path, used: &BTreeSet<String>) -> BTreeSet<String> 
     ocf.chain(scripts).chain(services).chain(devices).chain(of_units.cloned()).collect()
 }
 
-/// What a fence agent says of itself; none: it does not, or not in time.
+/// A fence agent's metadata. `None` if it gives none, or not in time.
 async fn of_device(program: &Path) -> Option<Metadata> {
     let mut command = Command::new(program);
     command.args(["-o", "metadata"]).env_clear().env("PATH", Folders::default().path);

@@ -1,11 +1,11 @@
 //! The journal of the site's agent on this node's disk.
 //!
-//! Every node keeps it, so that a site that has lost all its power is the same voter afterwards.
-//! Each write is a batch in a store of the node's own (`tierce-store`), and begins with how far the
-//! journal has come by it.
+//! Every node keeps a copy, so a site is still the same voter after it has lost all power. Each
+//! write is a batch in the node's own store (`tierce-store`). The batch begins with the journal's
+//! head after that write.
 //!
-//! A write that fails ends the store (R6), and with it the agent here. The node itself still has
-//! the journal, as all nodes do: as soon as the disk takes it, it is written anew as a whole
+//! A failed write closes the store (R6) and ends the agent on this node. Like all nodes, this one
+//! still has the journal in memory. It rewrites the whole journal as soon as the disk accepts it
 //! ([`Disk::mend`]).
 
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 
 use crate::limits::MAX_WRITES;
 
-/// Kind of the record that a batch begins with; those of the agent's are other ones.
+/// The kind of the record that begins a batch. The agent's records have other kinds.
 const HEAD: u8 = u8::MAX;
 
 /// See the module.
@@ -36,7 +36,7 @@ pub(crate) struct Disk {
     /// The last batch that was given to the disk, and the last one that is on it.
     given: u64,
     durable: u64,
-    /// Writes that the agent is told of when everything given before is on the disk.
+    /// Writes to acknowledge to the agent once all earlier batches are on disk.
     owed: VecDeque<(u64, Told)>,
 }
 

@@ -1,35 +1,33 @@
 //! Runs one node of a site.
 //!
-//! The cores decide: who is in the ring (`tierce-ring`), what the CIB says and what is to be done
-//! about it (`tierce-node`, `tierce-controller`, `tierce-scheduler`). This crate gives them the
-//! world: the ring's thread, resource agents, fence devices, a disk.
+//! The cores decide who is in the ring (`tierce-ring`), what the CIB says and what to do about it
+//! (`tierce-node`, `tierce-controller`, `tierce-scheduler`). This crate provides their I/O: the
+//! ring's thread, resource agents, fence devices and the disk.
 //!
 //! | module | what it does |
 //! |---|---|
 //! | `handle` | how others ask the node's task |
-//! | `task` | carries the node's effects out, and brings it the answers |
+//! | `task` | carries out the node's effects, and returns the results to it |
 //! | `actions` | operations through the executor; recurring ones until they are cancelled |
-//! | `guard` | has the node's guard stop in time what tickets allow, if this process does not |
+//! | `guard` | has the node's guard stop a ticket's resources in time if this process does not |
 //! | `ticket_resources` | records what runs under tickets, so that another process can stop it |
 //! | `devices` | fence devices and topology, as the CIB has them |
 //! | [`agent`], `journal` | lets the site's agent act, and keeps its journal |
-//! | `arbitrator` | has it decided whether this half of the site goes on |
-//! | [`control`] | the socket on which it is asked |
+//! | `arbitrator` | asks whether this half of the site may continue |
+//! | [`control`] | the control socket |
 //! | [`commands`] | Pacemaker's command names, which agents call |
 //! | [`concerns`] | what is wrong in a cluster, for `tierce status` |
 //! | [`links`] | which interfaces have no carrier |
-//! | [`store`] | the CIB on disk: whole after any crash, ten versions |
-//! | [`metrics`] | what a scraper is told |
+//! | [`store`] | the CIB on disk: intact after any crash, with ten versions |
+//! | [`metrics`] | Prometheus metrics |
 //! | [`settings`] | a node's file |
-//! | [`view`] | the membership, as people and programs are shown it |
+//! | [`view`] | the membership, as shown to people and programs |
 //!
 //! Invariants:
-//! - `nothing-twice`: an operation runs once for each order;
-//!   an order that was cancelled is answered;
-//! - `proof-or-nothing`: a fencing counts only when a device has proved that the machine has
-//!   stopped;
-//! - `kept-first`: a change of the configuration is told as made when it is on this node's disk,
-//!   too.
+//! - `nothing-twice`: an operation runs once per order, and a cancelled order is answered.
+//! - `proof-or-nothing`: a fencing counts only when a device proves that the machine has stopped.
+//! - `kept-first`: a change of the configuration is acknowledged only when it is on this node's
+//!   disk too.
 
 pub mod agent;
 pub mod commands;

@@ -6,15 +6,15 @@ use std::time::Duration;
 pub const ASKS: usize = 64;
 /// Longest question on the control socket: a patchset.
 pub const MAX_ASK_BYTES: u64 = 16 << 20;
-/// A disk that took something not is tried again after this long.
+/// The wait before a failed disk write is retried.
 pub const MEND_AGAIN: Duration = Duration::from_secs(1);
 /// A question is asked, and answered, within this time.
 pub const ANSWER: Duration = Duration::from_secs(20);
-/// How often a command begins again when others have changed the configuration meanwhile.
+/// How often a command retries after others have changed the configuration meanwhile.
 pub const ATTEMPTS: usize = 20;
 /// A fencing is proved within this time, or has failed.
 pub const FENCING: Duration = Duration::from_secs(50);
-/// Devices say within this time whether a machine has power, before a person's word counts.
+/// How long devices have to report a machine's power before an operator's confirmation counts.
 pub const LOOK: Duration = Duration::from_secs(10);
 /// The same if no fencing has seen that the machine has power.
 pub const GLANCE: Duration = Duration::from_secs(1);
@@ -36,12 +36,12 @@ pub const LAST_RENEWAL: Duration = Duration::from_secs(1);
 pub const TELL_NODE: Duration = Duration::from_millis(20);
 /// Shortest pause between two runs of a recurring operation, whatever the CIB says.
 pub const SHORTEST_INTERVAL: Duration = Duration::from_millis(100);
-/// Writes of the site's agent that may be under way, and words that wait for it.
+/// The agent's writes that may be in flight, and the messages that may be queued for it.
 pub const MAX_WRITES: usize = 4_096;
 /// Longest word between agent and node: a whole journal.
 pub const MAX_FRAME: usize = 128 << 20;
-/// The acting agent hears so often until when it may act:
-/// several times while its ring may be silent.
+/// How often the acting agent is told until when it may act. That is several times within the time
+/// that its ring may be silent.
 pub const AGENT_NEWS: Duration = Duration::from_millis(50);
 /// Pause between two looks whether an agent has ended.
 pub const AGENT_LOOK: Duration = Duration::from_millis(5);
@@ -49,9 +49,9 @@ pub const AGENT_LOOK: Duration = Duration::from_millis(5);
 pub const GUARD_REQUESTS: usize = 256;
 /// An operation waits this long for a guard that is missing: one second each to start and answer.
 pub const GUARD_ARMS: Duration = Duration::from_secs(2);
-/// Pause between two looks whether the guard has stopped what an action is about.
+/// The pause between two checks whether the guard has stopped an action's resource.
 pub const GONE_LOOK: Duration = Duration::from_millis(50);
-/// The core's clock is looked at so often, though nothing happens.
+/// How often the core is woken when nothing happens.
 pub const IDLE: Duration = Duration::from_secs(5);
 /// An arbitrator that gave no answer is asked again after this long.
 pub const ARBITRATOR_AGAIN: Duration = Duration::from_millis(200);

@@ -1,13 +1,17 @@
 //! `tierce-site-node`: one node of a site, by hand.
 //!
-//! `run FILE` runs it until SIGTERM, which stops everything here and leaves the site in order; with
-//! SIGHUP it reads the file again, for other nodes and keys.
-//! `ask FILE cib|state|membership` asks it; `ask FILE patch PATCHSET` changes the configuration;
-//! `ask FILE ticket NAME grant|revoke` gives or takes a ticket, `hold TERM MS` has it for a time,
-//! `release` gives it back when nothing runs under it any more; `stop-ticket FILE TICKET` stops on
-//! this machine what runs under it, without the node's process; `ask FILE forget-journal` gives up
-//! the journal of the site's agent, when the ledger's other members have found it to be an older
-//! copy. Under the names of Pacemaker's commands it is these, for agents.
+//! - `run FILE` runs the node until SIGTERM, which stops everything here and leaves the site
+//!   cleanly. SIGHUP rereads the file, for new nodes and keys.
+//! - `ask FILE cib|state|membership` queries the node.
+//! - `ask FILE patch PATCHSET` changes the configuration.
+//! - `ask FILE ticket NAME grant|revoke` grants or revokes a ticket. `hold TERM MS` holds it for a
+//!   time, and `release` gives it back when nothing runs under it any more.
+//! - `ask FILE forget-journal` discards the journal of the site's agent. Use it when the ledger's
+//!   other members have found that journal to be an older copy.
+//! - `stop-ticket FILE TICKET` stops the ticket's resources on this machine, without the node's
+//!   process.
+//!
+//! Under the name of one of Pacemaker's commands, it acts as that command for resource agents.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;

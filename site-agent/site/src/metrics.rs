@@ -1,8 +1,8 @@
-//! What the node tells a scraper: its site's nodes, resources and votes under the names that boards
-//! for Pacemaker know, and what only it has.
+//! The node's Prometheus metrics. Nodes, resources and votes use the names that dashboards for
+//! Pacemaker expect. The other metrics are Tierce's own.
 //!
-//! A scrape delays no step: the node's task copies its CIB, the text is made on another thread, and
-//! who asks again within a second gets the same.
+//! A scrape never delays the node. The node's task copies its CIB, another thread builds the text,
+//! and a second scrape within a second gets the same text.
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -242,7 +242,7 @@ fn locations(page: &mut Page, cib: &Document) {
     }
 }
 
-/// Pacemaker's scores end at a million, which means without end.
+/// Pacemaker's scores end at a million, which means infinity.
 fn endless(score: i32) -> f64 {
     if score.abs() >= INFINITY { f64::INFINITY.copysign(score.into()) } else { score.into() }
 }

@@ -32,7 +32,7 @@ pub struct File {
     pub keys: Vec<PathBuf>,
     /// Where metrics and health are served; a local address.
     pub metrics: Option<SocketAddr>,
-    /// Without the token for so long, a node takes the ring for broken; default 600.
+    /// A node considers the ring broken after this long without the token; default 600.
     pub token_ms: Option<u64>,
     /// One of two nodes suffices; for sites with fencing.
     #[serde(default)]
@@ -56,8 +56,8 @@ pub struct File {
     pub nodes: Vec<One>,
 }
 
-/// The tenant's arbitrator, as the site's nodes ask it. It has a say while their votes are an even
-/// number: an odd one has no halves.
+/// How the site's nodes reach the tenant's arbitrator. It matters only if the number of votes is
+/// even, because an odd number cannot split in half.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ArbitratorSettings {
@@ -73,11 +73,11 @@ pub struct ArbitratorSettings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct GuardSettings {
-    /// What it does when a stop has not helped in time, as `tierce-guard` takes it; "off":
-    /// there is no guard.
+    /// What the guard does if a stop does not finish in time, in the syntax of `tierce-guard`.
+    /// "off" disables the guard.
     pub last_resort: String,
-    /// It does that so long before the lease ends,
-    /// and a watchdog device fires within this time; default 1000.
+    /// How long before the end of the lease the guard does that. A watchdog device must fire within
+    /// this time. Default 1000.
     pub margin_ms: u64,
 }
 
@@ -188,7 +188,7 @@ impl File {
         Self { keys, ..self.clone() }.check_ring().map(drop)
     }
 
-    /// That of a machine that is in no site, for agents that are run there by hand.
+    /// Settings for a machine outside any site, for running resource agents there by hand.
     pub fn alone(node: &str) -> Self {
         Self {
             node: node.to_owned(),
@@ -225,8 +225,8 @@ impl File {
         self.nodes.iter().map(|node| (node.id, node.name.clone())).collect()
     }
 
-    /// Whether a running node can go on with the new file: the ring takes in other nodes,
-    /// keys and times.
+    /// Whether a running node can switch to the new file. The ring accepts new nodes, keys and
+    /// times.
     pub fn may_become(&self, new: &Self) -> Result<(), SettingsError> {
         let fixed = [
             ("node", self.node == new.node),

@@ -1,15 +1,15 @@
-//! A folder that always holds one whole CIB.
+//! A folder that always holds one complete CIB.
 //!
-//! A crash at any moment leaves the CIB before or the CIB after, never a part, and never one that
-//! looks edited by hand. The order of a write:
-//! 1. the new digest goes to `cib.xml.sig.next`, durably;
-//! 2. the CIB there is gets a second name, `cib-N.raw`, with its digest;
-//! 3. the new CIB is written beside, synced, and takes the name `cib.xml`: this is the moment;
-//! 4. `cib.xml.sig.next` takes the name `cib.xml.sig`; versions beyond the last ten go.
+//! A crash at any moment leaves either the old CIB or the new one. It never leaves a partial CIB,
+//! or one that looks edited by hand. A write has four steps:
+//! 1. The new digest is written durably to `cib.xml.sig.next`.
+//! 2. The current CIB and its digest get a second name, `cib-N.raw`.
+//! 3. The new CIB is written, synced and renamed to `cib.xml`. This is the commit point.
+//! 4. `cib.xml.sig.next` is renamed to `cib.xml.sig`. Versions beyond the last ten are deleted.
 //!
-//! Opening takes the CIB if its digest is either of the two, and finishes what was begun. Any other
-//! digest means that somebody edited the file behind the cluster's back: that is refused, because
-//! nobody else would ever hear of it. One process at a time, by a lock on the folder.
+//! Opening accepts the CIB if it matches either digest, and finishes an interrupted write. Any
+//! other digest means that somebody edited the file directly. That is refused, because no other
+//! node would ever learn of the edit. A lock on the folder admits one process at a time.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -117,9 +117,9 @@ pub struct Kept {
     pub path: PathBuf,
 }
 
-/// Reads the CIB of a folder that another process may be writing to; nothing if there is none.
+/// Reads the CIB of a folder that another process may be writing to. `None` if there is no CIB.
 pub fn peek(folder: &Path) -> Result<Option<Document>, StoreError> {
-    // Between the new CIB and its digest a writer is for a moment; three in a row are no chance.
+    // A writer can briefly cause a mismatch with the digest, but not three times in a row.
     let mut found = read_at(folder, &[DIGEST, DIGEST_NEXT]);
     for _ in 0..2 {
         if !matches!(found, Err(StoreError::Edited { .. })) {
@@ -214,7 +214,7 @@ impl Store {
         self.create(DIGEST_NEXT, &format!("{}\n", disk_digest(read.root())))?;
         self.create(NEW, &text)?;
         self.sync()?;
-        // Who was switched off is remembered with it, and is no other version.
+        // The fencing history is stored with the CIB, but does not make a new version.
         if stored.as_ref().is_some_and(|stored| !same(stored, &read)) {
             self.keep()?;
         }
@@ -242,7 +242,7 @@ impl Store {
         Ok(kept)
     }
 
-    /// Finishes a write whose moment had come, and forgets one whose had not.
+    /// Finishes a write that reached its commit point, and discards one that did not.
     fn finish(&self) -> Result<(), StoreError> {
         let Some(next) = text_at(&self.folder, DIGEST_NEXT)? else {
             return self.remove(NEW);
@@ -262,7 +262,7 @@ impl Store {
     fn keep(&self) -> Result<(), StoreError> {
         let number = self.kept()?.first().map_or(0, |newest| newest.number) + 1;
         let name = format!("cib-{number}.raw");
-        // The digest first: a version without one can not be told from an edited one.
+        // The digest goes first, because a version without one looks edited.
         for (from, to) in [(DIGEST, format!("{name}.sig")), (CIB, name)] {
             let to = self.folder.join(to);
             self.remove_path(&to)?;

@@ -1,4 +1,4 @@
-//! Carries the node's effects out, and brings it the answers.
+//! Carries out the node's effects, and returns the results to it.
 
 mod acting;
 mod adopt;
@@ -70,7 +70,7 @@ struct Task {
     membership: Membership,
     store: Store,
     agents: Agents,
-    /// With the devices and levels that it was made of, for it is made anew when these change.
+    /// The fencer with its devices and levels. It is rebuilt when these change.
     fencer: Option<(Fencer, Devices)>,
     /// The configuration has changed since they were read.
     devices_due: bool,
@@ -100,7 +100,7 @@ struct Task {
 }
 
 fn clock() -> Clock {
-    // Through sleep as well: a deadline does not wait for the machine to wake.
+    // This clock counts through suspend, because a deadline does not wait for the machine.
     let since = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Duration::from);
     let now = OffsetDateTime::now_utc().unix_timestamp();
     let moment = Moment::from_epoch(now, 0).expect("the calendar's own seconds are a date");
@@ -200,7 +200,7 @@ impl Task {
     async fn reload(&mut self, file: File) -> Result<(), SiteError> {
         self.file.may_become(&file)?;
         let settings = file.membership()?;
-        // What the agent was told last may rest on the older times.
+        // The agent's last granted time may be based on the old timing.
         self.belief = self.belief.max(settings.ring.timing.bound());
         let votes = settings.ring.votes.clone();
         self.membership.change(settings).await?;

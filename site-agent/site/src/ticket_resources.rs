@@ -1,10 +1,11 @@
-//! What runs under tickets on this node, for whoever has to stop it without the node's process.
+//! Records what runs under tickets on this node, so that another process can stop it.
 //!
-//! It is noted on disk before it begins. When a ticket's time is over, the node's process stops it,
-//! and the guard's `stop-ticket` looks whether that happens: it waits for the action that is under
-//! way, for a while, and stops what is left then. An agent whose resource somebody else stops
-//! beside it can wait for ever (a database that is to follow another one, and is gone), so an
-//! action of the node ends when that has happened.
+//! A resource is noted on disk before it starts. When a ticket's time is over, the node's process
+//! stops the resource, and the guard's `stop-ticket` checks that. It waits a while for the action
+//! under way, and then stops whatever is left.
+//!
+//! A resource agent can hang for ever if another process stops its resource, for example while it
+//! waits for a stopped database to follow another. So the node ends its own action in that case.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,13 +27,13 @@ fn places(folder: &Path) -> (PathBuf, PathBuf) {
     (folder.join("under-tickets"), folder.join("turns"))
 }
 
-/// One for what has been started, and one for what has been promoted: this can end without the
-/// other. No id has a colon and then a letter.
+/// The name of a note. A start and a promotion have separate notes, because a promotion can end on
+/// its own. No ID contains a colon followed by a letter.
 fn name(rsc: &str, promoted: bool) -> String {
     format!("{rsc}{}", if promoted { ":promoted" } else { "" })
 }
 
-/// Notes that something begins under tickets, durably enough for whoever comes after this process.
+/// Notes that something starts under tickets. The note survives this process.
 pub(crate) fn note(folder: &Path, operation: &Operation) -> std::io::Result<()> {
     note_since(folder, operation, SystemTime::now())
 }
@@ -105,7 +106,7 @@ async fn alone(folder: &Path, rsc: &str, patience: Duration) -> Option<impl Size
     turn(&turns.join(rsc), patience).await
 }
 
-/// Runs an operation once, for the node's process; nothing: it was taken back before it had begun.
+/// Runs an operation once for the node's process. `None` if it was cancelled before it began.
 pub(crate) async fn run(
     folder: &Path,
     agents: &Agents,
@@ -116,7 +117,7 @@ pub(crate) async fn run(
     let watched = record.task != "monitor" && noted(folder, &record.rsc);
     let patience = Duration::from_millis(operation.timeout);
     let _turn = if watched { alone(folder, &record.rsc, patience).await } else { None };
-    // Behind the wait: a stop that has come since has had its turn already, or waits for this one.
+    // Check after the wait: a later stop has either run already or is waiting for this one.
     if is_void() {
         return None;
     }
@@ -145,8 +146,8 @@ async fn until_gone(folder: &Path, agents: &Agents, operation: &Operation) -> En
     }
 }
 
-/// Stops everything that runs under a ticket on this node, without the node's process; an action of
-/// it that is under way has so long to end. The error says what may still run.
+/// Stops all of a ticket's resources on this node, without the node's process. An action of the
+/// node that is under way gets `patience` to finish. The error says what may still run.
 pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), SiteError> {
     let agents = Agents::new(file, patience)?;
     let (mut stopped, mut remains) = (Vec::new(), Vec::new());

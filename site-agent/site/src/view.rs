@@ -1,5 +1,5 @@
-//! What people and programs are shown: who is in the ring, who is not and why, by which ways; who
-//! was switched off.
+//! Views for people and programs: which nodes are in the ring and over which paths, which are not
+//! and why, and which were switched off.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,7 +14,8 @@ use tierce_scheduler::history::Change;
 
 use crate::settings::One;
 
-/// Marks an entry among the fencings that is none: this node has run since the one of that time.
+/// Marks an entry in the fencing list that is not a fencing. It says that the node has run again
+/// since the fencing at that time.
 const REJOINED: &str = "rejoined";
 
 /// What one node knows of its site's membership.
@@ -256,8 +257,8 @@ impl FencingView {
         Change::Fencing(said.map(|(name, value)| (name.to_owned(), value)).into())
     }
 
-    /// The last ones of a site, the newest last. That one has begun is of no interest any more
-    /// when it is known how it ended.
+    /// The site's recent fencings, newest last. A record that a fencing has begun is omitted once
+    /// its result is known.
     pub(crate) fn all(cib: &Document) -> Vec<Self> {
         let status = cib.root().child("status");
         let list = status.and_then(|status| status.child("fencings")).into_iter();

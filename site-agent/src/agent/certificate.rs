@@ -1,7 +1,8 @@
-//! The member's certificate: renewed with a third of its life left, and an alarm when that fails.
-//! On each node: one that stands by for months must not come to its turn with a certificate that
-//! nobody takes any more. And the certificates that the authority has taken back: nobody who shows
-//! one is spoken to.
+//! The member's certificate, and the authority's revocations.
+//!
+//! The agent renews the certificate when a third of its lifetime is left, and raises an alarm if
+//! that fails. Every node does this, so a node that stands by for months still has a valid
+//! certificate when its turn comes. The agent refuses any peer that presents a revoked certificate.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,9 +19,9 @@ use crate::shared::Shared;
 
 /// How often the certificate is looked at.
 const EVERY: Duration = Duration::from_hours(1);
-/// How often the authority is asked what it has taken back.
+/// How often the agent fetches the authority's revocation list.
 const REVOKED_EVERY: Duration = Duration::from_mins(10);
-/// The same after a change of members, which may have taken certificates back, and after a refusal.
+/// The delay of that fetch after a refusal, or a change of members that may revoke certificates.
 const REVOKED_AFTER_CHANGE: Duration = Duration::from_secs(10);
 
 impl Agent {
@@ -69,8 +70,8 @@ impl Agent {
         self.revocations_at = Instant::now() + REVOKED_AFTER_CHANGE;
     }
 
-    /// Another member refuses this one's certificate. Only the authority's own list is believed.
-    /// However often that happens, the authority is asked once in ten seconds.
+    /// Another member refuses our certificate. We trust only the authority's own list, so fetch
+    /// that, but at most once in ten seconds.
     pub(super) fn is_said_to_be_revoked(&mut self) {
         self.revocations_at = self.revocations_at.min(Instant::now() + REVOKED_AFTER_CHANGE);
     }
@@ -97,7 +98,7 @@ fn stop_if_revoked(shared: &Shared) {
     }
 }
 
-/// Keeps the certificate good while the agent stands by. People may have put a new one there, too.
+/// Keeps the certificate valid while the agent stands by. Also loads one that an operator replaced.
 pub(super) async fn keep(link: &Link, config: &Config) {
     loop {
         let renewed = match tenant(config).map(|tenant| link.reload_tenant(&tenant)) {

@@ -36,7 +36,7 @@ impl Agent {
     async fn consequences(&mut self, event: &Event, index: LogIndex, logged: bool) {
         let here = self.shared.name.clone();
         let new = self.shared.history.is_new(index);
-        // Of what was decided before this agent began, the one before it has told.
+        // The previous agent has already reported what was decided before this one started.
         let news = new && index > self.known;
         self.follow_failures(event).await;
         match event {

@@ -1,8 +1,8 @@
 //! The agent of a node in a Pacemaker cluster where another node's agent acts for the site.
 //!
-//! It asks that one again and again what may run, and how much time is left. It has its own guard
-//! watch that, and lets Pacemaker run dependents here meanwhile. When the answers cease, everything
-//! under the tickets ends here before the lease does.
+//! This agent keeps asking the acting agent what may run and how much time is left. Its own guard
+//! watches that deadline, and until then Pacemaker may run dependents here. If the answers stop,
+//! all dependents stop on this node before the lease ends.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -39,7 +39,7 @@ pub(super) async fn run(
     let mut lease = Lease::new(config.timing(), &config.tickets);
     let mut options = RunnerOptions::new(config.clone(), path);
     options.stop_command = stop_command;
-    // Addresses, routes and names are for the node that acts.
+    // Only the acting node handles addresses, routes and names.
     options.config.tickets = config.tickets.iter().map(only_lease).collect();
     let (runner, mut events) = Runner::start(options)?;
     let (ask, question) = watch::channel(Question::default());
@@ -69,8 +69,7 @@ pub(super) async fn run(
         ask.send_replace(Question { node: runner.nodes().own(), ..lease.question() });
     }
     asking.abort();
-    // What runs is left to the guard, for as long as the lease goes on: an upgrade interrupts
-    // nothing.
+    // The guard keeps services running while the lease lasts, so an upgrade interrupts nothing.
     runner.shutdown().await;
     standby.end().await;
     Ok(After::Exit(ExitCode::SUCCESS))
@@ -200,7 +199,7 @@ impl Lease {
         })
     }
 
-    /// Time counts from when it was asked for, and a little less, for the clocks (R16).
+    /// Counts from when the question was sent, less an allowance for clock error (R16).
     fn until(&self, asked: HolderTime, left: Duration) -> HolderTime {
         let rho = self.timing.rho_ppm.saturating_mul(2);
         asked + left.saturating_sub(left * rho / 1_000_000)
@@ -221,7 +220,7 @@ impl Lease {
                 let name = told.name.clone();
                 orders.push(RunnerOrder::TicketLease { ticket: id, name, deadline });
             }
-            // One whose time is nearly over is not begun.
+            // Do not start a ticket whose time is nearly over.
             let begins = state != State::Runs && self.stop_at(&ticket) > now();
             if begins {
                 orders.push(RunnerOrder::Run { ticket: id, name: told.name, term });

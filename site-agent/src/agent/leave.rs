@@ -1,10 +1,11 @@
-//! The ends of an agent.
+//! The four ways in which an agent ends.
 //!
-//! *In order*: tickets are stopped and released, the session is closed, within a bound; another
-//! site can take over at once. *At once*: nothing is stopped here; the leases run out, and the
-//! guard stops what runs before that. *Fatal*: the member cannot go on (its disk failed, say): what
-//! runs is stopped here, because no lease will be renewed, and the guard stands behind it. *Moved*:
-//! at a site of many nodes another one goes on, and this process waits for its next turn.
+//! - *In order*: the agent stops and releases its tickets and closes its session, within a time
+//!   limit. Another site can take over at once.
+//! - *At once*: the agent stops nothing. The guard stops the services before the leases run out.
+//! - *Fatal*: the member cannot continue, for example because its disk failed. No lease will be
+//!   renewed, so the agent stops the services, with the guard as a backstop.
+//! - *Moved*: another node of the site takes over, and this process waits for its next turn.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use super::{After, Agent, End};
 use crate::limits::LEAVE_GRACE;
 use crate::runner::{RunnerOrder, RunnerView, TicketRun};
 
-/// How often it is looked whether everything has stopped.
+/// How often the agent checks whether everything has stopped.
 const LOOK: Duration = Duration::from_millis(50);
 /// The member's last write.
 const MEMBER_ENDS: Duration = Duration::from_secs(2);
@@ -44,7 +45,7 @@ impl Agent {
         longest.unwrap_or_default().max(config.timing().stop_budget) + LEAVE_GRACE
     }
 
-    /// Whether leaving has ended, well or by its bound.
+    /// Whether leaving has finished or timed out.
     pub(super) async fn has_left(&self, by: Instant) -> Option<End> {
         let read = self
             .shared

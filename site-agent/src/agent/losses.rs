@@ -1,7 +1,7 @@
-//! Tickets that this site loses at the same moment: a lease that ends ends for all of them.
+//! Combines the alarms for tickets that this site loses together, as it does when its lease ends.
 //!
-//! One alarm names the first of them and counts the rest. An alarm for each of ten thousand would
-//! push every other alarm out of the list and take the time in which their resources have to stop.
+//! One alarm names the first tickets and counts the rest. Ten thousand separate alarms would push
+//! all others out of the list, and use up the time in which the resources must stop.
 
 use std::collections::BTreeMap;
 

@@ -1,14 +1,22 @@
-//! The agent's main loop: between the member, which decides, and the runner, which acts.
+//! The agent's main loop. It connects the member, which decides, to the runner, which acts.
 //!
-//! Orders of the holder go to the runner, results of the runner go to the member; what was decided
-//! goes into the history; what went wrong becomes an alarm and a copy of the flight recorder. The
-//! loop waits for nothing that could take long: commands to the ledger run in tasks of their own.
+//! The holder's orders go to the runner, and the runner's results go to the member. Decisions go
+//! into the history. A failure produces an alarm and a dump of the flight recorder. The loop never
+//! waits for anything slow: commands to the ledger run in their own tasks.
 //!
-//! Reading order: `start` (parts, in order), this file (the loop), `orders` (holder → runner →
-//! member), `decided` (what the ledger's entries mean here), `tickets` (the file's tickets),
-//! `standby`, `uplink`, `report_listener` and `follow` (one of many nodes), `power` (other sites'
-//! machines), `failed` (failed starts), `publish` (faults, for the other sites), `trouble` (alarms,
-//! dumps), `losses` (many tickets lost at once), `leave` (ends).
+//! Reading order:
+//! - `start`: starts the parts in order.
+//! - This file: the loop.
+//! - `orders`: holder → runner → member.
+//! - `decided`: what the ledger's entries mean for this site.
+//! - `tickets`: the tickets in the file.
+//! - `standby`, `uplink`, `report_listener` and `follow`: a site of many nodes.
+//! - `power`: switches off other sites' machines.
+//! - `failed`: failed starts.
+//! - `publish`: tells the other sites about faults.
+//! - `trouble`: alarms and dumps.
+//! - `losses`: many tickets lost at once.
+//! - `leave`: how the agent ends.
 
 mod certificate;
 mod decided;
@@ -55,14 +63,14 @@ use crate::runner::RunnerEvent;
 use crate::shared::{LoopRequest, Shared};
 pub(crate) use start::{StartError, lock};
 
-/// An input that found no room is given again after this long.
+/// The wait before an input is retried after the member's queue was full.
 const GIVE_AGAIN: Duration = Duration::from_millis(5);
 
 /// How the loop ends.
 enum End {
     /// Everything was given up, or nothing had to be.
     InOrder,
-    /// At once: what runs is the guard's.
+    /// At once: the services are left to the guard.
     AtOnce { asked: bool },
     /// The member cannot go on (R6).
     Fatal(String),
@@ -87,17 +95,17 @@ struct Agent {
     requests: mpsc::Receiver<LoopRequest>,
     /// Lease times that the runner keeps to.
     timing: Timing,
-    /// When the files are compared again, while this one's lease times are not in force.
+    /// When to compare the files again, while this file's lease times are not in force.
     files_at: Instant,
-    /// What was decided up to here was decided before this agent began.
+    /// Entries up to this index were decided before this agent started.
     known: LogIndex,
-    /// Grants that people asked for, and whose result is to be told.
+    /// Grants that an operator asked for, and whose result must be reported.
     owed: BTreeMap<TicketId, Term>,
     /// The sites from which tickets were moved here, until they run.
     moved_from: BTreeMap<TicketId, MemberName>,
     /// When the runner hears of changed tickets and sessions.
     refresh_at: Option<Instant>,
-    /// How long the last such look took: the next ones keep their distance.
+    /// How long the last refresh took. A slow one delays the next.
     refresh_cost: Duration,
     /// The file's tickets are to be compared with the registry's.
     sync_due: bool,
@@ -110,7 +118,7 @@ struct Agent {
     losses_at: Option<Instant>,
     /// Reasons for copies of the recorder.
     dumps: mpsc::Sender<String>,
-    /// Inputs that found no room.
+    /// Inputs that did not fit into the member's queue.
     ungiven: VecDeque<Input>,
     own_commands: Arc<Semaphore>,
     /// D as last told.
@@ -119,12 +127,12 @@ struct Agent {
     /// A session was open since this agent began.
     has_session: bool,
     certificate_looked: Option<Instant>,
-    /// When the authority is asked next what it has taken back.
+    /// When to fetch the authority's revocation list next.
     revocations_at: Instant,
     /// Fence devices of other sites.
     devices: Vec<power::Devices>,
-    /// What takes secrets out of reasons that other members read. It knows every ticket's name, so
-    /// it is copied only when there is a reason to redact.
+    /// Removes secrets from reasons that other members read. It holds every ticket's name, so it is
+    /// cloned only when there is a reason to redact.
     redactor: Arc<Redactor>,
     /// This agent's turn, at a site of many nodes.
     turn: Option<standby::Acting>,
@@ -162,8 +170,8 @@ impl Signals {
         }
     }
 
-    /// This process begins anew, with its file read again. Whether it was told to end instead; from
-    /// here on such a word ends it at once.
+    /// Call this before the process restarts itself and rereads its file. Returns true if it was
+    /// told to end instead. From now on, such a signal ends it at once.
     async fn end_instead(mut self) -> bool {
         for (signal, handler) in [
             (SIGTERM, SigHandler::SigDfl),
@@ -359,7 +367,7 @@ impl Agent {
         }
     }
 
-    /// The member takes it, now or when it has room. Never waits.
+    /// Passes an input to the member, now or when its queue has room. Never waits.
     fn give(&mut self, input: Input) {
         if !self.ungiven.is_empty() || self.shared.member.input(input.clone()).is_err() {
             // Only the newest readiness counts; results are bounded by the tickets.

@@ -29,14 +29,14 @@ impl Agent {
             Order::Stop { ticket, term, why, by } => {
                 let name = self.name(ticket).await;
                 self.note_stop(&name, why.clone());
-                // Its lease may have ended long ago: the stop budget counts from now.
+                // A frozen ticket's lease may have ended long ago, so its stop budget counts from
+                // now.
                 let frozen = self.shared.config().ticket(&name).is_some_and(TicketConfig::freezes);
                 let by = if frozen { by.max(now()) } else { by };
                 RunnerOrder::Stop { ticket, name, term, why, by }
             }
-            // The log of an agent that has just begun may not show the newest grant yet. What runs
-            // here is stopped with the lease of the agent before,
-            // if it is not this site's any more.
+            // A new agent's log may not show the newest grant yet. If this site has really lost the
+            // ticket, its services stop when the previous agent's lease ends.
             Order::Forget { .. } if !self.has_session => return,
             Order::Forget { ticket, term } => {
                 let name = self.name(ticket).await;
@@ -62,15 +62,15 @@ impl Agent {
     }
 
     /// The nodes of a cluster run nothing without a lease. If all tickets have loss policy freeze,
-    /// this agent gives them one for as long as it works, whatever the voters say.
+    /// this agent gives them a lease as long as it runs, regardless of the voters.
     fn own_lease(&self) -> Option<HolderTime> {
         let config = self.shared.config();
         let frozen = config.cluster.is_some() && config.all_freeze();
         (frozen && self.has_session).then(|| now() + self.timing.holder_time())
     }
 
-    /// The lease times in force may be others than the file's. Leases are as long as those say, so
-    /// the runner and the node guard count with them.
+    /// Passes the ledger's lease times to the runner and the node guard. They may differ from the
+    /// file's, and they determine the length of the leases.
     pub(super) async fn follow_timing(&mut self) {
         let read = self
             .shared
@@ -136,7 +136,7 @@ impl Agent {
     pub(super) fn runner_event(&mut self, event: RunnerEvent) {
         match event {
             RunnerEvent::Alive => {
-                // Lost in a full queue is not alive (R15).
+                // If a full queue drops this, the runner does not count as alive (R15).
                 let _ = self.shared.member.input(Input::Able(Able::Runner));
                 if let Some(deadline) = self.own_lease() {
                     self.deadline = deadline;
@@ -194,8 +194,8 @@ impl Agent {
         }
     }
 
-    /// What a resource agent has said, as other members may read it: a shared arbitrator is one of
-    /// them, and programs repeat passwords in their errors.
+    /// Redacts a resource agent's output for other members. One of them may be a shared arbitrator,
+    /// and programs repeat passwords in their errors.
     pub(super) fn for_others(&self, why: &str) -> String {
         let mut redactor = (*self.redactor).clone();
         for name in &self.shared.state().cluster_names {

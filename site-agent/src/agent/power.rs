@@ -1,10 +1,10 @@
-//! Other sites' machines: switched off when no majority hears their site and a ticket waits for the
-//! proof.
+//! Switches off another site's machines when a majority cannot hear that site and a ticket waits
+//! for the proof.
 //!
-//! The member says when (`tierce_ticket::remote_fencing`), the fence devices of the file do it. The
-//! proof is for the whole site, so each machine is looked at twice: when all of them were seen off,
-//! none is left that could have switched another one on in between,
-//! and the second look would see one that was.
+//! The member decides when (`tierce_ticket::remote_fencing`), and the file's fence devices do it.
+//! The proof covers the whole site, so each machine is checked twice. One machine could switch
+//! another back on during the first round. Once all were seen off, none is left to do that, and the
+//! second round finds any machine that is on again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -113,9 +113,9 @@ impl Agent {
 }
 
 impl Order {
-    /// One try. The member orders the next one, if no majority hears the site by then either: a
-    /// site that has come back is not switched off, though a ticket may still wait for a proof
-    /// about its past.
+    /// Makes one attempt. The member orders the next one only if a majority still cannot hear the
+    /// site. A site that has come back is not switched off, even if a ticket still waits for a
+    /// proof about its old session.
     async fn carry_out(&self) {
         let site = &self.site;
         if self.is_wanted().await != Some(true) {
@@ -134,7 +134,7 @@ impl Order {
             let _ = self.shared.member.input(Input::DeviceProof(*session));
         }
         self.shared.alarm(format!("all machines of {site} were seen without power"));
-        // Not before somebody else has its tickets: what comes up could only be in the way.
+        // Restore power only after the tickets have moved. Earlier, the site could only interfere.
         while self.is_wanted().await == Some(true) {
             sleep(SETTLED_EVERY).await;
         }
@@ -160,8 +160,8 @@ impl Order {
         for action in [Action::Off, Action::Status] {
             for outcome in self.each(action, reason).await {
                 let off = match outcome.verdict {
-                    // Agents that cannot know "off" have proven it by switching: now it is enough
-                    // that the machine is not on again.
+                    // A fence agent that cannot report "off" has given its proof by switching. Now
+                    // it is enough that the machine is not on again.
                     Verdict::Unknown(Why::Unproven) => action == Action::Status,
                     _ => outcome.verdict.proof().is_some_and(Proof::stops_everything),
                 };

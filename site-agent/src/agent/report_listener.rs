@@ -1,4 +1,4 @@
-//! An agent that stands by is no member. It still answers for reports, invitations and joins.
+//! An agent that stands by is not a member, but it still serves reports, invitations and joins.
 
 use std::thread::JoinHandle;
 
@@ -9,15 +9,15 @@ use super::certificate;
 use crate::config::Config;
 use crate::report;
 
-/// Listens where the site's member listens when this agent acts. The address is free again when it
-/// has been dropped: it has a thread and a runtime of its own, and all tasks end with them.
+/// Listens on the address that the member uses when this agent acts. It has its own thread and
+/// runtime, so dropping it ends all its tasks and frees the address.
 pub(super) struct ReportListener {
     end: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl ReportListener {
-    /// What keeps it from being opened is said, and keeps nobody from standing by.
+    /// A failure to open is logged, and does not keep the agent from standing by.
     pub(super) fn open(config: &Config) -> Self {
         let config = config.clone();
         let (end, ended) = oneshot::channel();
@@ -35,7 +35,7 @@ impl ReportListener {
                 }
                 std::io::Result::Ok(link)
             });
-            // The tasks first: the last handle would have the link say something on its way out.
+            // End the tasks first. Otherwise dropping the last handle would make the link send.
             runtime.shutdown_background();
             link.map(drop)
         };

@@ -1,8 +1,9 @@
 //! A site of many nodes has an agent on each of them, and one of these acts for the site.
 //!
-//! An agent that has no turn holds no session, has no member and hears nobody but its node and
-//! people. When its turn comes it begins as after a restart, with the journal that the nodes have
-//! kept. When it ends it begins anew as a process, so that nothing of the turn is left.
+//! While it waits for its turn, an agent has no session and no member. It listens only to its node
+//! and to operators. When its turn comes, it starts as after a restart, from the journal that the
+//! nodes have kept. When the turn ends, the process restarts itself, so no state of that turn
+//! remains.
 
 use std::path::{Path, PathBuf};
 
@@ -38,7 +39,7 @@ pub(super) struct Turn {
     written: mpsc::Sender<SiteWritten>,
 }
 
-/// Waits for this agent's turn; nothing: it was told to end.
+/// Waits for this agent's turn. Returns `None` if it was told to end.
 pub(super) async fn wait(
     config: &mut Config,
     path: &Path,
@@ -80,8 +81,8 @@ async fn feed_watchdog() {
     }
 }
 
-/// What an agent does for people while another node acts for the site: it passes their commands
-/// on, and has a part in reports.
+/// Serves operators while another node acts for the site. It forwards their commands and
+/// contributes to reports.
 pub(super) struct Standby {
     reports: ReportListener,
     serving: Vec<JoinHandle<()>>,
@@ -173,7 +174,7 @@ impl Turn {
     }
 }
 
-/// Carries words between the member and the node.
+/// Carries messages between the member and the node.
 pub(super) struct Carrier {
     uplink: Uplink,
     speaker: Speaker,
@@ -227,7 +228,7 @@ impl Carrier {
                     match listener.hear().await {
                         Ok(FromNode::Until(until)) => {
                             let until = u64::try_from(until.as_nanos()).unwrap_or(u64::MAX);
-                            // One that finds no room is followed by the next.
+                            // If the queue is full, drop it. Another one follows.
                             let _ = member.input(Input::Until(HolderTime::from_nanos(until)));
                         }
                         Ok(FromNode::Written { write: number, last }) => {
@@ -247,7 +248,7 @@ impl Carrier {
                 why = uplink.yields(&member) => why,
             };
             let _ = tell.send(why);
-            // The place is this agent's until it does nothing any more.
+            // Keep the turn until this agent has stopped all its work.
             let _speaker = speaker;
             std::future::pending::<()>().await;
         });

@@ -1,12 +1,12 @@
-//! Starting: each part in its order, so that nothing runs before what it rests on.
+//! Starts the agent's parts in order, each after those that it depends on.
 //!
-//! lock → room → history → link and member (store, certificate) → runner → control socket →
-//! metrics. The lock on the data directory is what lets this agent take over the session of the one
-//! before: no other process of this node can be it.
+//! The order is: lock → room → history → link and member (store, certificate) → runner → control
+//! socket → metrics. The lock on the data directory proves that the previous agent on this node has
+//! ended. That allows this agent to take over its session.
 //!
-//! *Room*: an agent whose disk was full has ended (R6), and its service manager starts it again. On
-//! a disk that is still full it would take part for a moment, fail with its next decision, and
-//! after some rounds of that not be started any more. So it waits here until there is room.
+//! *Room*: an agent ends when its disk is full (R6), and its service manager restarts it. If the
+//! disk is still full, it would take part briefly and fail at its next decision. After a few such
+//! rounds, the service manager would give up. So the agent waits here for free space.
 
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -117,7 +117,7 @@ impl StartError {
 /// The lock on the data directory, held until the process ends.
 pub(crate) type Lock = Flock<File>;
 
-/// Makes the data directory and takes its lock: before anything else, for everything else is in it.
+/// Creates and locks the data directory. This comes first, because everything else is in it.
 pub(crate) fn lock(data: &Path) -> Result<Lock, StartError> {
     let mut dir = DirBuilder::new();
     dir.recursive(true).mode(0o700);
@@ -171,7 +171,8 @@ pub(super) async fn room(config: &Config, signals: &mut Signals) -> bool {
     true
 }
 
-/// Whether this node has what it needs to act for its site: it would show when the others are lost.
+/// Checks now that this node has the certificate to act for its site. Otherwise the problem would
+/// show only when the other nodes are lost.
 pub(super) fn certified(config: &Config) -> Result<(), StartError> {
     let file = config.pki_dir().join(CERT_FILE);
     let why = match MemberDir::load(&config.pki_dir()).map(|dir| dir.info.identity) {
@@ -185,8 +186,8 @@ pub(super) fn certified(config: &Config) -> Result<(), StartError> {
     Err(StartError::Uncertified(why))
 }
 
-/// The file as it is now: an agent may have stood by for months.
-/// One that cannot be used is told of.
+/// Rereads the file, because an agent may have stood by for months. If the new file cannot be used,
+/// logs why and keeps the old settings.
 pub(super) fn newest(config: Config, path: &Path) -> Config {
     let keeps = |why: &str| tracing::error!("{why}; this agent goes on with the file it has read");
     match Config::load(path) {

@@ -1,8 +1,8 @@
-//! The tickets of the file and those of the ledger.
+//! Keeps the tickets in the ledger in line with those in the file.
 //!
-//! Tickets that the file names and the ledger lacks are made by one site, the first by name, so
-//! that two files that differ do not take turns. A policy that differs is an alarm and nothing
-//! more: what holds is the ledger's word, and it is changed by a command or by a reload.
+//! Only the first site by name creates tickets that are in the file but not in the ledger. So two
+//! files that differ do not overwrite each other in turn. A policy that differs only raises an
+//! alarm. The ledger's policy applies until a command or a reload changes it.
 //!
 //! The lease times follow the files as well, once all sites have the same ones.
 
@@ -27,7 +27,7 @@ use crate::report::redactor;
 use crate::runner::TicketRun;
 use crate::shared::Shared;
 
-/// What the file has and the ledger has not, or has otherwise.
+/// What the file has that is missing or different in the ledger.
 struct Differences {
     missing: Vec<(TicketName, Policy)>,
     differing: Vec<TicketName>,
@@ -48,7 +48,7 @@ fn compare(registry: &Registry, file: Vec<(TicketName, Policy)>) -> Differences 
 }
 
 impl Agent {
-    /// Compares file and ledger; makes what is missing, if that falls to this site.
+    /// Compares the file with the ledger. Creates missing tickets if that is this site's job.
     pub(super) fn sync_tickets(&mut self) {
         if self.syncing.swap(true, Ordering::AcqRel) {
             return;
@@ -144,7 +144,8 @@ impl Agent {
     }
 }
 
-/// What this site has to make; nothing when it falls to another one, or there is no majority.
+/// The changes that this site must make. `None` if that is another site's job or there is no
+/// majority.
 async fn differences(shared: &Arc<Shared>) -> Option<Differences> {
     let (config, me) = (shared.config(), shared.name.clone());
     let (file, timing) = (config.policies(), config.timing());

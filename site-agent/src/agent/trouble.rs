@@ -14,8 +14,8 @@ use crate::health::{FAULT, Fault};
 use crate::limits::{DUMPS_WAITING, MEMBER_ANSWERS, TELL_ATTEMPTS};
 use crate::start_report::{ATTRIBUTE, StartReport};
 
-/// Copies the recorder one time after another: troubles come in crowds, and threads of their own
-/// would take more memory than all the rest.
+/// Dumps the flight recorder, one dump at a time. Failures come in bursts, and a thread for each
+/// would use more memory than the rest of the agent.
 pub(super) fn dumper(dir: PathBuf) -> mpsc::Sender<String> {
     let (ask, mut asked) = mpsc::channel::<String>(DUMPS_WAITING);
     tokio::spawn(async move {
@@ -75,7 +75,8 @@ impl Agent {
         let mut secrets = self.redactor.clone();
         tokio::spawn(async move {
             let Ok(_place) = places.acquire_owned().await else { return };
-            // A command that waits must not hear "it runs" before it hears "nobody finds it".
+            // Publish the fault first. A waiting command must not see "running" before
+            // "unreachable".
             let hidden = shared.fault(name.as_str()).await.filter(Fault::hides_service);
             let hidden = hidden
                 .map(|f| Fault { why: Arc::make_mut(&mut secrets).text(&f.why), ..f }.write());
@@ -94,7 +95,7 @@ impl Agent {
 
     // ----- the service manager's watchdog --------------------------------------------------------
 
-    /// Says that this process lives, once the member has answered: a stuck member is no life.
+    /// Feeds the watchdog only after the member has answered, so a stuck member counts as a hang.
     pub(super) fn feed_watchdog(&self) {
         if sd_notify::watchdog_enabled().is_none() {
             return;

@@ -1,8 +1,8 @@
 //! A node without a link to the other members leaves the site's turn to a node that has one.
 //!
-//! An agent that is cut off stops standing by, which its node reports in the CIB. One that acts
-//! yields only to an agent that still stands by. So the turn does not go round when all are cut
-//! off.
+//! An agent that is cut off stops standing by, and its node reports that in the CIB. The acting
+//! agent yields only to an agent that still stands by. So the turn does not keep rotating when all
+//! nodes are cut off.
 
 use std::future::pending;
 use std::net::ToSocketAddrs;

@@ -1,14 +1,14 @@
 //! What a reload may change and what it may not.
 //!
-//! Members, lease times and tenant belong to the whole cluster; changing them in one file would
-//! leave this member alone with its opinion, so a reload refuses them and names the command that
-//! changes them for all. Where a member is reached may change: this one then looks there, too.
-//! Paths and sockets are in use.
+//! Members, lease times and the tenant belong to the whole cluster. Changing them in one file would
+//! make this member disagree with the others. So a reload refuses such a change, and names the
+//! command that makes it for all members. A member's addresses may change; this member then tries
+//! the new ones too. Paths and sockets cannot change, because they are in use.
 
 use super::types::Config;
 
 impl Config {
-    /// Every difference to `new` that a running agent cannot take over, with the way to do it.
+    /// The changes in `new` that a running agent cannot apply, each with the way to make it.
     pub fn refused_changes(&self, new: &Config) -> Vec<String> {
         let mut refused = Vec::new();
         let mut must = |same: bool, what: &str, way: &str| {

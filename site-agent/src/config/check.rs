@@ -1,8 +1,9 @@
-//! Everything that can be said about a file without running it.
+//! Checks a file without running it.
 //!
-//! An *error* keeps the agent from starting: the file contradicts itself or is unsafe. A *warning*
-//! is allowed and costs something, which it names. An *info* says what was taken for granted. Every
-//! finding says where it stands and what to do next; all of them come at once.
+//! An *error* means that the file contradicts itself or is unsafe, and keeps the agent from
+//! starting. A *warning* names the cost of a setting that is allowed. An *info* states an
+//! assumption. Every finding gives its place in the file and the next step. All findings are
+//! reported at once.
 
 use std::collections::BTreeSet;
 use std::fmt;

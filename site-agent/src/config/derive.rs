@@ -1,9 +1,9 @@
-//! What the rest of the agent works with, made from the file.
+//! Derives from the file the values that the rest of the agent uses.
 //!
-//! The *digest* covers exactly what must be equal at all sites: tenant, lease times as they result
-//! (not how they were written), members and the tickets' names and policies. Members compare it in
-//! their hello, so that a file edited at one site only is found before it matters. Order in the
-//! file does not count; defaults written out do not either.
+//! The *digest* covers exactly what must be equal at all sites: the tenant, the effective lease
+//! times, the members, and the tickets' names and policies. Members compare it in their hello, so
+//! they notice early if only one site's file was edited. The order in the file does not affect it,
+//! and neither does writing out a default.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use tierce_ticket::timing::{Profile, Timing};
 
 use super::types::{Cluster, Config, MemberConfig, TicketConfig};
 
-/// The profile of a file that names none: wide area, which is slow rather than sorry.
+/// The default profile: wide area, which is slow but safe.
 pub(super) const DEFAULT_PROFILE: Profile = Profile::Wan;
 /// Default of one-move-per.
 const ONE_MOVE_PER: Duration = Duration::from_hours(1);
@@ -82,8 +82,8 @@ impl TicketConfig {
         loss(self.loss_policy.as_deref()) == Ok(LossPolicy::Freeze)
     }
 
-    /// The policy, in the cluster's terms; words that are none take their default (a checked file
-    /// has no such words).
+    /// The ticket's policy as the protocol's type. An unknown word gives the default, but a checked
+    /// file has none.
     pub fn policy(&self, timing: &Timing) -> Policy {
         let attribute = |(k, v): (&String, &String)| {
             k.parse::<AttributeName>().ok().map(|name| (name, v.clone()))
@@ -201,8 +201,7 @@ impl Config {
     }
 }
 
-/// The form that is hashed: every text with its length before it, so that nothing can be read in
-/// two ways.
+/// The canonical form for hashing. Each text is prefixed by its length, so it is unambiguous.
 #[derive(Default)]
 struct Canonical(Sha256);
 

@@ -1,5 +1,5 @@
-//! Keys and certificates that the file names, and who may read them. They are no part of the file:
-//! a reload does not depend on them, and a start does.
+//! Checks the keys and certificates that the file names, and who may read them. They are not part
+//! of the file: a start depends on them, but a reload does not.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -13,8 +13,8 @@ use tierce_trace::is_secret_key;
 use super::check::{Finding, Level};
 use super::types::Config;
 
-/// Looks at the folders `pki` and `ca`, and at the file itself. What is not there yet, or is closed
-/// to who asks, is not judged.
+/// Checks the folders `pki` and `ca`, and the file itself. Skips what does not exist yet or is not
+/// readable by the caller.
 pub fn check_keys(config: &Config, file: &Path) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut say = |level, place: &str, what: String, next: String| {
@@ -77,7 +77,7 @@ pub fn check_keys(config: &Config, file: &Path) -> Vec<Finding> {
     found
 }
 
-/// Others may read it. An error of the system's own says nothing of that.
+/// Whether other users may read it. An OS error does not count as readable.
 fn is_open(path: &Path) -> bool {
     secret::check(path).is_err_and(|e| e.raw_os_error().is_none())
 }

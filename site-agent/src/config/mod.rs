@@ -1,11 +1,11 @@
-//! The agent's file: read, checked, and turned into what the rest of the agent works with.
+//! Reads and checks the agent's file, and derives the values that the rest of the agent uses.
 //!
-//! A wrong file must never become a wrong service. So a key that is not known is an error with its
-//! line and the word that was probably meant, and a file that contradicts itself or breaks one of
-//! the inequalities is refused with every finding at once, not one at a time.
+//! A mistake in the file must never make a service misbehave. So an unknown key is an error, which
+//! gives its line and the word that was probably meant. A file that contradicts itself or breaks an
+//! inequality is refused, with all findings at once.
 //!
-//! Order of data: text → [`types`] (`parse`) → findings (`check`) → what others use (`derive`):
-//! timing, plan of founding, policies, digest. `change` says what may differ after a reload.
+//! The data flows from text → [`types`] (`parse`) → findings (`check`) → derived values (`derive`):
+//! timing, founding plan, policies and digest. `change` says what a reload may change.
 //!
 //! Invariant: a [`Config`] that [`Config::load`] or [`Config::parse`] returned has no finding of
 //! level error.
@@ -103,8 +103,8 @@ impl Config {
             let made = [config.own_authority(), config.first_authority()];
             config.ca = made.into_iter().find(|dir| dir.is_dir());
         }
-        // The nodes have guards of their own. One beside an agent that stands by would give the
-        // ticket back that the acting one holds.
+        // The nodes have their own guards. A guard for a standby agent would give back the ticket
+        // that the acting agent holds.
         if matches!(config.cluster(), Some(Cluster::Nodes(_))) {
             config.guard.of_node = config.guard.last_resort.replace("off".to_owned());
         }
@@ -123,8 +123,8 @@ impl Config {
         all(&before).into_iter().filter(|address| !now.contains(address)).collect()
     }
 
-    /// Writes the settings that are in use beside the data, and returns that file's path. Whoever
-    /// stops things when the agent cannot needs them, and the file itself may be broken by then.
+    /// Writes the settings in use to the data directory, and returns the path. The program that
+    /// stops services when the agent cannot needs them, and the original may be broken by then.
     pub fn keep(&self) -> std::io::Result<PathBuf> {
         let mut kept = self.clone();
         kept.resolve_paths(&std::env::current_dir()?.join("agent.toml"));
@@ -149,8 +149,8 @@ pub fn read_text(path: &Path) -> Result<String, ConfigError> {
     std::fs::read_to_string(path).map_err(read)
 }
 
-/// What a text of TOML says, without the checks of what it means. An error has its line, and the
-/// word that was probably meant; `path` names the file in it.
+/// Parses TOML without semantic checks. An error gives the line and the word that was probably
+/// meant. `path` names the file in errors.
 pub fn read_toml<T: DeserializeOwned>(text: &str, path: &Path) -> Result<T, ConfigError> {
     toml::from_str(text).map_err(|e| {
         let at = e.span().map_or(text.len(), |s| s.start);

@@ -215,7 +215,7 @@ impl Checker {
         }
     }
 
-    /// At a site of many nodes the agent has one of them, and the service may be on another one.
+    /// At a site of many nodes, the agent runs on one node and the service may run on another.
     fn in_cluster(&mut self, c: &Config, t: &TicketConfig, place: &str) {
         let next = "put it into the site's CIB, with an rsc_ticket constraint";
         if !t.resources.is_empty() {

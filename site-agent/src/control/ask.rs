@@ -220,8 +220,8 @@ impl Client<'_> {
         let command = Command::Grant { name: n.clone(), to: to.clone() };
         let index = match self.command(command, Some(n.as_str())).await {
             Ok((index, _)) => index,
-            // It is there already, perhaps by this very command: one that is repeated after a
-            // change of the leader may find what it did before.
+            // The ticket may be there already, even through this command. A command that is
+            // repeated after a change of leader can find its own result.
             Err(refused) => match self.held_by(&n).await {
                 Some((site, term)) if site == to => term.index(),
                 _ => return Err(refused),

@@ -1,8 +1,9 @@
 //! The control socket: local clients ask, the agent answers. One JSON object a line.
 //!
-//! The socket is mode 0600 and lets in root and the agent's own user by the kernel's word on the
-//! peer: whoever may move a service may do everything to it. Clients are bounded in number, their
-//! requests in size and time; one that goes away is not waited for.
+//! The socket has mode 0600. It admits only root and the agent's own user, by the peer credentials
+//! from the kernel, because whoever may move a service has full control of it. The number of
+//! clients is bounded, and so are the size and duration of a request. The agent does not wait for a
+//! client that disconnects.
 
 pub(crate) mod answer;
 mod ask;
@@ -36,7 +37,7 @@ pub(crate) fn bind(path: &Path) -> std::io::Result<UnixListener> {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e),
         _ => {}
     }
-    // Under another name until its mode is right: nobody may slip in between.
+    // Bind under another name until the mode is set, so that nobody can connect early.
     let listener = UnixListener::bind(&new)?;
     std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o600))?;
     std::fs::rename(&new, path)?;

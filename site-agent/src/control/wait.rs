@@ -1,10 +1,10 @@
-//! Waiting for the real end of a grant, move or revoke.
+//! Waits until a grant, move or revoke has really finished.
 //!
-//! "Done" is said when it is done: the ledger decided *and*, where a site was granted the ticket,
-//! its resources run there. For this site the runner says so; for another one its agent tells in an
-//! attribute (see [`crate::start_report`]). When the wait ends first, the client hears what was
-//! reached and gets no zero: booth's `grant` that returned 0 minutes before the real grant must not
-//! come back.
+//! A client hears "done" only when the ledger has decided *and* the resources run at the site that
+//! got the ticket, if any. For this site, the runner reports that. Another site's agent reports it
+//! in an attribute (see [`crate::start_report`]). If the wait times out, the client learns how far
+//! the command got, and exits with a nonzero code. This avoids the flaw of booth's `grant`, which
+//! returned 0 minutes before the real grant.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub(super) enum Goal {
         /// The decision that was asked for.
         index: LogIndex,
     },
-    /// That nobody holds it under the term that was asked back.
+    /// That nobody holds it under the revoked term.
     Free {
         /// The term.
         term: Option<Term>,

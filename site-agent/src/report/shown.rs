@@ -1,5 +1,5 @@
-//! The configurations as a report shows them: keys that are known to be harmless with their values,
-//! and of all others that there is a value.
+//! Redacts configurations for a report. Keys that are known to be harmless keep their values. Other
+//! keys only show that they have a value.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -324,7 +324,7 @@ fn parameter(name: &str, value: &str, redactor: &mut Redactor) -> String {
     if let Some(removed) = redactor.secret(name, value) {
         return removed;
     }
-    // People write the password behind the account, and in the wrong line.
+    // People append the password to the account name, or put it on the wrong line.
     let account = ["ipport", "login", "port", "user", "username"].contains(&name);
     let usual = value.bytes().all(|b| b.is_ascii_lowercase() || b"_-".contains(&b))
         || value.len() <= 5 && value.bytes().all(|b| b.is_ascii_digit());
@@ -334,8 +334,8 @@ fn parameter(name: &str, value: &str, redactor: &mut Redactor) -> String {
     redactor.value(value)
 }
 
-/// A CIB without comments and texts. Digests go, too: a short password can be found by trying. A
-/// plan does without them, and takes no parameter for changed.
+/// A CIB without comments and text nodes. Digests are removed too, because they expose a short
+/// password to brute force. A plan works without them, and treats no parameter as changed.
 pub(super) fn cib(text: &str, redactor: &mut Redactor) -> String {
     let from = text.find("<cib").unwrap_or_default();
     let cib = match Document::parse(&text[from..]) {

@@ -1,9 +1,9 @@
-//! Keeps a routing daemon at what is wanted of it.
+//! Keeps the routes of a routing daemon in the desired state.
 //!
-//! The runner says how a route shall be and goes on; a task of its own tells the daemon, at once
-//! and on an open connection. A daemon that is away does not keep a service down: it is told when
-//! it is back. One that was restarted has forgotten, so what its neighbours have been told is
-//! looked at again and again.
+//! The runner sets the desired state of a route and does not wait. A separate task tells the daemon
+//! at once, over an open connection. An unreachable daemon does not keep a service down; it is
+//! updated when it returns. A restarted daemon has forgotten its routes, so the task keeps checking
+//! what the daemon's neighbours were told.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ use crate::limits::{ROUTER_LEFT, ROUTER_LOOK, ROUTER_RETRY, ROUTER_SETTLE, ROUTE
 /// How a route shall be.
 #[derive(Clone, Debug, PartialEq)]
 enum Wish {
-    /// Nobody has said. What an earlier agent left stays until this time: it may be wanted again.
+    /// No order yet. A route that an earlier agent left stays until this time, in case it is
+    /// wanted.
     Unsaid(Instant),
     Announced(Route),
     Withdrawn,
@@ -104,7 +105,7 @@ impl Driver {
         loop {
             let wishes = wanted.borrow_and_update().clone();
             let mut result = self.tell(&wishes).await;
-            // A look takes its time on the same connection, so a new wish comes first.
+            // A check occupies the same connection for a while, so a new wish goes first.
             if result.is_ok()
                 && Instant::now() >= self.look_at
                 && !wanted.has_changed().unwrap_or(true)
@@ -144,7 +145,7 @@ impl Driver {
             if self.done.get(prefix) == Some(wish) {
                 continue;
             }
-            // Half done is neither: what is interrupted here is told again, whichever way.
+            // An interrupted update leaves the state unknown, so the next wish is always sent.
             self.done.remove(prefix);
             if !matches!(wish, Wish::Announced(_)) {
                 // One that is down would learn the route again when it starts.

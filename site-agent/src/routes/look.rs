@@ -47,7 +47,7 @@ fn good(what: impl Display) -> RouteFinding {
     RouteFinding { grade: RouteGrade::Good, text: what.to_string() }
 }
 
-/// Whether this kernel shuts a gate by itself when its lease ends: tried, in a network of its own.
+/// Tests, in a private network, whether this kernel shuts a gate by itself when its lease ends.
 pub fn kernel_lease() -> RouteFinding {
     /// What switchover.md allows a gate to be late.
     const LATE: Duration = Duration::from_millis(20);
@@ -144,8 +144,8 @@ fn graded(finding: &Finding) -> RouteFinding {
     }
 }
 
-/// What an announced route does for its ticket: it goes when the node is silent (L3), and loses
-/// against a newer term (L4).
+/// The protection that an announced route gives its ticket. It disappears when the node is silent
+/// (L3), and loses to a newer term (L4).
 pub(super) fn lines(route: &RouteConfig, view: &RouteView) -> Vec<String> {
     let told = view.peers.iter().filter(|peer| peer.up && peer.metric.is_some()).count();
     if told == 0 {
@@ -167,9 +167,9 @@ pub(super) fn lines(route: &RouteConfig, view: &RouteView) -> Vec<String> {
     ]
 }
 
-/// Whether a route would go out, found before a ticket depends on it: sessions are made with the
-/// real settings, and nothing is announced. For when no agent runs here: a router takes one session
-/// from a host.
+/// Tests whether a route would go out, before a ticket depends on it. It opens sessions with the
+/// real settings and announces nothing. Use it only when no agent runs here, because a router
+/// accepts one session per host.
 pub async fn look_before(route: &RouteConfig, patience: Duration) -> RouteView {
     let mut view = empty(route);
     let until = Instant::now() + patience;

@@ -1,19 +1,19 @@
-//! The routes that follow tickets, by whatever announces them at this site.
+//! Announces and withdraws the routes that follow tickets.
 //!
-//! A service's prefix goes out over the agent's own BGP or OSPF speaker, or through a routing
-//! daemon that runs already. To the rest of the agent there is no difference: a route is
-//! *announced* with a term, and *withdrawn*. Sessions and sockets are opened when the settings are
-//! read, long before a grant, so that on a grant there is one message left to send, without a fork.
+//! A service's prefix goes out through the agent's own BGP or OSPF speaker, or through an existing
+//! routing daemon. The rest of the agent sees no difference: it *announces* a route with a term, or
+//! *withdraws* it. Sessions and sockets are opened when the settings are read, long before a grant.
+//! So a grant only has to send one message, and needs no fork.
 //!
-//! Which of them it is matters when the agent dies. Its own sessions die with it, and the routers
-//! drop the route at once; a daemon goes on announcing. Neither is what keeps two sites apart: that
-//! is the gate, and the newer term, which overrules the older one by itself.
+//! The choice matters when the agent dies. Its own sessions die with it, and the routers drop the
+//! route at once. A daemon keeps announcing. Safety depends on neither. Two sites are kept apart by
+//! the gate and by the newer term, which overrules the older one.
 //!
-//! - `daemon_route`: keeps a daemon at what is wanted.
+//! - `daemon_route`: keeps a daemon's routes in the desired state.
 //! - `look`: what an operator sees of a route, and the test before a ticket depends on it.
 //!
-//! Invariant: *one session*: tickets whose settings differ in the prefix alone share a speaker,
-//! since a router takes one session from a host.
+//! Invariant *one session*: tickets whose settings differ only in the prefix share a speaker,
+//! because a router accepts one session per host.
 
 mod daemon_route;
 mod look;
@@ -87,8 +87,8 @@ impl Routes {
         }
     }
 
-    /// After a change of settings: takes back what no ticket has any more, a standby's route too,
-    /// and ends the sessions that serve none. A router would refuse the new ones beside them.
+    /// After a change of settings, withdraws the routes that no ticket has any more, including
+    /// standby routes. Also ends unused sessions, since a router would refuse new ones beside them.
     pub(crate) fn leave(&mut self, gone: &[RouteConfig], used: &[&RouteConfig]) {
         for route in gone.iter().filter(|route| !used.contains(route)) {
             let (Some(announcer), Ok(prefix)) = (self.0.get(&route.speaker()), route.prefix())

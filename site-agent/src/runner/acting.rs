@@ -194,8 +194,8 @@ impl Service {
         }
     }
 
-    /// While the resources start there is time to connect to the name server and to read the
-    /// fence; when the endpoints open one round trip is left.
+    /// Connects to the name server and reads the fence while the resources start. Opening the
+    /// endpoints then takes only one round trip.
     fn ready_names(&mut self, index: usize) {
         let full = &self.full[index];
         if full.dns.ready.is_some() || full.machine.open() {
@@ -311,7 +311,7 @@ impl Service {
         let (telling, what) = match telling {
             Telling::Note { part, what } => return self.note(index, Some(part), &what),
             Telling::Started { took, .. } => {
-                // What another agent has started runs out before the next renewal, maybe.
+                // The lease for what another agent started may run out before the next renewal.
                 self.prolong();
                 (telling, format!("started in {took:?}"))
             }
@@ -355,8 +355,8 @@ impl Service {
         self.tell(RunnerEvent::Resource { name, resource, what: what.to_owned() });
     }
 
-    /// Puts an event where the agent takes it from. Beyond a bound history lines are dropped, and
-    /// a newer word on a ticket replaces an older one that nobody has taken.
+    /// Queues an event for the agent. When the queue is over its bound, history lines are dropped,
+    /// and a newer event about a ticket replaces an older one that is still queued.
     pub(super) fn tell(&mut self, event: RunnerEvent) {
         if matches!(event, RunnerEvent::Resource { .. }) {
             if self.notes >= MAX_NOTES {
@@ -382,8 +382,8 @@ impl Service {
 
     // ---- the end ------------------------------------------------------------------------------
 
-    /// Ends in order: what was disarmed is known to the guard, sessions are closed. Resources that
-    /// run are left to the guard.
+    /// Shuts down cleanly: waits until the guard knows what was disarmed, and closes the sessions.
+    /// Running resources are left to the guard.
     pub(super) async fn end(&mut self) {
         let until = tokio::time::Instant::now() + tierce_guard_link::limits::ANSWER;
         while !self.guard.is_quiet() {

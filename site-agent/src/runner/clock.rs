@@ -1,4 +1,4 @@
-//! The holder's clock, read through libc (so that a test can lead it astray).
+//! The holder's clock. It is read through libc, so that a test can fake it.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

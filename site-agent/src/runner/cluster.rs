@@ -1,4 +1,4 @@
-//! A ticket at a site of many nodes: what depends on it is run by their cluster, which is told
+//! A ticket at a site of many nodes. Their cluster runs the dependents, and the runner tells it
 //! until when it may.
 
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ use crate::format::cure;
 /// Where to look if no cure is known.
 const NODE_LOG: &str = "journalctl -u tierce-agent -n 50";
 
-/// What the cluster is told: from then on it begins to stop, and so long after it the lease ends.
+/// The lease for the cluster: it begins to stop at `until`, and the lease ends `rest` later.
 pub(super) fn held(ticket: &str, term: Term, until: HolderTime, rest: Duration) -> Held {
     let until = Duration::from_nanos(until.as_nanos());
     Held { ticket: ticket.to_owned(), term: term.0, until, rest }
@@ -104,7 +104,7 @@ async fn start(socket: &Path, held: Held, time: Duration) -> Verdict {
     }
 }
 
-/// How it is with these tickets in the cluster, if anything has changed.
+/// Reads the state of these tickets in the cluster, if anything has changed.
 pub(super) async fn look(socket: &Path, tickets: &[String], last: Look) -> Result<Look, String> {
     let new = Question::NewCib(last.version.clone());
     let text = timeout(CLUSTER_ANSWER, question(socket, &new)).await;

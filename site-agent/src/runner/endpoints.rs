@@ -1,12 +1,12 @@
 //! The endpoints of a ticket: what makes the service reachable here, and nowhere else.
 //!
-//! Gate and address come first and last, because they are this node's own data plane and decide
-//! whatever stale routes and caches say (switchover.md, rule 1). The route and the names follow;
-//! both carry the term, so that a newer holder overrules an older one by itself (rule 2). Names are
-//! never emptied (rule 4): leaving changes no record.
+//! The gate and the address are opened first and shut last. They are this node's own data plane,
+//! and take effect whatever stale routes and caches say (the first rule in switchover.md). The
+//! route and the names follow. Both carry the term, so a newer holder automatically overrules an
+//! older one (the second rule). Names are never emptied: a site that leaves changes no record.
 //!
-//! Sockets are opened and BGP sessions brought up when the settings are read, long before a grant:
-//! opening the endpoints is a few system calls, without a fork.
+//! Sockets and BGP sessions are opened when the settings are read, long before a grant. So opening
+//! the endpoints takes a few system calls and no fork.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -106,7 +106,7 @@ impl Endpoints {
         }
     }
 
-    /// The gate has nothing to do with an address any more. It would drop its packets for ever.
+    /// Removes an address from the gate, which would otherwise drop its packets for ever.
     pub(crate) fn unguard(&mut self, address: IpAddr) {
         if matches!(self.gate, Kernel::Unused)
             && let Ok(Some(_)) = Gate::look()
@@ -194,7 +194,8 @@ impl Endpoints {
         if set { ANNOUNCE_AT.iter().skip(1).map(|d| now + *d).collect() } else { Vec::new() }
     }
 
-    /// Tells the neighbours. What is lost is repeated; what is not permitted is said in status.
+    /// Announces the address to the neighbours. A lost announcement is repeated, and a missing
+    /// permission shows in status.
     pub(crate) fn announce(&mut self, setting: &Setting) {
         let Some(address) = &setting.address else { return };
         let Some(name) = &address.interface else { return };
@@ -238,7 +239,7 @@ impl Endpoints {
         result
     }
 
-    /// The route away. Safety does not need it: a newer term overrules.
+    /// Withdraws the route. Safety does not depend on that, because a newer term overrules it.
     pub(crate) fn withdraw(&mut self, setting: &Setting) {
         for route in &setting.routes {
             if let Err(why) = self.routes.withdraw(route) {
@@ -247,8 +248,8 @@ impl Endpoints {
         }
     }
 
-    /// Keeps open endpoints open: those of the session's lease in one transaction,
-    /// the others alone.
+    /// Renews open endpoints. Those on the session's lease share one transaction; others get their
+    /// own.
     pub(crate) fn renew(&mut self, open: &[(&Setting, HolderTime)]) {
         let mut by_time: BTreeMap<u64, Vec<&AddressConfig>> = BTreeMap::new();
         for (setting, until) in open {
@@ -339,8 +340,8 @@ impl Endpoints {
     }
 }
 
-/// Puts the addresses of all tickets under guard, as an agent does when it begins; what one holds
-/// open stays open.
+/// Puts the addresses of all tickets behind the gate, as a starting agent does. An address that an
+/// agent holds open stays open.
 pub(crate) fn shut(config: &Config) -> Result<Vec<IpAddr>, String> {
     let (mut endpoints, timing) = (Endpoints::new(&config.site), config.timing());
     let mut shut = Vec::new();

@@ -1,7 +1,8 @@
-//! Runs a handler or lag command: somebody else's program, which may hang or flood.
+//! Runs a handler or a lag command. It is a third-party program, which may hang or flood its
+//! output.
 //!
-//! It gets its own process group, no input, an environment that is made and not inherited, and a
-//! time; whatever it has started ends with it when that is over, or when nobody waits any more.
+//! It gets its own process group, no input, a clean environment and a timeout. When the timeout
+//! expires or the caller stops waiting, it is killed with everything that it started.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -31,8 +32,8 @@ impl Drop for Group {
     }
 }
 
-/// Runs it; the text is what it printed. The error says in words why it did not succeed. A folder
-/// stands for all programs in it, in the order of their names, as with booth.
+/// Runs it and returns its output, or the reason why it failed. As in booth, a folder stands for
+/// all programs in it, in the order of their names.
 pub(crate) async fn run(
     words: Vec<String>,
     env: BTreeMap<String, String>,

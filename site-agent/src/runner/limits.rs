@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// Orders that may wait for the runner's loop. Four for each of the 16,384 tickets that a site may
-/// hold; more means that the loop is stuck, and then it says so by not being alive (R15).
+/// Orders that may wait for the runner's loop: four for each of the 16,384 tickets that a site may
+/// hold. More means that the loop is stuck, and the runner stops reporting that it is alive (R15).
 pub const MAX_ORDERS: usize = 65_536;
 /// Events that may wait in the channel to the agent.
 pub const EVENT_CHANNEL: usize = 256;
-/// Events that wait for room there, before a newer word on a ticket replaces an older one. With
-/// one word per ticket it cannot grow far beyond.
+/// Events that may wait for room in that channel. Beyond this, a newer event about a ticket
+/// replaces an older one, so the queue cannot grow much further.
 pub const MAX_EVENTS: usize = 32_768;
 /// History lines among them; more are dropped.
 pub const MAX_NOTES: usize = 4_096;
@@ -42,7 +42,7 @@ pub const MIN_STOP: Duration = Duration::from_millis(50);
 pub const CLUSTER_ANSWER: Duration = Duration::from_secs(1);
 /// A cluster may be busy with something else for long before it starts a service.
 pub const CLUSTER_START: Duration = Duration::from_mins(10);
-/// A cluster that starts nothing for so long, and has nothing under way, will not.
+/// A cluster that is idle and has started nothing for this long is not going to.
 pub const CLUSTER_IDLE: Duration = Duration::from_secs(5);
 /// Time between two looks at the cluster of the site's nodes.
 pub const CLUSTER_WATCH: Duration = Duration::from_millis(500);
@@ -70,11 +70,12 @@ pub const LAG_STEP: Duration = Duration::from_millis(100);
 pub const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A failed DNS update is repeated after this long, for as long as the ticket is held.
 pub const DNS_RETRY: Duration = Duration::from_secs(2);
-/// How long further authorities are asked for new records: secondaries that are notified follow
-/// within 5 s even where their primary saves up notifications.
+/// How long to poll the other authoritative servers for new records. Notified secondaries follow
+/// within 5 s, even if their primary batches notifications.
 pub const DNS_FOLLOW: Duration = Duration::from_secs(10);
 
 /// How long a stop by the guard waits for the agent's own stop of the same ticket.
 pub const LOCK_WAIT: Duration = Duration::from_millis(500);
-/// So long after a start its daemons are looked for again: they have left their starter's group.
+/// The delay after a start before its daemons are looked up again, as they leave their parent's
+/// process group.
 pub const SETTLED: Duration = Duration::from_millis(200);

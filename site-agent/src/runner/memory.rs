@@ -1,9 +1,9 @@
-//! The one thing that the runner remembers across its own death: until when its lease ran.
+//! The only state that the runner keeps across a restart: the deadline of its lease.
 //!
-//! A restarted agent leaves alone what runs, for a while, in the hope of an order to run it. That
-//! while must not reach beyond the lease of the agent before, whether a guard is there or not. The
-//! file is written at every renewal and never synced: it has to outlive the process, not the
-//! machine, and the boot's identity in it tells the two apart.
+//! A restarted agent leaves running services alone for a while, expecting an order to run them.
+//! That grace period must not outlast the previous agent's lease, with or without a guard. The file
+//! is written at every renewal and never synced. It must survive the process but not a reboot, and
+//! the boot ID in it shows whether the machine has rebooted.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -49,9 +49,9 @@ impl Memory {
     }
 }
 
-/// How long what runs here is let be while no order comes: never beyond the lease that an earlier
-/// agent had (R13), which is `before`. At a site of many nodes that is no agent's concern: the last
-/// one was on another machine, and the nodes end by themselves what has no lease any more.
+/// Until when running services are left alone without an order. This never exceeds `before`, the
+/// previous agent's lease (R13). That limit does not apply at a site of many nodes: the previous
+/// agent ran on another machine, and the nodes themselves stop what has no lease.
 pub(super) fn grace(
     cluster: Option<&Cluster>,
     timing: &Timing,

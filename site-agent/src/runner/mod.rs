@@ -1,10 +1,10 @@
 //! The runner: carries out the holder's orders on this node.
 //!
-//! The protocol decides who may run a service; this module makes it so, here: it starts and stops
-//! the resources of each ticket, opens and shuts the service address, keeps the node guard and the
-//! kernel gate in step with the lease, asks the handlers whether this site could hold, and says
-//! what came of it. It never decides by itself that something may run (R13), and it never says
-//! `Stopped` of something that it has not seen stopped (R17).
+//! The protocol decides who may run a service, and this module applies the decision on this node.
+//! It starts and stops each ticket's resources, and opens and shuts the service address. It keeps
+//! the node guard and the kernel gate in step with the lease. It asks the handlers whether this
+//! site could hold a ticket, and reports all results. It never decides by itself that something may
+//! run (R13). It reports `Stopped` only for what it has seen stopped (R17).
 //!
 //! | part | what it does |
 //! |---|---|
@@ -16,14 +16,14 @@
 //! | `guard` | settings and ids for the link to the node guard (L2) |
 //! | `endpoints` | kernel gate and address (L1), routes and DNS (L3, L4) |
 //! | `cluster`, `pacemaker` | what the cluster of a site of many nodes is told |
-//! | `nodes` | what the nodes of a Pacemaker cluster are told that follow this one |
-//! | `watched` | looks what people do to a Pacemaker cluster by hand |
+//! | `nodes` | answers the nodes of a Pacemaker cluster that follow this one |
+//! | `watched` | detects manual changes to a Pacemaker cluster |
 //! | `handler` | runs a handler |
 //! | `stop_ticket` | what the guard runs when this process cannot |
 //! | `settings` | a ticket's settings with defaults filled in |
 //!
-//! Tickets of which this site has nothing to run are plain entries: 10,000 of them cost a map, no
-//! task and no timer.
+//! A ticket with nothing to run at this site is a plain entry. 10,000 of them cost one map, and no
+//! task or timer.
 
 mod acting;
 mod clock;
@@ -145,7 +145,7 @@ pub enum RunnerEvent {
         /// Since the order.
         took: Duration,
     },
-    /// It does not run, and will not without a new order: the ticket is better given up.
+    /// It does not run, and will not without a new order. The site should give the ticket up.
     StartFailed {
         /// Which ticket.
         ticket: TicketId,
@@ -163,7 +163,7 @@ pub enum RunnerEvent {
         /// Since the order.
         took: Duration,
     },
-    /// Something of it may still run. It is tried further; the guard enforces the deadline.
+    /// Part of it may still run. The runner keeps trying, and the guard enforces the deadline.
     StopFailed {
         /// Which ticket.
         ticket: TicketId,
@@ -252,7 +252,7 @@ pub struct TicketRun {
     pub phase: RunPhase,
     /// Why it is so, where there is something to say.
     pub why: Option<String>,
-    /// Why nothing runs although it may: the site's cluster leaves it at that.
+    /// Why nothing runs although it may: the site's cluster does not start it.
     pub idle: Option<String>,
     /// Newest term seen.
     pub term: Term,
@@ -335,9 +335,9 @@ pub enum RunnerError {
 pub struct Runner;
 
 impl Runner {
-    /// Starts it on the current runtime. At first nothing is known to run: every resource is
-    /// probed, and what runs without an order for the promise time T, or beyond the last lease
-    /// that an earlier agent had, is stopped.
+    /// Starts the runner on the current runtime. It first probes every resource. A resource that
+    /// runs without an order is stopped after the promise time T, or when the previous agent's last
+    /// lease ends, whichever comes first.
     pub fn start(
         options: RunnerOptions,
     ) -> Result<(RunnerHandle, mpsc::Receiver<RunnerEvent>), RunnerError> {
@@ -441,8 +441,8 @@ impl RunnerHandle {
         wait.await.ok()?
     }
 
-    /// New settings of tickets, and the lease times in force. Of a ticket that runs, its settings
-    /// count from its next start on.
+    /// Sets new ticket settings and lease times. A running ticket gets its new settings at its next
+    /// start.
     pub fn reconfigure(&self, tickets: Vec<TicketConfig>, timing: Timing) {
         self.ask(Ask::Reconfigure(tickets, timing));
     }

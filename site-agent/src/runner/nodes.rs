@@ -1,10 +1,9 @@
-//! Nodes of a site that follow the one whose agent acts for it: what they ask, and what they are
-//! told.
+//! The questions and answers between the acting node of a site and the nodes that follow it.
 //!
-//! Nothing is ever pushed: a message that lay in a queue cannot bring time with it. A node asks
-//! again and again how much time is left, and counts from when it asked (R16 of the protocol). The
-//! node that acts remembers until when each of the others may let something run. It says that a
-//! ticket is free only when that is over, or when they have confirmed it.
+//! The acting node never pushes time, so a message that waited in a queue cannot extend a lease. A
+//! follower keeps asking how much time is left, and counts from when it asked (R16 of the
+//! protocol). The acting node remembers until when each follower may run something. It reports a
+//! ticket as free only after that time, or after the followers have confirmed it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -101,7 +100,7 @@ impl Nodes {
         own.clone_into(&mut self.all().own);
     }
 
-    /// Answers a node; nothing in it allows nothing.
+    /// Answers a node. An empty answer allows nothing.
     pub(crate) fn answer(&self, question: &[u8]) -> Vec<u8> {
         let Ok(question) = serde_json::from_slice(question) else { return Vec::new() };
         serde_json::to_vec(&self.tell(question, clock::now())).unwrap_or_default()

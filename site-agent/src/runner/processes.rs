@@ -1,8 +1,8 @@
 //! Which processes belong to a ticket at this site (R18).
 //!
-//! What a resource agent starts inherits the ticket's tag (`tierce_executor::tag`) and its marks in
-//! the environment. Either is enough, also after a restart of the agent. What another process
-//! starts for a resource, such as a systemd unit, has neither: `kill` does not reach it.
+//! A process that a resource agent starts inherits the ticket's tag (`tierce_executor::tag`) and
+//! its marks in the environment. Either one identifies it, even after the agent restarts. A process
+//! that another program starts, such as a systemd unit, has neither, so `kill` does not reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,8 +16,8 @@ use crate::config::Config;
 /// Set in the environment of handlers, which are no dependents.
 pub(crate) const HANDLER_MARK: &str = "TIERCE_HANDLER";
 
-/// Whose processes: several clusters may have an agent on one machine, a lab perhaps, with sites
-/// and tickets of the same names.
+/// The owner of processes. Several clusters, such as a lab, may have agents on one machine and use
+/// the same names for sites and tickets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) tenant: String,

@@ -1,7 +1,7 @@
 //! Whether this site could hold a ticket: what handlers and the lag command say.
 //!
-//! A ticket without handlers is ready and costs nothing. A handler that was not asked yet, hangs,
-//! fails or cannot be run is a refusal with its reason: silence is never consent.
+//! A ticket without handlers is ready and costs nothing. A handler that has not run yet, hangs,
+//! fails or cannot be started counts as a refusal, with a reason. Silence never counts as consent.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
-//! The runner's loop: orders, results and time go into the machines, their effects go outward.
+//! The runner's loop. It feeds orders, results and time to the machines, and runs their effects.
 //!
-//! One task. Whatever takes time (actions, handlers, name servers, looking through processes) runs
-//! beside it and comes back as a [`Done`]; system calls of microseconds (gate, address, guard) are
-//! made in place. All waiting orders are taken before anything is carried out, so that a `Stop`
-//! followed by a `Run` in one breath stops nothing.
+//! The loop is one task. Slow work (actions, handlers, name servers, process scans) runs in other
+//! tasks and returns as a [`Done`]. System calls that take microseconds (gate, address, guard) run
+//! inline. The loop reads all waiting orders before it acts, so a `Stop` that is immediately
+//! followed by a `Run` stops nothing.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -114,7 +114,7 @@ pub(super) enum Done {
     Prolonged(Result<(), String>),
     /// Pacemaker was looked at.
     Looked(Result<super::pacemaker::Look, String>),
-    /// A ticket that somebody had granted there by hand was taken back.
+    /// A ticket that somebody had granted there by hand was revoked.
     TakenBack {
         ticket: usize,
         done: Result<(), String>,
@@ -251,8 +251,8 @@ impl Service {
         }
     }
 
-    /// Stops what an agent before this one has started and the file does not have any more. Nobody
-    /// else would, and a service address would stay here while another site has it.
+    /// Stops resources that an earlier agent started and that are no longer in the file. Nothing
+    /// else would stop them, and a service address would stay here while another site has it.
     async fn stop_left_over(&self) {
         let tickets: BTreeSet<String> =
             self.executor.started().into_iter().filter_map(|started| started.ticket).collect();
@@ -277,7 +277,7 @@ impl Service {
         }
     }
 
-    /// Waits for anything: in this order, because a stop comes before a renewal comes before news.
+    /// Waits for the next event. Stops have priority over renewals, and renewals over reports.
     async fn wait(&mut self) {
         let pause = self.pause();
         let woken = tokio::select! {
@@ -326,8 +326,8 @@ impl Service {
         }
     }
 
-    /// Until the next timer, and never longer than a renewal period: the sleep counts by another
-    /// clock than the deadlines do.
+    /// The time until the next timer. It is at most one renewal period, because the sleep uses a
+    /// different clock than the deadlines.
     fn pause(&self) -> std::time::Duration {
         let now = clock::now();
         let timer = self.timers.first().map(|(at, _)| *at);
@@ -343,7 +343,7 @@ impl Service {
         let (orders, asks) = self
             .mailbox
             .with(|inbox| (std::mem::take(&mut inbox.orders), std::mem::take(&mut inbox.asks)));
-        // A ticket that is being revoked by force keeps its own deadline before the others' moves.
+        // A ticket under a forced revoke must get its own deadline before the common one moves.
         let (own, rest): (Vec<_>, Vec<_>) =
             orders.into_iter().partition(|o| matches!(o, RunnerOrder::TicketLease { .. }));
         for order in own.into_iter().chain(rest) {
@@ -527,7 +527,8 @@ impl Service {
 
     // ---- settings -----------------------------------------------------------------------------
 
-    /// Takes settings in: new tickets are looked at, others change when nothing of them runs.
+    /// Applies settings. New tickets are probed, and existing ones change once nothing of them
+    /// runs.
     fn settle(&mut self, tickets: &[TicketConfig]) {
         let now = clock::now();
         let guard = self.guard.is_on();

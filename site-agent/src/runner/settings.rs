@@ -102,8 +102,9 @@ impl Setting {
         }
     }
 
-    /// From the file. `guard`: there is one on this node; `cluster`: the site has many nodes. A
-    /// resource whose agent cannot be named forbids the start and says why; nothing is run half.
+    /// Builds it from the file. `guard` says that this node has a guard, and `cluster` that the
+    /// site has many nodes. A resource with an invalid agent name forbids the whole start, with a
+    /// reason.
     pub(crate) fn new(
         ticket: &TicketConfig,
         timing: &Timing,
@@ -196,9 +197,9 @@ fn part(resource: &ResourceConfig, stop_budget: Duration) -> PartPlan {
     }
 }
 
-/// The executor's settings for this site: the same for the agent and for `stop-ticket`. State of
-/// agents lies under `/run`, one folder per site, so that two sites on one machine do not share
-/// it; without the rights for that, in the data directory.
+/// The executor's settings for this site, shared by the agent and `stop-ticket`. Resource agents
+/// keep their state under `/run`, in one folder per site, so two sites on one machine do not share
+/// it. Without the rights for that, the state goes into the data directory.
 pub fn executor_settings(config: &Config) -> ExecutorSettings {
     let mut settings = ExecutorSettings::new(&config.site);
     settings.owner = config.data.display().to_string();

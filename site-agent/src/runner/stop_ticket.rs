@@ -1,11 +1,15 @@
 //! `stop-ticket`: what the guard runs when the agent cannot stop a ticket itself.
 //!
-//! The agent is dead, frozen or starved, and may have been in the middle of anything: a start of
-//! its may still be going on and bring a service up behind a stop. So the gate shuts first, then
-//! everything is stopped in reverse order, then the processes that the ticket has left are
-//! killed, and then every resource is asked: only if all say that they do not run is the exit
-//! code 0, which the guard takes for "stopped". A living agent that is stopping the same ticket is
-//! given a moment by a lock.
+//! The agent is dead, frozen or starved, and may have been in the middle of anything. One of its
+//! starts may still be running, and could bring a service up after the stop. So this program:
+//!
+//! 1. shuts the gate;
+//! 2. stops all resources in reverse order;
+//! 3. kills the ticket's remaining processes;
+//! 4. probes every resource.
+//!
+//! It exits with 0 only if no resource runs, and the guard takes that as "stopped". If a live agent
+//! is stopping the same ticket, a lock gives that agent a moment to finish.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -73,7 +77,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<Duration, StopTi
     };
 
     let mut endpoints = Endpoints::new(&config.site);
-    // Only the node's own data plane: sessions and sockets of the agent are not ours to end.
+    // Shut only the node's own data plane. The agent's sessions and sockets are not ours.
     let local = Setting { routes: Vec::new(), dns: None, ..setting.clone() };
     endpoints.prepare(&local);
     let shut = endpoints.shut(&local);
@@ -147,8 +151,8 @@ pub(super) fn is_unusable(executor: &Executor, spec: &ResourceSpec, probe: &Outc
     }
 }
 
-/// What was started under a ticket and is not among these any more: the file has another name for
-/// it by now, or none.
+/// The resources that were started under a ticket but are not in `known`, because the file has
+/// renamed or removed them.
 pub(super) fn left_over(executor: &Executor, ticket: &str, known: &[Work]) -> Vec<ResourceSpec> {
     let started = executor.started().into_iter();
     let of_ticket = started.filter(|one| one.ticket.as_deref() == Some(ticket));

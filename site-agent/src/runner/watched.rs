@@ -1,6 +1,6 @@
-//! The cluster of the site's nodes is looked at twice a second: services fail there and people stop
-//! them. In a Pacemaker they also grant and revoke tickets by hand,
-//! and nodes come up without a guard.
+//! Checks the cluster of the site's nodes twice a second. Services fail there, and people stop
+//! them. With Pacemaker, people also grant and revoke tickets by hand, and nodes start without a
+//! guard.
 
 use std::time::Duration;
 
@@ -63,8 +63,8 @@ impl Watched {
         Some(format!("Pacemaker does not answer: {why}"))
     }
 
-    /// Why nothing runs under a ticket that this site holds, if its cluster leaves it at that.
-    /// `since`: when this agent did something about it last.
+    /// Why nothing runs under a ticket that this site holds, if its cluster does not intend to
+    /// start it. `since` is when this agent last acted on the ticket.
     pub(super) fn idle(&self, setting: &Setting, since: HolderTime) -> Option<String> {
         let seen = self.look.tickets.get(&setting.name).filter(|_| self.begun > since)?;
         if self.is_own() && !seen.used && !setting.plan.endpoints {

@@ -1,4 +1,4 @@
-//! What is done without an order: timers, checks, renewals, evidence of life, and the views.
+//! The work that needs no order: timers, checks, renewals, evidence of life, and views.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -385,7 +385,7 @@ impl Scene {
         all
     }
 
-    /// A file without any ticket is on purpose: such a site has its tickets made by commands.
+    /// An empty list of tickets in the file is deliberate: that site creates them by command.
     fn not_in_file(&self, tickets: &[&Ticket]) -> Vec<Finding> {
         let file: BTreeSet<&str> = self.config.tickets.iter().map(|t| t.name.as_str()).collect();
         let lacks = |t: &&&Ticket| !file.is_empty() && !file.contains(t.name.as_str());

@@ -1,5 +1,5 @@
-//! What an operator sees: status, tickets, plans. Made from copies ([`Facts`], [`Local`]); nothing
-//! here asks anybody or decides anything.
+//! What an operator sees: status, tickets and plans. Views are built from copies ([`Facts`],
+//! [`Local`]). Nothing here sends a request or makes a decision.
 //!
 //! Invariant: a member without a majority says `unknown`, never `free`: it cannot know.
 

@@ -1,6 +1,6 @@
-//! What a move, grant or revoke would do: steps with predicted times, the outage, the loss window
-//! and the way back. Times come from what was measured here and told by the other site; where
-//! nothing was measured, the bound stands in and the step says so.
+//! What a move, grant or revoke would do: the steps with predicted times, the outage, the loss
+//! window and the way back. Times come from measurements here and at the other site. A step without
+//! a measurement uses its upper bound, and says so.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! What a holder's future depends on, for whoever compares holders: the model checker.
+//! Digests of the state that determines a holder's future. The model checker compares them.
 //!
-//! Instants count relative to now, and those that have passed count as passed: two holders with the
-//! same facts do the same from here on. A new field must be put here or be said to be without
-//! effect: that is why the fields are named one by one.
+//! Instants are relative to now, and all past instants are equal. Two holders with the same digest
+//! behave the same from here on. The code lists every field, so that a new field must either be
+//! hashed or be marked as irrelevant.
 
 use std::hash::{Hash, Hasher};
 
@@ -11,7 +11,7 @@ use crate::ids::MemberId;
 use crate::time::HolderTime;
 
 impl Holder {
-    /// Everything but what belongs to a single voter.
+    /// Hashes all state except what belongs to a single voter.
     pub fn digest(&self, now: HolderTime, into: &mut impl Hasher) {
         let Self {
             site: _,
@@ -77,14 +77,14 @@ impl Holder {
         }
     }
 
-    /// What belongs to one voter: its lease, and the leases frozen there.
+    /// Hashes the state of one voter: its lease, and the tickets' frozen leases from it.
     pub fn digest_of_voter(&self, now: HolderTime, voter: MemberId, into: &mut impl Hasher) {
         let left_of = |t: Option<HolderTime>| t.map(|t| t.since(now));
         self.voters.contains(&voter).hash(into);
         if let Some(VoterLease { sent: _, until, rtt: _, last_refusal, renewals: _ }) =
             self.leases.get(&voter)
         {
-            // Open renewals count with the messages on their way, which the caller compares.
+            // Open renewals belong to the messages in flight, which the caller compares.
             (left_of(*until), last_refusal.map(|r| r as u8)).hash(into);
         }
         for (id, ticket) in &self.tickets {

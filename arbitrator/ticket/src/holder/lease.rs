@@ -56,21 +56,23 @@ impl Holder {
         self.reckon();
     }
 
-    /// Promises of an earlier generation start nothing in a new one, which may not be on disk yet.
+    /// Promises of an earlier generation must not start services in a new generation, which may not
+    /// be on disk yet.
     pub(crate) fn forget_promises(&mut self) {
         self.leases.clear();
         (self.inherited, self.deadline) = (None, None);
     }
 
-    /// A configuration is in somebody's log. One whose place holds something else in what is final
-    /// here can never become final, and no quorum of it can decide anything: it does not count.
+    /// Notes that some member's log has a configuration at `index`. If this member has committed
+    /// another entry there, that configuration can never be committed. No quorum of it can decide
+    /// anything, so it is ignored.
     pub(super) fn name_configuration(&mut self, index: ConfigIndex) {
         if !rules::r12_own_ledger_decides(index, self.settled) {
             self.newest_named = self.newest_named.max(index);
         }
     }
 
-    /// What is final here has grown.
+    /// Notes that more entries are committed here.
     pub(super) fn note_final(&mut self, registry: &Registry) {
         self.settled = registry.applied();
         self.settled_config = registry.config_index();
@@ -82,8 +84,8 @@ impl Holder {
         }
     }
 
-    /// R12: D from the leases, by the newest configuration that any answer named. While that is one
-    /// this member does not have, D stays where it is.
+    /// R12: computes D from the leases, using the newest configuration that any answer named. D
+    /// does not change while this member lacks that configuration.
     pub(super) fn reckon(&mut self) {
         let newest = self.newest_named.max(self.settled_config);
         if rules::r12_awaits_configuration(newest, self.config_index) {
@@ -123,8 +125,8 @@ impl Holder {
             if now >= self.next_open {
                 self.next_open = now + self.timing.renew_every;
                 if !self.leaving && self.is_able(now) && self.distrusted.is_none() {
-                    // An earlier session of this site belongs to a process that is gone: the site
-                    // vouches for it (one node: by the lock on its data directory).
+                    // An earlier session of this site belongs to a process that has ended. The site
+                    // guarantees that; a single node does so by locking its data directory.
                     self.requests.push_back(Request::Open(registry.session_of(&self.site)));
                 }
             }
@@ -141,8 +143,9 @@ impl Holder {
         let taken = registry.session(session).map_or(0, |s| s.taken.len());
         let crowded = taken >= limits::MAX_TAKEN;
         if (fenced || crowded) && now >= self.next_open && !self.leaving {
-            // A minority fenced this session: without a new one it would be lost for good there. Or
-            // much was revoked by force from it, which every answer names until a new one begins.
+            // A minority has fenced this session and refuses it for good. Or the session has lost
+            // many tickets to forced revokes, and every answer names them. A new session fixes
+            // both.
             self.next_open = now + self.timing.renew_every * 2;
             self.supersede = Some(session);
             self.requests.push_back(Request::Open(Some(session)));

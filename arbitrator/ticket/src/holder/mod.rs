@@ -1,14 +1,17 @@
 //! The holder: a site's session, its leases, and when dependents may run and must stop (R12 to
 //! R18).
 //!
-//! The holder counts from when it *sent* a renewal, a voter from when it *received* it: so the
-//! holder always ends first (I1). For each voter it keeps the end of the newest answered renewal's
-//! lease; the deadline D is the largest instant that a majority of those reaches (R12). One answer
-//! serves all tickets; a ticket being revoked by force keeps, for each voter, the lease it had
-//! before that voter first named it.
+//! The holder counts from when it *sent* a renewal, and a voter from when it *received* it. So the
+//! holder's lease always ends first (I1). For each voter, the holder keeps the end of the lease
+//! from the newest answered renewal. The deadline D is the latest instant that a majority of these
+//! leases reach (R12).
 //!
-//! It decides, the node obeys: `Run` and `Stop` go to the runner of resources, `Lease` to the guard
-//! and the kernel gate, which enforce D without this code (docs/protocol.md, layers L0 to L2).
+//! One answer covers all tickets, except those under a forced revoke. For each voter, such a ticket
+//! keeps the lease that it had before that voter first named it.
+//!
+//! The holder decides, and the node carries out its orders. `Run` and `Stop` go to the resource
+//! runner. `Lease` goes to the guard and the kernel gate, which enforce D without this code. Status
+//! shows these protections as layers L0 to L2.
 
 mod facts;
 mod lease;
@@ -84,7 +87,7 @@ pub enum Order {
         /// D.
         deadline: HolderTime,
     },
-    /// A ticket's own deadline: it is being revoked by force, and `Lease` is not for it any more.
+    /// The deadline of a ticket under a forced revoke. `Lease` no longer applies to that ticket.
     TicketLease {
         /// Which ticket.
         ticket: TicketId,
@@ -109,7 +112,7 @@ pub enum Request {
 /// What the runner has reported of a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Granted to an earlier session of this site: what that one started may run still (R17).
+    /// Granted to an earlier session of this site, whose services may still be running (R17).
     Inherited,
     /// Nothing runs.
     Stopped,
@@ -128,22 +131,22 @@ struct HeldTicket {
     phase: Phase,
     /// Leases as they were when a voter first named the ticket as being revoked by force.
     frozen: BTreeMap<MemberId, Option<HolderTime>>,
-    /// Its deadline when the session was rolled while it was being revoked by force: final.
+    /// Its final deadline, set if the session was superseded during its forced revoke.
     capped: Option<HolderTime>,
     release_asked: Option<HolderTime>,
     told_deadline: Option<HolderTime>,
-    /// At rest, as counted in `Holder::resting`.
+    /// Set while the ticket rests, which means that ticks skip it. See `Holder::resting`.
     rests: Option<Rest>,
 }
 
-/// What could end the rest of a ticket besides an input that concerns it.
+/// What a resting ticket waits for, besides an input that concerns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rest {
-    /// The lease: it runs, with this stop budget.
+    /// The end of the lease. The ticket runs, with this stop budget.
     Lease(Duration),
-    /// This instant: its release has been asked for, and is asked for again then.
+    /// This instant, when its pending release is requested again.
     Release(HolderTime),
-    /// Nothing: it is being stopped, or runs whatever becomes of the lease.
+    /// Nothing. It is stopping, or it runs regardless of the lease.
     Nothing,
 }
 
@@ -156,7 +159,7 @@ struct VoterLease {
     renewals: Renewals,
 }
 
-/// How many renewals a voter was sent, and what became of them; for people.
+/// Counts of the renewals sent to a voter and of their outcomes, for operators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Renewals {
     /// Sent to it.
@@ -199,9 +202,10 @@ pub struct Holder {
     timing: Timing,
     voters: BTreeSet<MemberId>,
     config_index: ConfigIndex,
-    /// The newest that an answer named or this member's log held, and that may yet become final.
+    /// The newest configuration that an answer or this member's log named, and that may still be
+    /// committed.
     newest_named: ConfigIndex,
-    /// Up to here entries are final: what stands here is what is final here.
+    /// Entries up to this index are committed, and this member's copy of them is final.
     settled: LogIndex,
     /// The newest configuration that is final.
     settled_config: ConfigIndex,
@@ -223,10 +227,10 @@ pub struct Holder {
     distrusted: Option<String>,
     leaving: bool,
     left: bool,
-    /// Tickets that each tick looks at. All others are at rest: nothing about them changes before
-    /// the lease ends, unless an input says so. Ten thousand that run cost what one costs.
+    /// The tickets that each tick checks. All others rest: only an input can change them before the
+    /// lease ends. So ten thousand running tickets cost as much as one.
     restless: BTreeSet<TicketId>,
-    /// How many rest until the lease ends, by stop budget: the longest is due first.
+    /// How many tickets rest until the lease ends, by stop budget. The longest budget is due first.
     resting: BTreeMap<Duration, usize>,
     /// When releases are asked for again.
     releases: BTreeSet<(HolderTime, TicketId)>,
@@ -347,15 +351,17 @@ impl Holder {
         }
     }
 
-    /// What kept this site from a session may be over: it asks now, and not a renewal later.
+    /// Requests a session now instead of one renewal period later. Call it when an obstacle to
+    /// opening one may have gone.
     pub fn open_at_once(&mut self) {
         if self.session.is_none() {
             self.next_open = HolderTime::default();
         }
     }
 
-    /// R15: whether all evidence is fresh: within two renewal periods, one second at least, so that
-    /// one late write does not cost a lease, and always well within the lease itself.
+    /// R15: whether all evidence is fresh. Evidence lasts for two renewal periods. So that one late
+    /// write does not cost a lease, it lasts at least one second, or half the lease if that is
+    /// less.
     pub fn is_able(&self, now: HolderTime) -> bool {
         let floor = Duration::from_secs(1).min(self.timing.holder_time() / 2);
         let fresh = (self.timing.renew_every * 2).max(floor);
@@ -370,7 +376,7 @@ impl Holder {
         self.wake_all();
     }
 
-    /// Keeps a ticket stopped for as long as the ledger shows it as this site's, or ends that.
+    /// Sets or clears the order to keep a ticket stopped while the ledger shows it as this site's.
     pub(crate) fn withhold(&mut self, ticket: TicketId, stopped: bool) {
         if stopped {
             self.withheld.insert(ticket);

@@ -1,4 +1,4 @@
-//! What is due: the order of work of each tick, and what each ticket may do now (R13, R14, R17).
+//! The work of each tick, in order, and what each ticket may do now (R13, R14, R17).
 
 use std::collections::BTreeMap;
 
@@ -72,8 +72,8 @@ impl Holder {
         }
     }
 
-    /// Lets a ticket rest if only the instant that it waits for could change what it may do.
-    /// `given_up`: it is stopped, and only to be released.
+    /// Lets a ticket rest if only time can change what it may do. `given_up` means that the ticket
+    /// is stopped and only needs to be released.
     fn settle(&mut self, id: TicketId, given_up: bool) {
         let again = self.timing.renew_every * 2;
         let Some(h) = self.tickets.get_mut(&id) else { return };
@@ -95,7 +95,7 @@ impl Holder {
         }
     }
 
-    /// Asserts that no ticket is forgotten: what does not rest is looked at, what rests may.
+    /// Asserts that no ticket is forgotten: each one is either checked on every tick or may rest.
     pub(super) fn rest_is_known(&self) {
         let mut count = BTreeMap::new();
         for (id, h) in &self.tickets {
@@ -134,8 +134,8 @@ impl Holder {
         }
     }
 
-    /// Tickets being revoked by force come first: whoever extends all tickets at once must know
-    /// before which of them are not meant.
+    /// Reports tickets under a forced revoke first. Whoever extends all tickets at once must
+    /// already know which ones to leave out.
     fn tell_leases(&mut self) {
         let frozen = |id: &TicketId| {
             let h = self.tickets.get(id).filter(|h| !h.frozen.is_empty())?;
@@ -158,7 +158,7 @@ impl Holder {
         self.told = self.deadline;
     }
 
-    /// What one ticket may do now. True: it is stopped, and only to be released.
+    /// Decides what one ticket may do now. Returns true if it is stopped and only needs a release.
     fn review(&mut self, now: HolderTime, id: TicketId, registry: &Registry) -> bool {
         let Some(h) = self.tickets.get(&id) else { return false };
         let (term, phase) = (h.term, h.phase);
@@ -178,8 +178,8 @@ impl Holder {
         let reason = reason.or_else(|| self.withheld.contains(&id).then_some(StopReason::Handover));
         let session = self.session;
         let Some(h) = self.tickets.get_mut(&id) else { return false };
-        // R17: a release that was asked for may come at any time, even after the handover was
-        // called off. So this term never runs again: it is released, and granted anew.
+        // R17: a requested release may take effect at any time, even after the handover was
+        // cancelled. So this term never runs again. The ticket is released and granted again.
         let asked = rules::r17_term_is_over(h.release_asked.is_some());
         let going = !h.frozen.is_empty();
         match (phase, reason) {
@@ -190,9 +190,9 @@ impl Holder {
                 }
             }
             (Phase::Stopped, _) if asked => {}
-            // It is being revoked by force, which this member's own log may not show yet. Started
-            // anew it would run under the session's deadline where its own has been forgotten with
-            // the stop.
+            // A forced revoke is under way, though this member's log may not show it yet. The
+            // ticket's own deadline was forgotten when it stopped, so a restart would run it under
+            // the session's deadline.
             (Phase::Stopped | Phase::Inherited, None) if rules::r13_refuses_start(going) => {}
             (Phase::Stopped | Phase::Inherited, None) if !registry.may_start(id) => {}
             (Phase::Stopped | Phase::Inherited, None) => {

@@ -10,8 +10,8 @@ use crate::rules;
 use crate::time::HolderTime;
 
 impl Holder {
-    /// Takes in the registry after applied entries (R13: only the own log view counts). `touched`:
-    /// the tickets that they may have changed.
+    /// Reads the registry after entries were applied (R13: only this member's own log counts).
+    /// `touched` has the tickets that the entries may have changed.
     pub fn registry_changed(&mut self, now: HolderTime, registry: &Registry, touched: &Touched) {
         self.note_final(registry);
         let other_session = self.find_session(now, registry);
@@ -80,7 +80,7 @@ impl Holder {
         }
     }
 
-    /// The log view does not show it as ours under the known term.
+    /// Gives up a ticket that the log no longer shows as ours under the known term.
     fn lose(&mut self, ticket: TicketId) {
         self.wake(ticket);
         self.restless.remove(&ticket);
@@ -106,7 +106,7 @@ impl Holder {
         }
     }
 
-    /// True when it is another one than before.
+    /// Finds this holder's session in the registry. Returns true if it has changed.
     fn find_session(&mut self, now: HolderTime, registry: &Registry) -> bool {
         let ours = registry
             .open_sessions()
@@ -117,8 +117,8 @@ impl Holder {
             return false;
         }
         if ours.is_some() {
-            // What the old session's promises allow stays allowed: the voters count the new
-            // session as promised from its opening, and no voter extends the old one any more.
+            // The old session's deadline stays valid. The voters count the new session as promised
+            // from its opening, and none of them extends the old one any more.
             let rolled = self.session.is_some() && self.supersede == self.session;
             self.cap_frozen();
             self.inherited = if rolled { self.deadline } else { None };
@@ -135,7 +135,8 @@ impl Holder {
         true
     }
 
-    /// What a new session inherits is not for tickets that are being revoked by force.
+    /// Fixes the deadlines of tickets under a forced revoke. The deadline that a new session
+    /// inherits must not apply to them.
     pub(super) fn cap_frozen(&mut self) {
         let capped = |(id, h): (&TicketId, &HeldTicket)| {
             let frozen = !h.frozen.is_empty() && h.capped.is_none();

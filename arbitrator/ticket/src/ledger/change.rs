@@ -1,11 +1,13 @@
 //! New entries: proposals, and changes of the configuration (R11).
 //!
-//! Voters change one at a time, so that any majority before a change and any after it share a
-//! voter. For that to hold over several changes, each waits until the last is committed and an
-//! entry of the leader's own Raft term is committed: else two leaders could each take a step from
-//! the same configuration in different directions. The time T after each change of voters is there
-//! for the promises: a lease counted over the old voters must have ended before the voters change
-//! again. Learners, addresses and timing may change without it.
+//! Voters change one at a time, so any majority before a change shares a voter with any majority
+//! after it. To keep that true across several changes, each change waits until the previous one is
+//! committed. It also waits until an entry of the leader's own Raft term is committed. Otherwise
+//! two leaders could change the same configuration in different ways.
+//!
+//! The wait of T after each change of voters protects the promises. A lease from the old voters
+//! must end before the voters change again. Learners, addresses and timing can change without that
+//! wait.
 
 use std::time::Duration;
 
@@ -25,8 +27,8 @@ use crate::time::VoterTime;
      leader, or again when there is one"
 )]
 pub struct NotLeader {
-    /// Whom to ask instead; `None` while there is nobody, while the leadership is being handed
-    /// over, and while too many entries wait for a majority.
+    /// The member to ask instead. `None` if there is no leader, if the leadership is being
+    /// transferred, or if too many entries are waiting for a majority.
     pub leader: Option<MemberId>,
 }
 

@@ -1,8 +1,7 @@
-//! What has become final, and what may be forgotten.
+//! Committing entries, and compacting the log.
 //!
-//! An entry is committed when a majority of the newest configuration holds it durably and it is of
-//! the leader's own Raft term; everything before it is committed with it.
-//! Followers learn it at once.
+//! An entry of the leader's own Raft term is committed when a majority of the newest configuration
+//! has it on disk. That also commits all earlier entries. The leader tells the followers at once.
 
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use crate::rules;
 use crate::time::VoterTime;
 
 impl Ledger {
-    /// The leader looks whether more has become final.
+    /// At the leader: commits the entries that a majority now has.
     pub(super) fn advance_commit(&mut self) {
         let State::Leader(l) = &self.state else { return };
         let voters = self.log.configuration().0.voter_ids();
@@ -39,8 +38,8 @@ impl Ledger {
         self.leave_if_removed();
     }
 
-    /// Has the journal remember how much is final, and not only as a hint: something else that is
-    /// written now rests on it.
+    /// Writes the commit index to the journal now. It is usually only a hint, but another record
+    /// that is being written depends on it.
     pub fn note_commit(&mut self, now: VoterTime) {
         self.begin(now);
         self.hard_dirty |= self.hard.commit < self.commit;
@@ -71,8 +70,8 @@ impl Ledger {
         }
     }
 
-    /// A leader that has been removed leads until its removal is final, then asks the voter that
-    /// has most of the log to campaign.
+    /// A removed leader leads until its removal is committed. Then it asks the voter with the most
+    /// complete log to campaign.
     fn leave_if_removed(&mut self) {
         let (configuration, index) = self.log.configuration();
         if index.0 > self.commit.0 || configuration.is_voter(self.settings.me) {
@@ -88,8 +87,8 @@ impl Ledger {
         self.follow_nobody();
     }
 
-    /// Lets `state`, the applied state after `upto`, stand for everything up to there. Does nothing
-    /// when a newer snapshot is there already.
+    /// Replaces the entries up to `upto` by `state`, the result of applying them. Does nothing if a
+    /// newer snapshot exists.
     pub fn compact(&mut self, upto: LogIndex, state: Vec<u8>) {
         assert!(upto <= self.commit, "only what is final is applied");
         if upto <= self.log.covered() {

@@ -1,9 +1,9 @@
-//! What the future of a ledger depends on, for a model that compares states.
+//! A digest of the state that determines a ledger's future. The model checker compares it.
 //!
-//! Instants are said only as far as they change what a call does, and only by whether their time
-//! is up: a leader heard lately, R11's wait, a snapshot's part that is overdue. The instants at
-//! which a member would speak by itself are left out: a model lets that happen at any moment.
-//! Counts of records are said from the last durable one.
+//! The digest includes only instants that change what a call does, and only whether they have
+//! passed. These are the last contact with a leader, the wait of R11, and the timeout of a snapshot
+//! part. It omits the instants at which a member acts on its own, because a model allows that at
+//! any moment. Record counts are relative to the last durable record.
 
 use std::hash::{Hash, Hasher};
 
@@ -77,7 +77,7 @@ impl Ledger {
             (t.to, t.asked, t.until <= now).hash(into);
         }
         for (id, p) in progress {
-            // Whether it was heard lately only says when a leader steps down: at any moment.
+            // `last_heard` only decides when a leader steps down, which a model always allows.
             let Progress { matched, next, mode, last_heard: _, round, commit_told } = p;
             (id, matched, next, round, commit_told).hash(into);
             match mode {

@@ -1,13 +1,15 @@
 //! What a voter must not forget, and how it is read back.
 //!
-//! The journal holds [`LedgerRecord`]s in the order in which the ledger asked for them. Reading
-//! them back in that order gives [`LedgerDurable`], from which a ledger starts. A journal that was
-//! written by this code replays without an error; one that does not replay is not this voter's
-//! memory any more (R5a), so every broken order is refused with its numbers instead of repaired.
+//! The journal holds [`LedgerRecord`]s in the order in which the ledger emitted them. Replaying
+//! them in that order gives [`LedgerDurable`], from which a ledger starts. A journal that this code
+//! wrote always replays without an error. One that fails is no longer this voter's state (R5a). So
+//! replay never repairs a broken sequence. It returns an error with the numbers involved.
 //!
-//! Invariants of the result: entries are without gaps and begin at most [`LOG_KEEP_ENTRIES`] before
-//! the snapshot's end; Raft terms never fall along the log; hard state never goes back; nothing
-//! that was known to be committed is ever replaced.
+//! Invariants of the result:
+//! - Entries have no gaps, and begin at most [`LOG_KEEP_ENTRIES`] before the snapshot's end.
+//! - Raft terms never decrease along the log.
+//! - The hard state never goes back.
+//! - An entry that was known to be committed is never replaced.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,15 +18,15 @@ use crate::entry::{Entry, Payload};
 use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
 use crate::limits::LOG_KEEP_ENTRIES;
 
-/// What a voter has sworn: one vote per Raft term, and no going back to an older Raft term.
+/// The state that binds a voter: it votes once per Raft term and never returns to an older one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
     /// Newest Raft term taken part in.
     pub raft_term: RaftTerm,
     /// Who got the vote of that Raft term.
     pub voted_for: Option<MemberId>,
-    /// Entries known to be committed when this was written. A hint that may lag: it only spares a
-    /// restarted member the wait for a leader's word on old entries.
+    /// The commit index when this was written. It is a hint and may lag. It only lets a restarted
+    /// member apply old entries without waiting for a leader.
     pub commit: LogIndex,
 }
 
@@ -49,14 +51,14 @@ pub struct Snapshot {
 pub enum LedgerRecord {
     /// Replaces the hard state.
     HardState(HardState),
-    /// Entries without gaps. When the first lies inside the log, the log ends before it.
+    /// Consecutive entries. If the first one is inside the log, they replace the log from there.
     Entries(Vec<Entry>),
-    /// Replaces the entries that it covers but for a tail kept for followers; replaces all of
-    /// them when the log does not contain its last entry.
+    /// Replaces the entries that it covers, except for a tail that is kept for followers. If the
+    /// log does not contain the snapshot's last entry, it replaces all entries.
     Snapshot(Snapshot),
 }
 
-/// Why a journal is not the memory of a ledger.
+/// Why a ledger cannot start from a journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// Raft term, vote or commit fell.
@@ -96,8 +98,8 @@ pub enum ReplayError {
     },
 }
 
-/// A ledger's memory, as read from the journal. The default is that of a member that joins: it
-/// knows nothing and learns everything from a leader.
+/// A ledger's durable state, as read from the journal. The default is the state of a joining
+/// member, which learns everything from a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LedgerDurable {
     /// Votes.
@@ -109,7 +111,7 @@ pub struct LedgerDurable {
 }
 
 impl LedgerDurable {
-    /// The memory of a founding voter: entry 1, the same at all of them.
+    /// The state of a founding voter: entry 1, which is the same at all founders.
     pub fn founding(configuration: Configuration, wall_ms: u64) -> Self {
         let payload = Payload::Configuration(Box::new(configuration));
         let entry = Entry { index: LogIndex(1), raft_term: RaftTerm(0), wall_ms, payload };
@@ -131,8 +133,8 @@ impl LedgerDurable {
         self.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
     }
 
-    /// Records that rebuild this memory from nothing, for the start of a fresh journal. The tail
-    /// before the snapshot's end is left out: it only spares slow followers a snapshot.
+    /// The records that rebuild this state, for the start of a fresh journal. They omit the tail
+    /// before the snapshot's end, which only saves slow followers a snapshot.
     pub fn records(&self) -> Vec<LedgerRecord> {
         let mut records = vec![LedgerRecord::HardState(self.hard)];
         let covered = self.snapshot.as_ref().map_or(LogIndex(0), |s| s.last_index);
@@ -144,8 +146,8 @@ impl LedgerDurable {
         records
     }
 
-    /// Takes the next record of the journal. Total: whatever the record holds, the answer is a
-    /// memory that keeps the invariants, or an error and the memory as it was.
+    /// Replays the next record of the journal. For any record, this either keeps the invariants or
+    /// returns an error and changes nothing.
     pub fn replay(&mut self, record: LedgerRecord) -> Result<(), ReplayError> {
         match record {
             LedgerRecord::HardState(new) => self.replay_hard(new),
@@ -154,7 +156,7 @@ impl LedgerDurable {
         }
     }
 
-    /// Checks at the end of a replay, which single records cannot carry.
+    /// Runs the checks that are possible only after the last record.
     pub fn check(&self) -> Result<(), ReplayError> {
         let last = self.last_index();
         if self.hard.commit > last {

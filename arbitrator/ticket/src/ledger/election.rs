@@ -1,12 +1,14 @@
-//! Who leads: silence, PreVote, votes, and stepping down.
+//! Leader election: timeouts, PreVote, votes, and stepping down.
 //!
-//! A member that has not heard a leader for a while first asks whether a campaign would succeed
-//! (PreVote); only then does it open a new Raft term. So a member that was cut off, or removed
-//! without its knowledge, cannot unseat a working leader by counting Raft terms up. A voter refuses
-//! both kinds of question while it has heard a leader within the shortest silence, and a leader
-//! refuses them for as long as it leads (it steps down by itself when it loses its majority).
+//! A member that has not heard from a leader for a while first asks whether a campaign would
+//! succeed (PreVote). Only then does it start a new Raft term. So a member that was cut off, or
+//! removed without knowing it, cannot depose a working leader by raising the Raft term.
 //!
-//! A vote is written before it is said. The candidate's own vote counts when it is durable.
+//! A voter refuses both pre-votes and votes if it has heard from a leader within the minimum
+//! election timeout. A leader refuses them as long as it leads. It steps down by itself when it
+//! loses its majority.
+//!
+//! A vote is written to disk before it is sent. The candidate's own vote counts once it is durable.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use crate::quorum;
 use crate::rules;
 use crate::time::VoterTime;
 
-/// Who has said yes in a campaign, or would.
+/// The voters that have granted a vote or a pre-vote in a campaign.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RaftTerms {
     pub(super) granted: BTreeSet<MemberId>,
@@ -31,7 +33,7 @@ pub(super) struct RaftTerms {
 type LogEnd = (RaftTerm, LogIndex);
 
 impl Ledger {
-    /// A fresh silence, different for each member, Raft term and attempt.
+    /// Picks a new election timeout, which differs for each member, Raft term and attempt.
     pub(super) fn restart_election_timer(&mut self) {
         self.attempt += 1;
         let (min, max) = (self.settings.election_min, self.settings.election_max);
@@ -47,7 +49,7 @@ impl Ledger {
         self.election_at = Some(now);
     }
 
-    /// The silence has lasted too long.
+    /// Handles an election timeout.
     pub(super) fn leader_lost(&mut self) {
         self.leader = None;
         self.state = State::Follower;
@@ -83,13 +85,12 @@ impl Ledger {
         self.restart_election_timer();
         let (last_raft_term, last_index) = self.log_end();
         let message = LedgerMessage::Vote { raft_term, last_index, last_raft_term, transfer };
-        // A request is sworn too: were the Raft term forgotten in a crash,
-        // it could be opened twice.
+        // The request waits for the disk too. If a crash lost the Raft term, it could start twice.
         self.ask_voters(|ledger, to| ledger.send_sworn(to, message.clone()));
     }
 
-    /// A voter may, and so may one whose removal is in its log but not known to be final: it can be
-    /// the only one with that entry, and nobody could be elected without its help.
+    /// A voter may campaign. So may a member whose removal is in its log but is not known to be
+    /// committed. It may be the only one with that entry, and then no election succeeds without it.
     pub(super) fn may_campaign(&self) -> bool {
         let me = self.settings.me;
         let voter = self.configuration().0.is_voter(me);
@@ -136,7 +137,8 @@ impl Ledger {
                     self.campaign(false);
                 }
             }
-            // Refused by one that is ahead: the next question is asked from its Raft term.
+            // The refusal came from a later Raft term. The next pre-vote starts from that Raft
+            // term.
             State::PreCandidate(_) if !granted && raft_term > mine => self.adopt(raft_term),
             _ => {}
         }
@@ -218,7 +220,7 @@ impl Ledger {
         self.append_noop();
     }
 
-    /// Takes part in a later Raft term: the vote is free again, and nobody leads yet.
+    /// Moves to a later Raft term, in which this member has not voted and knows no leader.
     pub(super) fn adopt(&mut self, raft_term: RaftTerm) {
         assert!(raft_term > self.hard.raft_term, "Raft terms go forward");
         self.follow_nobody();

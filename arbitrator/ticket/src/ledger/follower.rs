@@ -1,8 +1,8 @@
-//! The follower's side: the log comes in.
+//! The follower's side of log replication.
 //!
-//! An append is taken only when the entry before it is the leader's; then what differs after it is
-//! replaced. That a committed entry would be replaced cannot happen between working members; a
-//! message that asks for it is refused and raised as an alarm, for one of the two is broken.
+//! A follower accepts an append only if the preceding entry matches the leader's. It then replaces
+//! any later entries that differ. Working members never replace a committed entry. If a message
+//! asks for that, one of the two members is broken: the follower refuses it and raises an alarm.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
 use crate::limits::MAX_UNSETTLED_OPS;
 use crate::rules;
 
-/// A snapshot of which not all parts have come. Bounded by the check of each part.
+/// A partly received snapshot. The check of each part bounds its size.
 #[derive(Clone, Debug)]
 pub(super) struct Incoming {
     pub(super) identity: (MemberId, RaftTerm, LogIndex, RaftTerm, u64),
@@ -32,14 +32,14 @@ impl Incoming {
 enum Refusal {
     /// The logs meet further back, at the hint or before.
     Missing(LogIndex),
-    /// This entry is committed here and another one there.
+    /// The leader has another entry at this index, which is committed here.
     Contradiction(LogIndex),
-    /// The leader sends ever more and makes none of it final.
+    /// The leader keeps sending entries without committing any.
     TooMuch,
 }
 
 impl Ledger {
-    /// Whether a message from a leader is to be heard; if so, it is the leader.
+    /// Whether to accept a leader's message. If so, records the sender as the leader.
     fn hear_leader(&mut self, from: MemberId, raft_term: RaftTerm, round: Round) -> bool {
         if raft_term < self.hard.raft_term {
             let raft_term = self.hard.raft_term;
@@ -92,7 +92,7 @@ impl Ledger {
         self.send_sworn(from, LedgerMessage::AppendReply { raft_term, round, outcome });
     }
 
-    /// Makes the log agree with the leader's; the index up to which it now does.
+    /// Makes the log match the leader's. Returns the index up to which it now matches.
     fn take_entries(
         &mut self,
         prev: (LogIndex, RaftTerm),
@@ -102,7 +102,7 @@ impl Ledger {
         if prev.0 > last {
             return Err(Refusal::Missing(last));
         }
-        // Before the base everything is committed, so it agrees; what is kept can be compared.
+        // Entries before the base are committed, so they match. Later ones can be compared.
         if rules::r7_logs_differ(self.log.raft_term_at(prev.0), prev.1) {
             return Err(if prev.0 <= self.commit {
                 Refusal::Contradiction(prev.0)
@@ -142,7 +142,7 @@ impl Ledger {
         self.durable_at_most(from.prev());
     }
 
-    /// The log after `index` is another one than the journal's records were about.
+    /// Notes that the log after `index` has changed, so earlier journal records do not cover it.
     fn durable_at_most(&mut self, index: LogIndex) {
         self.durability.index = self.durability.index.min(index);
         self.durability.pending.iter_mut().for_each(|(_, covers)| *covers = (*covers).min(index));
@@ -160,7 +160,7 @@ impl Ledger {
                  its snapshot was refused"
             ));
         }
-        // What the snapshot covers is here already: it is committed, and no state is needed.
+        // The log already has the snapshot's entries. Commit them; the state is not needed.
         if last_index <= self.commit || here == Some(part.last_raft_term) {
             self.commit_to(last_index.max(self.commit));
             return self.answer_matched(from, round, last_index);

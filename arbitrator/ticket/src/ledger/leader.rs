@@ -1,8 +1,8 @@
-//! The leader's side: the log goes out, answers come in, a silent majority ends the leadership.
+//! The leader's side of log replication. A leader steps down when a majority stays silent.
 //!
-//! A heartbeat to a member that keeps up is an append without entries behind the last one sent, so
-//! a lost append shows at once as a refusal. Each answer, whatever it says, is a sign of life
-//! (CheckQuorum) and repeats the round of its question (`read`).
+//! A heartbeat to an up-to-date member is an empty append that follows the last entry sent. So if
+//! an append was lost, the member refuses the next heartbeat. Every answer, whatever it says,
+//! counts as a sign of life (CheckQuorum) and repeats the round of its request (`read`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -45,16 +45,16 @@ impl Leading {
 }
 
 impl Ledger {
-    /// Whom a leader speaks to and listens to: all members of the newest configuration, and those
-    /// that it removes until their removal is final.
+    /// The leader's peers: all members of the newest configuration, and removed members until their
+    /// removal is committed.
     pub(super) fn others(&self) -> BTreeSet<MemberId> {
         let (newest, committed) = (self.configuration().0, self.committed_configuration().0);
         let members = newest.members().chain(committed.members()).map(|(m, _)| m);
         members.filter(|m| *m != self.settings.me).collect()
     }
 
-    /// Follows the configurations: new members are probed from the log's end, those that are gone
-    /// are forgotten.
+    /// Updates the set of followers. Probes new members from the end of the log, and forgets
+    /// removed ones.
     pub(super) fn attend_members(&mut self) {
         let others = self.others();
         let next = self.log.last_index().next();
@@ -122,7 +122,7 @@ impl Ledger {
         l.progress.get_mut(&of)
     }
 
-    /// Repeats what has had no answer for too long.
+    /// Resends a request whose answer is overdue.
     fn repeat(&mut self, to: MemberId) {
         let (now, patience) = (self.now, self.settings.election_min);
         let Some(p) = self.progress(to) else { return };
@@ -143,7 +143,7 @@ impl Ledger {
         let round = l.round;
         let Some(p) = l.progress.get_mut(&to) else { return };
         let (prev_index, prev_raft_term) = match p.mode {
-            // The beginning of all logs is the same: it is asked about while a snapshot is sent.
+            // All logs match at index 0, so heartbeats use it while a snapshot is being sent.
             Mode::Snapshot { .. } => (LogIndex(0), RaftTerm(0)),
             Mode::Probe { .. } | Mode::Stream { .. } => {
                 let prev = p.next.prev();
@@ -159,7 +159,7 @@ impl Ledger {
         self.send(to, LedgerMessage::Append(append));
     }
 
-    /// Sends all entries that may be on their way to this member now.
+    /// Sends as many entries as this member may have in flight.
     pub(super) fn send_log(&mut self, to: MemberId) {
         let (raft_term, commit, last) = (self.hard.raft_term, self.commit, self.log.last_index());
         let State::Leader(l) = &mut self.state else { return };
@@ -214,7 +214,7 @@ impl Ledger {
         self.send(to, LedgerMessage::SnapshotPart(Box::new(part)));
     }
 
-    /// Takes an answer as a sign of life; `None` when it is none to this leadership.
+    /// Records an answer as a sign of life. `None` if it does not answer this leadership.
     fn hear_answer(
         &mut self,
         from: MemberId,

@@ -1,9 +1,9 @@
 //! The log in memory: entries after a base, the newest snapshot, and the configurations in both.
 //!
-//! It knows nothing of Raft terms being won or entries being committed. It keeps three things true:
-//! indices have no gaps, Raft terms never fall, and the list of configurations says exactly what
-//! the entries say. The last is what makes a configuration take effect when it is appended and be
-//! gone when its entry is truncated (R11) without anybody having to remember it.
+//! The log knows nothing about elections or commits. It keeps three invariants: indexes have no
+//! gaps, Raft terms never decrease, and the list of configurations matches the entries exactly.
+//! Because of the last one, a configuration takes effect when it is appended and disappears when
+//! its entry is truncated (R11). No caller has to take care of that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct Log {
     snapshot: Option<Arc<Snapshot>>,
     base: (LogIndex, RaftTerm),
     entries: VecDeque<Entry>,
-    /// Of all these entries.
+    /// The total weight of these entries.
     weight: usize,
     /// Ascending and never empty; the first is the one at the snapshot, or the blank one.
     configurations: Vec<(ConfigIndex, Configuration)>,
@@ -47,7 +47,7 @@ impl Log {
         let covered =
             snapshot.as_ref().map(|s| (s.last_index, s.last_raft_term)).unwrap_or_default();
         let first = entries.front().map(|e| (e.index, e.raft_term));
-        // The tail before the snapshot's end has lost what came before it: its first entry is base.
+        // The entries before the kept tail are gone, so the tail's first entry becomes the base.
         let base = match first {
             Some((LogIndex(1), _)) => (LogIndex(0), RaftTerm(0)),
             Some(first) if first.0 <= covered.0 => {
@@ -133,8 +133,8 @@ impl Log {
         all.take(MAX_APPEND_ENTRIES).take_while(fits).cloned().collect()
     }
 
-    /// Where the logs may agree when the entry at `prev` is not the leader's: before all entries
-    /// of the Raft term that is wrong there, but not before `floor`, which is known to agree.
+    /// Where the logs may match if the entry at `prev` differs from the leader's. The hint skips
+    /// all entries of the conflicting Raft term, but stops at `floor`, which is known to match.
     pub(super) fn hint(&self, prev: LogIndex, floor: LogIndex) -> LogIndex {
         if prev > self.last_index() {
             return self.last_index();
@@ -188,7 +188,7 @@ impl Log {
         pairs.filter(move |w| w[1].0.0 > after.0 && w[1].0.0 <= upto.0).map(|w| (&w[0].1, &w[1].1))
     }
 
-    /// Lets a snapshot of this log stand for its beginning; a tail is kept for followers.
+    /// Replaces the start of the log by its snapshot. Keeps a tail for followers.
     pub(super) fn compact(&mut self, snapshot: Arc<Snapshot>) {
         let covered = snapshot.last_index;
         assert_eq!(
@@ -203,7 +203,7 @@ impl Log {
         self.configurations.drain(..first.saturating_sub(1));
     }
 
-    /// Keeps of what the snapshot covers only so much as followers may want.
+    /// Drops the entries that the snapshot covers, except for the tail that followers may need.
     fn trim(&mut self) {
         let covered = self.covered();
         while let Some(e) = self.entries.front().filter(|e| {

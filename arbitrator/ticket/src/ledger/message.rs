@@ -1,8 +1,8 @@
-//! What ledgers say to each other, and the bounds that every message must keep before it is heard.
+//! The messages between ledgers, and the bounds that each must satisfy.
 //!
-//! All of it may be lost, doubled, delayed and reordered without harm. A message is validated as a
-//! whole before it touches any state, so that no arithmetic further in can overflow and no
-//! assertion further in can be reached from outside.
+//! Any message may be lost, duplicated, delayed or reordered without harm. The ledger validates a
+//! whole message before it changes any state. So a peer cannot cause an overflow or trigger an
+//! assertion in the code behind that check.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use crate::entry::{Entry, Payload};
 use crate::ids::{ConfigIndex, LogIndex, RaftTerm, Term};
 use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, SNAPSHOT_BYTES, SNAPSHOT_PART_BYTES};
 
-/// A leader's count of the times that it asked everybody whether it still leads.
+/// How many times a leader has asked all members whether it still leads.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -56,7 +56,7 @@ pub enum LedgerMessage {
         /// Whether it gave its vote.
         granted: bool,
     },
-    /// Entries, or none: then a sign of life.
+    /// Entries to append. Without entries, it is a heartbeat.
     Append(Append),
     /// Answer to `Append`.
     AppendReply {
@@ -146,9 +146,9 @@ pub struct SnapshotPart {
 
 /// Greatest index: the part of a term that is an index has 48 bits, one is left as a margin.
 const INDEX_MAX: LogIndex = LogIndex(1 << (Term::INDEX_BITS - 1));
-/// A Raft term further ahead than this is damage: at one election a millisecond it takes 49 days.
+/// A Raft term that is further ahead is corrupt: at one election a millisecond, this takes 49 days.
 const MAX_RAFT_TERM_STEP: u64 = 1 << 32;
-/// Last Raft term: room above it, so that counting on never overflows.
+/// The greatest Raft term. It leaves room above, so counting up never overflows.
 const RAFT_TERM_MAX: RaftTerm = RaftTerm(1 << 62);
 
 impl LedgerMessage {

@@ -1,41 +1,41 @@
 //! The ledger: a small Raft-style log among the voters, for decisions only (R7, R11).
 //!
-//! Why it is here: whoever may hold a ticket is decided rarely, but all members must see the same
-//! decisions in the same order, for ever. The failure that it prevents is two members acting on
-//! two histories. Time plays no part in that: clocks only say when to try for leadership, so a
-//! wrong clock costs a needless election and never a decision. There is no leader lease.
+//! Decisions about who holds a ticket are rare, but all members must always see the same decisions
+//! in the same order. The ledger prevents two members from acting on different histories. That does
+//! not depend on time. Clocks only say when to campaign, so a wrong clock can cause a needless
+//! election but never a wrong decision. There is no leader lease.
 //!
-//! It is a state machine without I/O. Each call takes the time, and leaves effects that
-//! [`Ledger::poll_effect`] hands out in order. The driver's contract:
+//! The ledger is a state machine without I/O. Each call takes the time and queues effects, which
+//! [`Ledger::poll_effect`] returns in order. The driver must:
 //! - drain all effects after every call;
-//! - write [`LedgerEffect::Persist`] records to the journal in the order in which they come, and
-//!   report with [`Ledger::persisted`] how many of all since the start are durable;
-//! - hold a `Send` with `needs_persist` back until every record before it is durable; others may
-//!   leave at once; any message may be lost;
+//! - write [`LedgerEffect::Persist`] records to the journal in order, and report with
+//!   [`Ledger::persisted`] how many records since the start are durable;
+//! - hold back a `Send` with `needs_persist` until every earlier record is durable (other messages
+//!   may leave at once, and any message may be lost);
 //! - call [`Ledger::tick`] when [`Ledger::deadline`] is reached.
 //!
-//! The parts, in the order in which a decision passes them: `message` (what is said, and bounds),
-//! `election` (who leads), `change` (proposals, and who votes), `leader` and `progress` (the log
-//! goes out), `follower` (the log comes in), `commit` (what has become final, snapshots), `read`
-//! and `transfer`; below them `log` (in memory) and `durable` (what the journal gives back).
+//! The modules, in the order in which a decision passes through them: `message` (messages and their
+//! bounds), `election` (who leads), `change` (proposals, and who votes), `leader` and `progress`
+//! (sending the log), `follower` (receiving it), `commit` (commits and snapshots), `read` and
+//! `transfer`. They build on `log` (the log in memory) and `durable` (replay of the journal).
 //!
-//! Differences from the textbook: what Raft calls term is *Raft term*, because *term* is the
-//! fencing token here. Entry 1 is the founding configuration and the same at all founders.
-//! **Founding rule**: while a candidate's log holds nothing but entry 1, it needs the votes of
-//! *all* voters, so that a cluster comes to life only when every founding voter has been there
-//! once.
+//! Differences from textbook Raft:
+//! - Raft's term is called *Raft term*, because *term* is the fencing token here.
+//! - Entry 1 is the founding configuration, and is the same at all founders.
+//! - **Founding rule**: a candidate whose log has only entry 1 needs the votes of *all* voters. So
+//!   a cluster starts only after every founding voter has taken part once.
 //!
 //! Invariants, asserted in release builds and by [`Ledger::invariants`]:
 //! - *one vote*: no two votes in one Raft term,
 //!   across restarts (the vote is durable before it leaves);
 //! - *own durability*: a leader counts itself only for entries that its journal holds;
-//! - *commit forward*: the commit index never falls and a committed entry is never truncated. A
-//!   message that would make it so is refused and raised as an alarm: one of the two is broken;
-//! - *newest configuration*: every count is taken over the newest configuration in the log.
+//! - *commit forward*: the commit index never decreases, and a committed entry is never truncated.
+//!   A message that asks for either is refused with an alarm, because one of the two members is
+//!   broken;
+//! - *newest configuration*: every majority is counted in the newest configuration in the log.
 //!
-//! Further reading: Ongaro's dissertation on Raft (2014), chapters 3, 4, 6 and 9; his note of 2015
-//! on single-server changes, the reason why a change waits for an entry of the leader's own Raft
-//! term.
+//! Further reading: Ongaro's dissertation on Raft (2014), chapters 3, 4, 6 and 9. His note of 2015
+//! on single-server changes explains why a change waits for an entry of the leader's own Raft term.
 
 mod change;
 mod commit;
@@ -69,21 +69,21 @@ pub use self::change::{ChangeRefused, NotLeader};
 pub use self::durable::{HardState, LedgerDurable, LedgerRecord, ReplayError, Snapshot};
 pub use self::message::{Append, AppendOutcome, LedgerMessage, Round, SnapshotPart};
 
-/// Commits that may pass before the commit index is noted durably again; it is a hint only.
+/// How far the commit index may advance before it is written again. On disk it is only a hint.
 const COMMIT_HINT_EVERY: u64 = 64;
 
-/// What a ledger is told once.
+/// The settings that a ledger starts with.
 #[derive(Clone, Debug)]
 pub struct LedgerSettings {
     /// This member.
     pub me: MemberId,
-    /// Shortest silence of a leader before a campaign; a leader heard within it is alive.
+    /// The minimum election timeout. A leader that was heard within this time counts as alive.
     pub election_min: Duration,
-    /// Longest such silence; a leader that has not heard from a majority for it steps down.
+    /// The maximum election timeout. A leader steps down after this long without a majority.
     pub election_max: Duration,
-    /// How often a leader speaks.
+    /// The interval between heartbeats.
     pub heartbeat: Duration,
-    /// Makes the campaign times of members differ, and those of a test repeat.
+    /// Seeds the election timeouts, so they differ between members and are repeatable in tests.
     pub seed: u64,
     /// R11: time between the commit of a change of voters and the next change (T).
     pub change_wait: Duration,
@@ -149,7 +149,7 @@ pub enum LedgerEffect {
         /// From the call.
         context: u64,
     },
-    /// A message contradicts what must hold; it was refused. People must look.
+    /// A message violated an invariant and was refused. An operator must investigate.
     Alarm(String),
 }
 
@@ -191,7 +191,7 @@ pub struct Ledger {
     election_at: Option<VoterTime>,
     attempt: u64,
     incoming: Option<Incoming>,
-    /// By when the newest committed change of voters was committed for certain.
+    /// The latest time at which the newest committed change of voters can have been committed.
     voters_changed_at: Option<VoterTime>,
     /// Newest wall clock seen; a new leader's first entry carries it.
     wall_ms: u64,
@@ -210,7 +210,7 @@ impl Ledger {
         let wall_ms = durable.entries.last().map_or(0, |e| e.wall_ms);
         let log = Log::new(durable);
         let last = log.last_index();
-        // A joining member may have been given entries of Raft terms that it took no part in.
+        // A joining member may have received entries of Raft terms that it took no part in.
         if log.last_raft_term() > hard.raft_term {
             hard = HardState { raft_term: log.last_raft_term(), voted_for: None, ..hard };
         }
@@ -235,7 +235,7 @@ impl Ledger {
             election_at: None,
             attempt: 0,
             incoming: None,
-            // When it was committed is forgotten; it is certain only that it was before now.
+            // The time of the commit was not stored. We only know that it was before now.
             voters_changed_at: known.then_some(now),
             wall_ms,
             effects: VecDeque::new(),
@@ -252,7 +252,7 @@ impl Ledger {
         ledger
     }
 
-    /// Hears a message.
+    /// Handles a message.
     pub fn receive(&mut self, now: VoterTime, from: MemberId, message: LedgerMessage) {
         self.begin(now);
         if from == self.settings.me {
@@ -308,8 +308,8 @@ impl Ledger {
         !self.effects.is_empty()
     }
 
-    /// Something else goes to everybody now: a leader's heartbeat that would follow soon goes
-    /// along, in the same packets.
+    /// Call this when another message goes to all members. If a heartbeat is due soon, the leader
+    /// sends it now, so that both share the same packets.
     pub fn beat_along(&mut self, now: VoterTime) {
         self.begin(now);
         self.ride();
@@ -405,19 +405,19 @@ impl Ledger {
         self.log.configuration_at(self.commit)
     }
 
-    /// While leading: how far a member's log is known to agree, and when it was last heard.
+    /// At the leader: how far a member's log is known to match, and when it last answered.
     pub fn follower_progress(&self, member: MemberId) -> Option<(LogIndex, VoterTime)> {
         let State::Leader(l) = &self.state else { return None };
         l.progress.get(&member).map(|p| (p.matched, p.last_heard))
     }
 
-    /// The Raft term of an entry that is kept, or of the last one that is not.
+    /// The Raft term of a kept entry, or of the entry just before the first kept one.
     pub fn raft_term_at(&self, index: LogIndex) -> Option<RaftTerm> {
         self.log.raft_term_at(index)
     }
 
-    /// What the journal holds once all effects are drained and written, for a fresh journal. The
-    /// tail before the snapshot's end is left out: it only spares slow followers a snapshot.
+    /// The durable state after all effects are drained and written, for a fresh journal. It omits
+    /// the tail before the snapshot's end, which only saves slow followers a snapshot.
     pub fn durable(&self) -> LedgerDurable {
         let after = self.log.covered().next();
         LedgerDurable {
@@ -475,7 +475,7 @@ impl Ledger {
         self.now = self.now.max(now);
     }
 
-    /// Ends a call: nothing that was sworn stays unwritten, nothing that changed stays unsaid.
+    /// Ends a call: writes a changed hard state, and announces a new leader or Raft term.
     fn finish(&mut self) {
         self.save_hard();
         let view = (self.leader, self.hard.raft_term);
@@ -495,19 +495,19 @@ impl Ledger {
         }
     }
 
-    /// Hands a record out; once it is durable, so is the log up to `covers`.
+    /// Emits a record. Once it is durable, the log is durable up to `covers`.
     fn persist(&mut self, record: LedgerRecord, covers: LogIndex) {
         self.durability.emitted += 1;
         self.durability.pending.push_back((self.durability.emitted, covers));
         self.effects.push_back(LedgerEffect::Persist(record));
     }
 
-    /// Sends what may leave at once.
+    /// Sends a message that need not wait for the disk.
     fn send(&mut self, to: MemberId, message: LedgerMessage) {
         self.effects.push_back(LedgerEffect::Send { to, message, needs_persist: false });
     }
 
-    /// Sends what speaks for the journal: not before all that was sworn is durable.
+    /// Sends a message that depends on the journal. It waits until all earlier records are durable.
     fn send_sworn(&mut self, to: MemberId, message: LedgerMessage) {
         self.save_hard();
         self.effects.push_back(LedgerEffect::Send { to, message, needs_persist: true });

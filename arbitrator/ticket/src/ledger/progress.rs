@@ -1,8 +1,9 @@
-//! What a leader knows of one member's log, and how much it may have on the way to it.
+//! What a leader knows about one member's log, and how much it may have in flight to that member.
 //!
-//! A member is probed with one append at a time until the logs are known to meet; then entries
-//! stream, at most [`MAX_INFLIGHT_APPENDS`] messages ahead of the answers; one whose next entry is
-//! not kept any more gets the snapshot in parts, each asked for by the answer to the last.
+//! The leader probes a member with one append at a time until it finds where the logs match. Then
+//! it streams entries, at most [`MAX_INFLIGHT_APPENDS`] messages ahead of the answers. If the
+//! member needs an entry that is no longer kept, the leader sends the snapshot in parts. The answer
+//! to each part asks for the next.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -102,7 +103,7 @@ impl Progress {
         self.next = self.next.max(self.matched.next());
     }
 
-    /// The member has not what an append was to follow. False when that is old news.
+    /// The member lacks the entry that precedes an append. Returns false if that report is stale.
     pub(super) fn missing(&mut self, prev: LogIndex, hint: LogIndex) -> bool {
         let news = match &self.mode {
             Mode::Probe { .. } => prev.next() == self.next,

@@ -1,9 +1,9 @@
 //! Reads that see everything decided before they were asked (ReadIndex), without a leader lease.
 //!
-//! The leader notes the commit index, asks everybody in a new round whether it still leads, and
-//! answers when a majority has answered that round or a later one. Had another leader been elected
-//! before the read was asked, a majority would have left this Raft term, and this one would not
-//! find a majority still in it. No clock takes part.
+//! The leader notes the commit index and starts a new round, in which it asks all members whether
+//! it still leads. It answers the read when a majority has answered that round or a later one. If
+//! another leader had been elected before the read, a majority would have left this Raft term, so
+//! this leader could not get those answers. No clock is involved.
 
 use super::message::Round;
 use super::{Ledger, LedgerEffect, NotLeader, State};
@@ -32,7 +32,7 @@ impl Ledger {
             return Ok(());
         }
         l.round = Round(l.round.0 + 1);
-        // Before the first entry of its Raft term is final a leader does not know what else is.
+        // A leader knows what is committed only after the first entry of its Raft term is.
         let index = self.commit.max(l.noop);
         l.reads.push_back(PendingRead { context, round: l.round, index });
         self.attended().into_iter().for_each(|to| self.send_heartbeat(to));

@@ -1,7 +1,7 @@
-//! Handing the leadership over, so that a planned stop costs no election silence.
+//! Leadership transfer, so that a planned stop does not cost an election timeout.
 //!
-//! The leader stops taking decisions, brings the heir's log to its own end and asks it to campaign
-//! at once. It is an effort, not a promise: after one longest silence the leader goes on as before.
+//! The leader stops taking decisions, brings the successor's log up to date and asks it to campaign
+//! at once. This is best effort: after the maximum election timeout, the leader resumes its work.
 
 use super::message::LedgerMessage;
 use super::{Ledger, State};
@@ -36,7 +36,7 @@ impl Ledger {
         matches!(&self.state, State::Leader(l) if l.transfer.is_some())
     }
 
-    /// Asks the heir once its log is complete.
+    /// Asks the successor to campaign once its log is complete.
     pub(super) fn try_transfer(&mut self) {
         let (raft_term, last) = (self.hard.raft_term, self.log.last_index());
         let State::Leader(l) = &mut self.state else { return };

@@ -1,10 +1,10 @@
-//! What somebody should look at: each says what is, what follows, and what to do.
+//! Alarms for operators. Each says what happened, what follows from it, and what to do.
 
 use crate::durable::Age;
 use crate::ids::{LogIndex, MemberName, Term};
 use crate::registry::Forgery;
 
-/// What somebody should look at.
+/// A condition that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Alarm {
     /// R5d: an older copy of this store, or a second running copy.
@@ -45,7 +45,7 @@ pub enum Alarm {
     /// The configuration no longer contains this member.
     #[error("this member was removed from the cluster's configuration; it takes no part any more")]
     Removed,
-    /// The authority has taken this member's certificates back.
+    /// The authority has revoked this member's certificates.
     #[error(
         "this member's certificates were taken back: it was removed, or another site went on \
          alone; it takes no part any more and stops what depends on its tickets; \
@@ -65,7 +65,7 @@ pub enum Alarm {
         /// Ours.
         ours: String,
     },
-    /// Wall clocks differ; decides nothing, but logs will confuse people.
+    /// Wall clocks differ. No decision depends on them, but the logs will be confusing.
     #[error(
         "the wall clock of {member} differs by {by_ms} ms; nothing is decided by it, but logs \
          will not line up"
@@ -122,7 +122,7 @@ pub enum Alarm {
     /// The ledger refused something that must not happen.
     #[error("the ledger refused an impossible request: {0}")]
     Ledger(String),
-    /// Tickets moved by themselves, by one decision: a lost site with 10,000 tickets is one alarm.
+    /// One decision moved tickets automatically. A lost site with 10,000 tickets raises one alarm.
     #[error(
         "{} moved to {to} by {} (term {term})",
         named(tickets, *more),

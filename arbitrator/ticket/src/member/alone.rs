@@ -1,8 +1,8 @@
-//! A site decides without a majority, on an operator's word. It founds a new generation in which it
-//! is the only voter.
+//! An operator tells a site to decide without a majority. The site founds a new generation in which
+//! it is the only voter.
 //!
-//! - After a disaster (`GoAlone`) the others are members no more. The agent revokes their
-//!   certificates, and a member that learns of that stops (`Input::Revoked`).
+//! - After a disaster (`GoAlone`) the others are no longer members. The agent revokes their
+//!   certificates, and a member stops when it learns of that (`Input::Revoked`).
 //! - After a forced grant in a pair (`ForceGrant`) the other site is a learner. When it returns it
 //!   receives the new ledger, stops what it has lost, and votes again.
 
@@ -93,8 +93,8 @@ impl Member {
         Ok(index)
     }
 
-    /// Stops the ticket's services here. This founds no generation, or it could overrule the forced
-    /// grant that the operator types next at the other site.
+    /// Stops the ticket's services here. This must not found a generation, which could overrule the
+    /// forced grant that the operator enters next at the other site.
     fn local_revoke(&mut self, name: &TicketName) -> Result<LogIndex, Refusal> {
         let f = self.working_site()?;
         let ticket = f.registry.ticket_named(name).ok_or_else(|| no_such(name))?;
@@ -112,8 +112,8 @@ impl Member {
         Ok(index)
     }
 
-    /// Both sites of a pair may have forced. Neither may give out numbers that the other one could
-    /// use for something else, or stop a service for a site that is away.
+    /// Both sites of a pair may have forced a grant. So neither may assign numbers that the other
+    /// could use differently, or stop a service to hand it to the absent site.
     fn needs_both_sites(&self, command: &Command) -> Option<Refusal> {
         let registry = self.registry()?;
         let other = &registry.configuration().left_behind()?.1.name;
@@ -187,7 +187,7 @@ impl Member {
             f.holder.iter_mut().for_each(Holder::forget_promises);
         }
         self.set_leader(None);
-        // Writes that are under way say nothing of the new ledger. One write has all of it.
+        // Writes in flight belong to the old ledger. One checkpoint writes the whole new one.
         self.ledger_records = 0;
         for batch in &mut self.batches {
             batch.ledger_records = 0;
@@ -197,7 +197,7 @@ impl Member {
         Ok(index)
     }
 
-    /// Gives the site that a forced grant left behind its vote back, once it has caught up.
+    /// Restores the vote of the site that a forced grant left behind, once it has caught up.
     pub(super) fn reunite(&mut self, now: Now) {
         let Some(f) = self.formed.as_mut().filter(|f| f.in_charge()) else { return };
         let Some((other, _)) = f.ledger.configuration().0.left_behind() else { return };
@@ -255,7 +255,7 @@ impl Formed {
         self.ledger.configuration().0.left_behind().is_some_and(|(other, _)| other != self.me)
     }
 
-    /// The registry with all entries in the log: one that is not known to be final may be final.
+    /// The registry after all entries in the log. Any of them may be committed without our knowing.
     fn newest_registry(&self, scheme: &dyn Scheme) -> Registry {
         let mut registry = self.registry.clone();
         for entry in

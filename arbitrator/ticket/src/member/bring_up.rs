@@ -1,10 +1,10 @@
-//! Bringing up a store that has been admitted and has no cluster yet: its number and a state to
-//! begin with, from the leader.
+//! The leader gives a newly admitted store, which has no cluster yet, its member number and its
+//! initial state.
 //!
-//! A small state goes as one message. A large one (thousands of tickets with their history exceed
-//! any frame) goes in the parts that the ledger sends snapshots in, each asked for by the answer to
-//! the last; the configuration in them names the receiver's store, and so its number. The leader
-//! begins again from the first part when nothing has been asked for T.
+//! A small state goes in one message. A large one does not fit into a frame (thousands of tickets
+//! with their history), so it goes in snapshot parts. The answer to each part asks for the next.
+//! The configuration in the parts names the receiver's store, which tells the receiver its number.
+//! If no part is requested for T, the leader starts again from the first.
 
 use std::sync::Arc;
 
@@ -94,7 +94,7 @@ impl Member {
 
     // ----- at the admitted store ---------------------------------------------------------
 
-    /// The leader's word that this store is admitted.
+    /// Handles the leader's message that this store is admitted.
     pub(super) fn admitted(
         &mut self,
         now: Now,
@@ -119,7 +119,7 @@ impl Member {
         self.begin(now, records);
     }
 
-    /// A part of the state to begin with; the last one completes the admission.
+    /// Handles a part of the initial state. The last part completes the admission.
     pub(super) fn admitted_part(
         &mut self,
         now: Now,

@@ -1,9 +1,9 @@
-//! Commands: from a local client or a peer, to the leader, into one ledger entry, and back.
+//! The path of a command: from a local client or a peer to the leader, into one entry, and back.
 //!
-//! The leader checks a command against its registry first, so that a refusal tells what stands
-//! against it. The registry checks again when the entry is applied: what was true may have changed,
-//! and then the command is refused although it was appended. A client hears `Done` only when its
-//! own member's registry shows it.
+//! The leader first checks a command against its registry, so that a refusal can give the reason.
+//! The registry checks again when it applies the entry. The state may have changed by then, so a
+//! command can be refused even though it was appended. A client gets `Done` only when the registry
+//! of its own member shows the result.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ struct Waiting {
     request: RequestId,
     command: Command,
     sent_to: Option<MemberName>,
-    /// Not sent before: who was asked is no leader yet, or no more.
+    /// The earliest retry, after a refusal by a member that does not lead yet or no longer leads.
     not_before: VoterTime,
     until: VoterTime,
 }
@@ -142,7 +142,7 @@ impl Member {
         self.decide(now, Origin::Peer(from.clone(), request), command);
     }
 
-    /// A command of this member's own holder; it repeats by itself.
+    /// Submits a command of this member's holder. The holder retries on its own.
     pub(super) fn internal_command(&mut self, now: Now, command: Command) {
         if self.leads() {
             self.decide(now, Origin::Holder, command);
@@ -154,7 +154,7 @@ impl Member {
         }
     }
 
-    /// Moves waiting commands on: to the leader, or to their end.
+    /// Forwards waiting commands to the leader, or completes them.
     pub(super) fn run_commands(&mut self, now: Now) {
         let leader = self.leader.clone();
         let leads = self.leads() && self.formed.as_ref().is_some_and(|f| !f.ledger.hands_over());
@@ -301,8 +301,8 @@ impl Member {
         }
     }
 
-    /// Whether the command is about a site that has just come: its session lives, and its first
-    /// report of readiness must be on its way. An operator should not meet that moment.
+    /// Whether the command concerns a site that has just arrived: its session is alive, but its
+    /// first readiness report is still in flight. That short gap should not fail a command.
     fn awaits_report(&self, now: Now, command: &Command) -> bool {
         let (Command::Grant { to, .. } | Command::Move { to, .. }) = command else { return false };
         let Some(f) = &self.formed else { return false };
@@ -336,7 +336,7 @@ impl Member {
         self.commands.appended.push(Appended { index, raft_term, origin, until });
     }
 
-    /// An entry was applied: whoever waits for it hears what it did.
+    /// Reports the outcome of an applied entry to whoever waits for it.
     pub(super) fn entry_applied(&mut self, entry: &Entry, events: &[Event]) {
         for a in std::mem::take(&mut self.commands.appended) {
             if a.index > entry.index {

@@ -1,4 +1,4 @@
-//! Effects out: alarms, the write of this step, and the messages that may leave before or after it.
+//! A step's output: alarms, its write, and the messages that leave before or after that write.
 
 use super::{Alarm, Batch, Effect, Member, Standing};
 use crate::durable::{Age, Record};
@@ -18,7 +18,7 @@ impl Member {
         }
     }
 
-    /// Takes no part from here on; what depends on the tickets is stopped.
+    /// Takes this member out of service, and stops the services that depend on its tickets.
     pub(super) fn out(&mut self, why: Alarm) {
         if self.standing != Standing::Out(why.clone()) {
             self.standing = Standing::Out(why.clone());
@@ -32,8 +32,8 @@ impl Member {
 
     /// Turns collected records and messages into effects: one write, then what may leave after it.
     pub(super) fn flush(&mut self) {
-        // R5c: a store that nobody has confirmed is not written to. Each record would bring an
-        // older copy nearer to what others have seen of the newer one, and in the end past it.
+        // R5c: do not write to an unconfirmed store. Each record would bring an older copy closer
+        // to the age that others have seen of the newer one, and finally past it.
         let confirmed = self.standing == Standing::TakingPart;
         if confirmed && self.checkpoint {
             self.checkpoint = false;
@@ -69,8 +69,8 @@ impl Member {
             _ => None,
         });
         self.writing += records.len() as u64;
-        // What only says how far others have come is not told to them, or they would write that
-        // down, and so on for ever.
+        // Do not announce a write that only records the ages of other stores. The peers would
+        // record our new age in turn, and that would never end.
         if records.iter().any(|r| !matches!(r, Record::Seen { .. })) {
             self.telling = self.writing;
         }

@@ -1,8 +1,8 @@
 //! Who may say what (R20). Every message from another member passes here; the code behind it no
 //! longer asks who is speaking.
 //!
-//! The certificate names the sender. Its number, and every site or session in the message, are
-//! claims: they must fit that name.
+//! The certificate names the sender. The member number and every site or session in the message are
+//! only claims, and must match that name.
 
 use super::commands::refuse;
 use super::{Formed, Member};
@@ -19,11 +19,11 @@ use crate::signature::Statement;
 pub(super) enum Passage {
     /// It is acted on.
     Heard,
-    /// No member that works sends it.
+    /// It is dropped: no working member sends it.
     Unheard,
     /// Its sender may be a new member. Another member must confirm that the configuration changed.
     Unconfirmed,
-    /// A command that its sender may not give; it hears why.
+    /// The sender may not give this command, and is told why.
     Refused(Refusal),
 }
 
@@ -45,7 +45,7 @@ impl Member {
         })
     }
 
-    /// Whether `from` is a member, or may have become one. Only those can report a removal.
+    /// Whether `from` is a member or may have become one. Only such a peer can report a removal.
     pub(super) fn may_know_better(&self, from: &MemberName) -> bool {
         rules::r20_may_judge(self.formed.as_ref().is_some_and(|f| {
             f.ledger.configuration().0.id_of(from).is_some() || self.may_be_new(f, from)
@@ -57,7 +57,7 @@ impl Member {
         let (configuration, index) = f.ledger.configuration();
         let mut others = self.peers.keys().filter(|name| *name != from && !self.was_removed(name));
         let newer = |name| self.peer_hello(name).is_some_and(|hello| hello.config_index > index);
-        // A known leader brings the news itself. Without one, `from` may be the only member left.
+        // A known leader would report the change. Without one, `from` may be the only member left.
         let led = f.ledger.leader().is_some_and(|leader| configuration.is_voter(leader));
         rules::r20_may_be_new(others.any(newer), led, self.was_removed(from))
     }
@@ -71,7 +71,7 @@ impl Formed {
                 return Passage::Unheard;
             }
             let (committed, _) = self.ledger.committed_configuration();
-            // Numbers only grow: one that is missing below the next is a removed member's.
+            // Numbers only grow, so a missing one below `next_member` belongs to a removed member.
             let removed = id < committed.next_member;
             return if removed {
                 heard(rules::r20_hears_removed_member())
@@ -112,14 +112,14 @@ impl Formed {
         }
     }
 
-    /// Whether this site has opened the session; `None` when nobody has, as far as is known here.
+    /// Whether this site opened the session. `None` if this member does not know the session.
     fn owns(&self, site: &MemberName, session: SessionId) -> Option<bool> {
         let opened = self.registry.session(session)?;
         Some(rules::r20_speaks_for(site, &opened.site))
     }
 
-    /// An arbitrator wants nothing decided, and an agent speaks for its own site only. A session
-    /// that this leader does not know may be anybody's; its own site asks again.
+    /// An arbitrator may not ask for a decision, and an agent speaks only for its own site. A
+    /// session that this leader does not know could be anybody's, so its site has to ask again.
     fn may_ask(&self, from: &MemberName, site: bool, command: &Command) -> Result<(), Refusal> {
         let (what, own) = match command {
             Command::Read => return Ok(()),

@@ -1,13 +1,14 @@
-//! How a member finds its place: hello, founding, admission, and the refusal of older stores (R5c).
+//! How a member joins a cluster: hello, founding, admission, and the refusal of older stores (R5c).
 //!
-//! *Founding*: the first site by name waits until every planned member has said hello with a store
-//! that has no cluster yet; it writes the founding configuration, with all their stores in it, and
-//! brings it to them. The ledger's first leader needs the vote of every founding voter, so a
-//! cluster comes to life only when all of them have it on disk.
+//! *Founding*: the first site by name waits until every planned member has sent a hello with a
+//! store that has no cluster yet. It then writes the founding configuration, which lists all their
+//! stores, and sends it to them. The first leader needs the vote of every founding voter. So a
+//! cluster starts only when all of them have the configuration on disk.
 //!
-//! *Admission*: a member whose store is not in the configuration (lost, or new) waits. The leader,
-//! on an operator's word, removes the old store's number, adds the new one as a learner, brings it
-//! up to date, and lets it vote: three steps of one change each (R11).
+//! *Admission*: a member waits if its store is not in the configuration, because the member is new
+//! or has lost its store. On an operator's command, the leader makes three changes, one at a time
+//! (R11). It removes the old store's number, adds the new store as a learner, and makes that a
+//! voter once it is up to date.
 //!
 //! *Older stores*: `rollback.rs`.
 
@@ -58,14 +59,14 @@ impl Member {
         self.tell_readiness(Some(name));
     }
 
-    /// Says who this member is, which the peer answers with what it knows of it.
+    /// Sends a hello. The peer answers with what it knows about this member.
     pub(super) fn greet(&mut self, name: &MemberName) {
         let hello = self.own_hello(None);
         self.send(name, Lane::Stream, Message::Hello(hello), false);
     }
 
-    /// What came while this member might have been elsewhere was not heard (R19). A hello makes
-    /// each peer repeat what it says only once: its hello, the founding and its readiness.
+    /// This member ignored messages while another node may have been running it (R19). A hello
+    /// makes each peer repeat what it sends only once: its hello, the founding and its readiness.
     pub(super) fn may_answer_until(&mut self, now: Now, until: HolderTime) {
         let was_deaf = self.until.replace(until).is_some_and(|before| now.holder >= before);
         if was_deaf && now.holder < until {
@@ -103,7 +104,7 @@ impl Member {
         self.peers.get(name).is_none_or(|p| p.hello.is_none())
     }
 
-    /// A peer talks whose hello was lost: it answers one with its own.
+    /// Asks for a hello that was lost. A peer answers our hello with its own.
     pub(super) fn ask_for_hello(&mut self, now: Now, name: &MemberName) {
         let Some(f) = &self.formed else { return };
         let pause = f.config_seen.timing.election / 4;
@@ -139,7 +140,7 @@ impl Member {
         if self.peers.len() > 4 * limits::MAX_VOTERS && !self.peers.contains_key(from) {
             return;
         }
-        // One from before the peer's restart may come late, or it comes with an older copy.
+        // A hello from before the peer's restart may arrive late, or it comes from an older copy.
         let there = self.peers.get(from).and_then(|p| p.hello.as_ref());
         let overtaken = there.is_some_and(|h| h.store == hello.store && h.opened > hello.opened);
         if self.stores.is_newest(hello) && !overtaken {
@@ -154,8 +155,7 @@ impl Member {
             }
             self.try_to_found(now); // first: the answer below leaves with the standing after it
         }
-        // What a hello tells is remembered, be it an answer or not:
-        // what is said next may rest on it.
+        // Record what every hello says, even a reply, because later messages may depend on it.
         let reply = self.judge(from, cluster, id, written, hello);
         match hello.reply {
             None => {
@@ -167,7 +167,7 @@ impl Member {
             Some((boot, _)) if boot != self.settings.boot => {}
             Some(_) if !rules::r20_may_judge(!self.was_removed(from)) => {}
             Some((_, HelloReply::Known)) => self.vouched_by(now, from),
-            // For good. Somebody who is no member has no say in it.
+            // This verdict is permanent, so only a member may give it.
             Some((_, HelloReply::Older { seen })) => {
                 let is_member = |f: &Formed| f.ledger.configuration().0.id_of(from).is_some();
                 if self.formed.as_ref().is_none_or(is_member) {
@@ -186,8 +186,8 @@ impl Member {
         }
     }
 
-    /// A peer does not know this store, by its final configuration nor by one that may become it.
-    /// If that is as new as all that is known here, this member was removed while it heard nothing.
+    /// A peer has this store in neither its committed nor its newest configuration. If the peer's
+    /// configuration is at least as new as ours, this member has missed its own removal.
     fn hear_of_removal(&mut self, cluster: ClusterId, at: ConfigIndex) {
         let known = |f: &Formed| f.cluster == cluster && at >= f.ledger.configuration().1;
         // A member that has just started must not form a majority of an older generation first.
@@ -233,7 +233,7 @@ impl Member {
         }
     }
 
-    /// Only when a hello comes: later it says nothing of the clock any more.
+    /// Call this only when a hello arrives. Later, its timestamp says nothing about the clock.
     fn compare_clocks(&mut self, now: Now, from: &MemberName, hello: &Hello) {
         if hello.wall_ms != 0 && now.wall_ms.abs_diff(hello.wall_ms) > WALL_SKEW_MS {
             let by_ms = hello.wall_ms.cast_signed().wrapping_sub(now.wall_ms.cast_signed());
@@ -293,7 +293,7 @@ impl Member {
         (hello.role == m.role && equal).then_some(hello.store)
     }
 
-    /// Makes the founding configuration durable and begins life in it.
+    /// Writes the founding configuration to disk and starts the member with it.
     fn found(&mut self, now: Now, configuration: &Configuration) {
         let own = (&self.settings.name, self.settings.store, self.settings.role);
         let me = configuration
@@ -364,7 +364,7 @@ impl Member {
         }
     }
 
-    /// A founding member that was away when the founder called gets the configuration now.
+    /// Sends the configuration to a founding member that missed the founder's message.
     fn offer_founding(&mut self, to: &MemberName, cluster: ClusterId, hello: &Hello) {
         let Some(f) = &self.formed else { return };
         if cluster != ClusterId::default() || f.ledger.last_index() != LogIndex(1) {
@@ -443,7 +443,7 @@ impl Member {
                 next.learners.insert(newest.next_member, info);
                 next.next_member = MemberId(newest.next_member.0 + 1);
             }
-            // It has moved.
+            // Its addresses have changed.
             (Some((_, _, addresses)), Some(id))
                 if !addresses.is_empty()
                     && newest.voters.get(&id).is_some_and(|m| m.addresses != *addresses) =>
@@ -485,8 +485,8 @@ impl Member {
         None
     }
 
-    /// A leader ends, is removed or replaced: hands the lead to the connected voter that has most
-    /// of the ledger. Whoever asked asks that one.
+    /// Transfers the leadership to the connected voter with the most complete log. A leader does
+    /// this when it stops, or is removed or replaced. A command is then retried at that voter.
     pub(super) fn hand_the_lead_over(&mut self, now: Now) {
         let heir = self.heirs().max_by_key(|(has, ..)| *has).map(|(_, id, _)| id);
         if let (Some(heir), Some(f)) = (heir, &mut self.formed) {
@@ -494,7 +494,7 @@ impl Member {
         }
     }
 
-    /// A member that may begin anew on another machine at any time (R19) leaves the lead to an
+    /// A member that may restart on another machine at any time (R19) leaves the leadership to an
     /// arbitrator. Otherwise its site's lease could end before there is a new leader.
     pub(super) fn leave_the_lead(&mut self, now: Now) {
         let rests = self.commands.is_idle() && now.voter >= self.next_hand_over;

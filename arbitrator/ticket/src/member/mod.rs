@@ -1,13 +1,15 @@
-//! One member of one cluster: ledger, promises, registry,
-//! failover controller and holder put together.
+//! One member of one cluster. It combines the ledger, the promises, the registry, the failover
+//! controller and the holder.
 //!
-//! Inputs come in with the clocks as read by the driver; effects go out in order. The driver's
-//! duty: carry out `Persist` and `Checkpoint` in order and report them with `Persisted`; let no
-//! `Send` leave whose `after` is not yet reported; stop the process when a persist fails (R6).
+//! The driver passes in each input with its clock readings, and takes the effects out in order. The
+//! driver must:
+//! - carry out `Persist` and `Checkpoint` in order, and report them with `Persisted`;
+//! - hold back a `Send` until its `after` is reported;
+//! - stop the process when a write fails (R6).
 //!
-//! Where to look: this file has the state and what comes in and goes out; `work.rs` the order of
-//! work in a step; `join.rs` how a member finds its place (founding, admission); `rollback.rs`
-//! older copies of stores; `commands.rs` what operators and agents ask.
+//! This file has the state, the inputs and the effects. `work.rs` has the order of work in a step.
+//! `join.rs` has founding and admission. `rollback.rs` detects older copies of stores.
+//! `commands.rs` handles the commands of operators and agents.
 
 mod alarm;
 mod alone;
@@ -70,7 +72,7 @@ pub struct FoundingPlan {
     pub timing: Timing,
 }
 
-/// What a member is told of itself.
+/// A member's own settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberSettings {
     /// Its name, as in its certificate.
@@ -81,8 +83,8 @@ pub struct MemberSettings {
     pub store: StoreId,
     /// How far that store has come, this opening included.
     pub age: Age,
-    /// Whether this machine itself knows that nothing written is missing from the store: a mark
-    /// outside of it has survived since the process before (R5c).
+    /// Whether this machine knows that the store has lost no record: a marker outside the store has
+    /// survived since the previous process (R5c).
     pub continued: bool,
     /// Random number of this start.
     pub boot: Incarnation,
@@ -99,7 +101,7 @@ pub struct MemberSettings {
 /// What happens to a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Input {
-    /// A deadline of `poll_deadline` came, or might have.
+    /// A deadline from `poll_deadline` may have passed.
     Tick,
     /// A connection to this member is up.
     PeerUp(MemberName),
@@ -138,11 +140,11 @@ pub enum Input {
     Digest([u8; 16]),
     /// Give up all tickets and close the session.
     Leave,
-    /// This process ends soon: if it leads, another member shall.
+    /// This process will end soon. If it leads, it transfers the leadership.
     HandOver,
-    /// The site has this member on one of several nodes, and leaves it there until then (R19).
+    /// The site runs this member on one of several nodes, and keeps it there until this time (R19).
     Until(HolderTime),
-    /// The tenant's authority has taken this member's certificates back: it was removed, or another
+    /// The tenant's authority has revoked this member's certificates: it was removed, or another
     /// site has gone on alone.
     Revoked,
     /// Sites whose machines can be switched off from here, and when that is to be done.
@@ -164,7 +166,7 @@ pub enum Effect {
         /// Records in order.
         records: Vec<Record>,
     },
-    /// The same, and recovery may begin here: everything before is contained.
+    /// Like `Persist`, but the records contain all earlier state, so recovery may start here.
     Checkpoint {
         /// Number of the write.
         id: PersistId,
@@ -208,8 +210,8 @@ pub enum Effect {
     Leader(Option<MemberName>),
     /// Somebody should look.
     Alarm(Alarm),
-    /// Switch all machines of a site off, and bring the proof:
-    /// `Input::DeviceProof` for each of these.
+    /// Switch off all machines of a site, then report `Input::DeviceProof` for each of these
+    /// sessions.
     SwitchOff {
         /// Which site.
         site: MemberName,
@@ -242,7 +244,7 @@ struct Formed {
     failover: FailoverController,
     holder: Option<Holder>,
     own_durable: BTreeSet<FenceTarget>,
-    /// What was on the disk when this member began: applied anew, and no news.
+    /// The last entry on disk when this member started. Entries up to it are replays, not news.
     known: LogIndex,
     /// While leading: decisions wait until this entry is applied (the no-op, or the first keys).
     led_from: Option<LogIndex>,
@@ -259,7 +261,7 @@ struct Formed {
 struct Peer {
     up: bool,
     hello: Option<Hello>,
-    /// When its hello, which did not come, was asked for last; or its word on this store.
+    /// When this member last asked it for a missing hello, or to confirm this store.
     asked: Option<VoterTime>,
     cluster: ClusterId,
     /// The key that it offered over this connection.
@@ -269,7 +271,7 @@ struct Peer {
 #[derive(Debug)]
 struct Batch {
     id: PersistId,
-    /// Records in all when it is durable, and how many of them may be told.
+    /// The total of records once this batch is durable, and how many of them peers are told about.
     records: u64,
     written: u64,
     ledger_records: u64,
@@ -302,7 +304,7 @@ pub struct Member {
     checkpoint: bool,
     outbox: Vec<Outgoing>,
     effects: VecDeque<Effect>,
-    /// What entries did, for people; behind the orders that follow from it.
+    /// Reports for operators on what entries did. They come after the resulting orders.
     news: Vec<Effect>,
     batches: VecDeque<Batch>,
     ledger_records: u64,
@@ -311,27 +313,27 @@ pub struct Member {
     /// Records handed to the disk in all, and how many of them are durable.
     writing: u64,
     durable: u64,
-    /// How many of each the others are told of (`flush`).
+    /// The values of these two counts that peers are told (see `flush`).
     telling: u64,
     written: u64,
     leader: Option<MemberName>,
-    /// Who sent the last entries, and up to which they were final there.
+    /// The sender of the last entries, and its commit index.
     leader_told: Option<(MemberId, LogIndex)>,
     knew_the_present: bool,
     alarms_given: BTreeSet<String>,
     wall_ms: u64,
     leaving: bool,
-    /// Until when it answers anybody (R19); none: it is nowhere else.
+    /// It answers peers only until this time (R19). `None` if it never runs on another node.
     until: Option<HolderTime>,
     next_report: VoterTime,
-    /// Not before then it hands the lead over by itself once more.
+    /// The earliest time for the next automatic leadership transfer.
     next_hand_over: VoterTime,
     remote_fencing: RemoteFencing,
     signing: signing::Signing,
 }
 
 impl Member {
-    /// A member with what it must not have forgotten.
+    /// Creates a member from its durable state.
     pub fn new(
         settings: MemberSettings,
         scheme: Arc<dyn Scheme>,
@@ -399,7 +401,7 @@ impl Member {
     pub fn settings(&self) -> &MemberSettings {
         &self.settings
     }
-    /// Records in its store that are known to be durable, all that were ever written counted.
+    /// How many records are known to be durable, counting all that were ever written to its store.
     pub fn durable_records(&self) -> u64 {
         self.durable
     }
@@ -443,8 +445,8 @@ impl Member {
     pub fn peer_hello(&self, name: &MemberName) -> Option<&Hello> {
         self.peers.get(name).filter(|p| p.up).and_then(|p| p.hello.as_ref())
     }
-    /// Whether a device's proof that this session's nodes are down would change anything: a ticket
-    /// waits for it, or nobody has heard of the session for so long that its site stops by itself.
+    /// Whether a device's proof that this session's nodes are down would change anything. It would
+    /// if a ticket waits for it, or if the session has been silent so long that its site stops.
     pub fn wants_proof(&self, now: Now, session: SessionId) -> bool {
         let Some(f) = &self.formed else { return false };
         let voters = f.ledger.configuration().0.voter_ids();
@@ -509,7 +511,7 @@ impl Member {
             Input::Greet => self.greet_all(),
             Input::HandOver => self.hand_the_lead_over(now),
             Input::Leave => {
-                // First of all nobody shall choose this site again.
+                // First make sure that no leader chooses this site again.
                 let session = self.holder().and_then(Holder::session).unwrap_or_default();
                 let not_ready = Some("it is leaving".to_owned());
                 self.readiness = Some(Readiness { session, not_ready, tickets: Vec::new() });
@@ -555,7 +557,7 @@ impl Member {
         wake
     }
 
-    /// The last entry that was on the disk when this member began: what it did is no news.
+    /// The last entry on disk when this member started. Entries up to it are replays, not news.
     pub fn known(&self) -> LogIndex {
         self.formed.as_ref().map_or(LogIndex(0), |f| f.known)
     }
@@ -624,8 +626,8 @@ impl Member {
             me,
             election_min: min,
             election_max: max,
-            // Two thirds of the shortest silence of a site. A heartbeat costs an arbitrator as much
-            // as a renewal, and nothing of a takeover waits for one.
+            // Two thirds of a site's minimum election timeout. A heartbeat costs an arbitrator as
+            // much as a renewal, and no step of a takeover waits for one.
             heartbeat: timing.election / 3,
             seed: self.settings.seed,
             change_wait: timing.promise,

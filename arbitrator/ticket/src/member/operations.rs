@@ -1,5 +1,5 @@
-//! From a command to the operations of one entry, checked against the leader's registry: what
-//! stands against it is told before anything is appended.
+//! Turns a command into the operations of one entry. The leader checks the command against its
+//! registry, and reports any obstacle before it appends anything.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::registry::{FreeBecause, Holding, Registry, Ticket};
 use crate::time::Now;
 
 impl Member {
-    /// The operations that carry a command out, or what stands against it.
+    /// The operations that carry out a command, or the reason to refuse it.
     pub(super) fn ops_for(&self, now: Now, command: Command) -> Result<Vec<Op>, Refusal> {
         check_notes(&command)?;
         match command {
@@ -79,8 +79,8 @@ impl Member {
     }
 
     /// R10 for one ticket: the grant to the named successor goes into the same batch as the
-    /// release; after a handover that was called off too late, that is the site itself,
-    /// under a new term.
+    /// release. If a handover was cancelled too late, the same site gets the ticket under a new
+    /// term.
     pub(super) fn successor(&self, now: Now, ticket: TicketId, term: Term) -> Option<Op> {
         let t = self.registry()?.ticket(ticket)?;
         let Holding::Held { term: held, handover, site, forced_revoke, .. } = &t.holding else {
@@ -216,7 +216,7 @@ impl Member {
                 "nothing to do",
             )),
             Some((_, _, term)) => {
-                // Its promises outlive a site by T: the holder would stop for nobody.
+                // A dead site's promises last for T, so the holder could stop for a dead successor.
                 if *to != self.settings.name && !self.peers.get(to).is_some_and(|p| p.up) {
                     let what = format!("{to} is not connected to the leader now");
                     let next = "tierce sites; a revoke needs no successor";

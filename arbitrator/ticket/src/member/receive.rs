@@ -1,5 +1,5 @@
-//! Messages in: checked against the sender's certificate and place, then handed to the part
-//! concerned.
+//! Incoming messages. Each is checked against its sender's certificate and membership, then passed
+//! to the part that handles it.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ use crate::time::Now;
 
 impl Member {
     pub(super) fn receive(&mut self, now: Now, from: &MemberName, envelope: Envelope) {
-        // Another node may have this member by now: what that one says counts (R19).
+        // Another node may be running this member by now, and only that node may answer (R19).
         if !rules::r19_may_answer(now.holder, self.until) {
             return;
         }
         let Envelope { cluster, from: id, age, message } = envelope;
-        // What came of an opening that no hello told of could not be held against an older copy
-        // later, so nothing may rest on it: it counts as lost.
+        // Drop a message from an opening of the store that no hello has announced. It could not
+        // expose an older copy later, so nothing may depend on it.
         let hello = self.peers.get(from).and_then(|p| p.hello.as_ref());
         let early = hello.is_some_and(|h| age.opened > h.opened);
         if early && !matches!(message, Message::Hello(_)) {
@@ -53,8 +53,7 @@ impl Member {
         if cluster != f.cluster || self.standing != Standing::TakingPart {
             match message {
                 Message::Renew(renew) => self.refuse(now, from, renew),
-                // It is told once to who is connected anew, and this member will need it in a
-                // moment.
+                // A site sends this only once per connection, and this member will need it soon.
                 Message::Readiness(report)
                     if cluster == f.cluster && self.standing == Standing::Confirming =>
                 {
@@ -72,7 +71,7 @@ impl Member {
             Passage::Unconfirmed => return self.ask_all_for_hello(now),
             Passage::Heard | Passage::Refused(_) => {}
         }
-        // What comes over a connection before any hello is no better (R5b).
+        // Also drop a message that arrives before the connection's first hello (R5b).
         if rules::r5b_drops_message(self.unheard(from)) {
             return self.ask_for_hello(now, from);
         }
@@ -143,7 +142,7 @@ impl Member {
             verdict: Verdict::Refused(why),
         };
         let Some(f) = &mut self.formed else { return refuse(Refused::NotReady) };
-        // A forced grant counts once it is on disk, and until a greater generation is heard.
+        // A forced grant counts once it is on disk, and until a greater generation appears.
         if f.has_forced() && !f.in_charge() {
             return refuse(Refused::NotReady);
         }
@@ -171,7 +170,7 @@ impl Member {
         device_proof: bool,
     ) {
         let Some(f) = &mut self.formed else { return };
-        // Whoever leads, now or later, goes by it.
+        // Keep the proof in case this member leads, now or later.
         if let FenceTarget::Session(session) = target
             && device_proof
         {
@@ -197,10 +196,10 @@ impl Member {
         self.send(from, Lane::Stream, reply, rules::r2_vote_waits_for_disk());
     }
 
-    /// Writes a vote down together with how far the registry had come under which it was given.
-    /// Else this member might stand before that after a restart, see a session open again that the
-    /// fenced one had superseded, and promise it (R3; found by `tests/model`, scope
-    /// restart-on-ledger).
+    /// Writes a vote together with the commit index at which it was cast. Otherwise a restart could
+    /// take this member back to an earlier registry. There, a session that the fenced one
+    /// superseded would be open again, and the member would promise it (R3). `tests/model` found
+    /// this in the scope restart-on-ledger.
     pub(super) fn write_vote(&mut self, now: Now, vote: FenceVote) {
         if rules::r3_vote_records_commit() {
             if let Some(f) = &mut self.formed {
@@ -211,7 +210,7 @@ impl Member {
         self.records.push(Record::Fence(vote));
     }
 
-    /// Puts a message into the outbox; `needs_persist`: it tells of something that must be durable.
+    /// Puts a message into the outbox. With `needs_persist`, it waits until the writes are durable.
     pub(super) fn send(
         &mut self,
         to: &MemberName,

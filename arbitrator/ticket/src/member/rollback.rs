@@ -1,9 +1,12 @@
-//! How far each member's store has come, as this one knows it: what R5b rests on.
+//! Tracks the age of each member's store, to detect older copies (R5b).
 //!
-//! Openings are told in the hello, records with every message; both are remembered, and written
-//! down before or with what rests on them. A store that comes with less than was seen is an older
-//! copy. After a start this member asks the same of the others before it takes part, and writes
-//! nothing before: else an older copy would grow with every start until it passed for the newer.
+//! A hello says how often the sender's store was opened, and every message says how many records it
+//! has. This member remembers both numbers. It writes them to disk no later than anything that
+//! depends on them. A store that comes back with smaller numbers is an older copy.
+//!
+//! After a start, this member asks the others to check its own store before it takes part. It
+//! writes nothing until then. Otherwise an older copy would grow with every start, until it passed
+//! for the newer one.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,11 +33,11 @@ struct Sighting {
 #[derive(Debug)]
 pub(super) struct RollbackCheck {
     seen: BTreeMap<StoreId, Sighting>,
-    /// When news of others is written down even if nothing else is.
+    /// When to write the new ages of other stores, even if there is nothing else to write.
     pub(super) note_at: Option<VoterTime>,
     /// Who has confirmed this store, while that counts.
     vouched: BTreeSet<MemberName>,
-    /// From then on one who confirms is enough: what this store had promised has ended.
+    /// From this time on, one confirmation is enough, because this store's promises have run out.
     alone_from: VoterTime,
 }
 
@@ -52,7 +55,7 @@ impl RollbackCheck {
         }
     }
 
-    /// When one voter's word becomes enough, while this member waits with at least one.
+    /// When one confirmation becomes enough. `None` if no voter has confirmed this store yet.
     pub(super) fn enough_from(&self) -> Option<VoterTime> {
         (!self.vouched.is_empty()).then_some(self.alone_from)
     }
@@ -83,7 +86,7 @@ impl Sighting {
 }
 
 impl Member {
-    /// A voter says that it has not seen this store further on than it is.
+    /// Records a voter's confirmation that it has seen no newer copy of this store.
     pub(super) fn vouched_by(&mut self, now: Now, from: &MemberName) {
         if self.standing == Standing::Confirming {
             self.stores.vouched.insert(from.clone());
@@ -91,8 +94,8 @@ impl Member {
         }
     }
 
-    /// Who has not said whether this store is the newest is asked again: the word may have been
-    /// lost with a connection, or have come while another node could have had this member (R19).
+    /// Asks again each peer that has not confirmed this store. Its answer may have been lost with a
+    /// connection, or ignored while another node could have been running this member (R19).
     pub(super) fn ask_again(&mut self, now: Now) {
         let (Some(f), Standing::Confirming) = (&self.formed, &self.standing) else { return };
         let pause = f.config_seen.timing.election / 4;
@@ -101,7 +104,7 @@ impl Member {
         for (name, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.up) {
             let known = self.stores.vouched.contains(name);
             if !known && peer.asked.is_none_or(|at| now.voter >= at + pause) {
-                // The first time it has just been asked, by the hello of the connection.
+                // Skip the first time: the connection's hello has just asked the peer.
                 if peer.asked.replace(now.voter).is_some() && !silent {
                     due.push(name.clone());
                 }
@@ -120,10 +123,10 @@ impl Member {
         open.filter_map(|(_, peer)| peer.asked).min().map(|at| at + pause)
     }
 
-    /// Takes part once it is sure that nothing is missing from this store. Who could know of what
-    /// is missing is another voter, so all of them are asked. The word of one is enough where the
-    /// machine itself knows, and after T: by then every promise that a newer copy may have given
-    /// has run out, so a voter that is down for long keeps nobody from starting.
+    /// Lets this member take part once it is sure that its store has lost nothing. Any other voter
+    /// could know of a loss, so all must confirm the store. One confirmation is enough if the
+    /// machine itself knows that nothing is missing. One is also enough after T, when every promise
+    /// of a newer copy has run out. So a voter that stays down keeps nobody from starting.
     pub(super) fn confirm(&mut self, now: Now) {
         let Some(f) = &self.formed else { return };
         if self.standing != Standing::Confirming || self.stores.vouched.is_empty() {
@@ -140,8 +143,8 @@ impl Member {
         }
     }
 
-    /// Somebody has seen this store further on. That is written into it: after its next start the
-    /// one who knows may be out of reach.
+    /// A peer has seen a newer copy of this store. Writes that to the store, because the peer may
+    /// be unreachable after the next start.
     pub(super) fn found_older(&mut self, seen: Age, by: MemberName) {
         let own = Age { written: self.written, ..self.settings.age };
         let news = !matches!(self.standing, Standing::Out(Alarm::OlderStore { .. }));
@@ -154,11 +157,13 @@ impl Member {
         }
     }
 
-    /// Remembers how far a peer's store has come, by what it says with each message.
-    /// That is written down with the next record, or after a moment. A message may come late, from
-    /// before its sender lost its store: the number that it had then is another one. A store that
-    /// was admitted over a standing connection is met here first: its hello was a stranger's. What
-    /// the process before said comes late as well, and tells nothing of this one.
+    /// Records the age of a peer's store, which each message carries. It is written to disk with
+    /// the next record, or after a short delay. There are three special cases:
+    /// - A late message may date from before its sender lost its store. It has the old member
+    ///   number.
+    /// - A store that was admitted over an existing connection first appears here, because it was
+    ///   unknown when its hello arrived.
+    /// - A late message from the peer's previous process says nothing about the current one.
     pub(super) fn sight(&mut self, now: Now, from: &MemberName, id: MemberId, told: Age) {
         let Some(f) = &self.formed else { return };
         let Some(hello) = self.peers.get(from).and_then(|p| p.hello.as_ref()) else { return };
@@ -192,9 +197,8 @@ impl Member {
         }
     }
 
-    /// Writes down how far other stores have come since that was last done. What a peer says may
-    /// make something of ours durable that rests on it (an expiry on its vote),
-    /// so both go together.
+    /// Writes the ages of other stores that have changed. One of our records may depend on a peer's
+    /// message (an expiry depends on its vote), so both go into the same write.
     pub(super) fn note_sightings(&mut self) {
         if self.standing != Standing::TakingPart {
             self.stores.note_at = None; // later, if ever
@@ -204,7 +208,7 @@ impl Member {
         self.records.extend(changed);
     }
 
-    /// Says what the peer's store is to this member, and remembers how far it has come.
+    /// Returns this member's verdict on a peer's store, and records the store's age.
     pub(super) fn judge(
         &mut self,
         from: &MemberName,
@@ -233,15 +237,15 @@ impl Member {
         let ours = f.cluster == cluster && its.map(|m| m.store).any(|s| s == hello.store);
         if in_it && !same {
             let (store, boot) = (hello.store, hello.boot);
-            // One that does not tell has at least what it had.
+            // A store that reports no count has at least the records that it had before.
             let least = known.map_or(0, |s| s.age.written);
             let age = Age { written: told.written.max(least), ..told };
             let noted = Age::default();
             self.stores.seen.insert(store, Sighting { age, boot, noted });
             self.note_sightings();
         }
-        // A founding or admitted member may not have its configuration yet: it is on its way. Else
-        // a good store names its own number.
+        // A founding or admitted member may still be waiting for its configuration. Any other valid
+        // store names its own member number.
         let on_its_way = in_it && cluster == ClusterId::default();
         if ours || on_its_way { HelloReply::Known } else { HelloReply::Stranger }
     }

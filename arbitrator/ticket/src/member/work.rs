@@ -19,8 +19,8 @@ use crate::rules;
 use crate::signature::Statement;
 use crate::time::{Now, VoterTime};
 
-/// Rounds of work that one input may cause before the rest waits for the next: a bound, not a
-/// tuning value; the longest chain seen in tests is six.
+/// The most rounds of work for one input. Any remaining work waits for the next input. This is a
+/// safety bound, not a tuning value: the longest chain seen in tests is six.
 const MAX_ROUNDS: usize = 64;
 
 impl Member {
@@ -57,10 +57,10 @@ impl Member {
                 }
             }
             self.run_commands(now);
-            // What a command has put into the ledger leaves now, not with the next input.
+            // Send the entries of a command now, not with the next input.
             busy |= self.formed.as_ref().is_some_and(|f| f.ledger.has_effects());
             self.flush();
-            // Orders go first: what was decided is told to people once services may start.
+            // Orders go first, so that reports for operators never delay the start of services.
             self.effects.extend(self.news.drain(..));
             if !busy {
                 break;
@@ -70,8 +70,8 @@ impl Member {
         self.invariants(now);
     }
 
-    /// The leader hears this site's readiness again every T: a report may be lost on its way, and a
-    /// leader may be new.
+    /// Resends this site's readiness to the leader every T. A report may be lost, or the leader may
+    /// be new.
     pub(super) fn run_reports(&mut self, now: Now) {
         let Some(f) = &self.formed else { return };
         if self.readiness.is_none() || now.voter < self.next_report {
@@ -153,7 +153,7 @@ impl Member {
     pub(super) fn note_configuration(&mut self) {
         let Some(f) = &mut self.formed else { return };
         let (newest, index) = f.ledger.configuration();
-        // By its index: one that says nothing new is named in answers all the same (R12).
+        // Compare the index too: answers name a configuration even if it changes nothing (R12).
         if index == f.config_index && *newest == f.config_seen {
             return;
         }
@@ -352,8 +352,8 @@ impl Member {
         }
     }
 
-    /// Whether this member's registry has all that the present leader had made final when it was
-    /// last heard.
+    /// Whether this member's registry has all entries that the current leader last reported as
+    /// committed.
     fn knows_the_present(&self) -> bool {
         self.formed.as_ref().is_some_and(|f| {
             let told = self.leader_told.filter(|(leader, _)| f.ledger.leader() == Some(*leader));
@@ -389,7 +389,7 @@ impl Member {
         for finding in findings {
             self.report_finding(&finding);
         }
-        // Why a member takes no part any more was said when that began.
+        // A member that is out of service has already reported why.
         if let Some(why) = distrusted.filter(|_| self.standing == Standing::TakingPart) {
             self.alarm_once("own-clock", Alarm::OwnClock(why));
         }
@@ -403,8 +403,8 @@ impl Member {
                 self.record_revokes(now);
                 self.record_divergence(now);
             }
-            // An opening must name the session of the process before, or that one's tickets would
-            // only be lost with it.
+            // An opening must name the previous process's session. Otherwise that session's tickets
+            // would stay with it until it expires.
             Request::Open(_) if !self.knew_the_present => {}
             Request::Open(supersedes) if self.signs() => {
                 let after = self.formed.as_ref().and_then(|f| f.registry.last_opened_by(f.me));

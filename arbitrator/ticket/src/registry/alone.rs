@@ -1,5 +1,4 @@
-//! The registry of a site that decides without a majority,
-//! and the grants that need a person's word.
+//! The registry of a site that decides without a majority, and the grants that need an operator.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +28,8 @@ pub enum SecondCopy {
 
 impl Registry {
     /// Begins the next generation, with `me` as its only voter and the others as learners. Returns
-    /// the place of that in the ledger. `None`: `me` is no member, or no generation is left.
+    /// an entry for that position in the ledger. `None` if `me` is no member or no generation is
+    /// left.
     fn found(&mut self, me: MemberId, raft_term: RaftTerm, wall_ms: u64) -> Option<Entry> {
         if self.enforces_signatures() {
             self.key_of(me)?; // a learner without a key could never open a session
@@ -115,7 +115,7 @@ impl Registry {
         Some(self)
     }
 
-    /// If both sites have forced and `me` gives way to `winner`: the tickets that both have had.
+    /// If both sites have forced a grant and `me` yields to `winner`: the tickets that both held.
     pub(crate) fn overruled_by(&self, winner: &Self, me: MemberId) -> Vec<TicketId> {
         let (Some((_, other)), Some((loser, here))) =
             (self.configuration.left_behind(), winner.configuration.left_behind())

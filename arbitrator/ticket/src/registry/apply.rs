@@ -1,6 +1,7 @@
-//! Each operation of a batch: what must hold for it, and what it changes.
+//! The operations of a batch: their preconditions and their effects.
 //!
-//! Each returns the event that it caused, or why it does not hold; then it has changed nothing.
+//! Each returns the event that it caused. If a precondition fails, it returns the reason and
+//! changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

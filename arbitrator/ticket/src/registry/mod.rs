@@ -1,13 +1,15 @@
 //! The registry: sessions, tickets, attributes and site declarations, as the ledger decided them.
 //!
-//! Every member applies the same entries in the same order and so holds the same registry. It reads
-//! no clock. An operation that does not hold (a race lost, a leader that was mistaken) changes
-//! nothing and is reported as skipped, the same way on every member; nothing here can panic on what
-//! a peer sent.
+//! Every member applies the same entries in the same order, so all have the same registry. The
+//! registry reads no clock. An operation can be invalid because it lost a race or the leader was
+//! mistaken. It then changes nothing, and every member reports it as skipped. Nothing that a peer
+//! sends can cause a panic here.
 //!
-//! Invariants, checked by [`Registry::invariants`]: a ticket has one holder at most; its term only
-//! grows; it is granted only when released or expired (R9); an expiry rests on fence votes of a
-//! majority of the configuration in force at that place of the log (R8).
+//! Invariants, checked by [`Registry::invariants`]:
+//! - A ticket has at most one holder, and its term only grows.
+//! - A ticket is granted only after a release or an expiry (R9).
+//! - An expiry needs fence votes from a majority of the configuration at that position in the log
+//!   (R8).
 
 mod alone;
 mod apply;
@@ -53,7 +55,7 @@ pub struct Registry {
     names: BTreeMap<TicketName, TicketId>,
     next_ticket: TicketId,
     sites: BTreeMap<MemberName, Site>,
-    /// Tickets that want a holder or wait out a window: what a leader looks at each time.
+    /// Tickets that need a holder or are in a one-move window. The leader checks them on each tick.
     watched: BTreeSet<TicketId>,
     /// Tickets being revoked by force: what a voter names in each answer.
     revoking: BTreeSet<TicketId>,
@@ -180,7 +182,7 @@ impl Registry {
     /// When the entry is not the next one: the ledger is broken and nothing may follow.
     pub fn apply_signed(&mut self, entry: &Entry, scheme: &dyn Scheme) -> Vec<Event> {
         let ops = if let Payload::Batch(ops) = &entry.payload { ops.as_slice() } else { &[] };
-        // An honest leader writes no bad signature, so the first one ends the work.
+        // An honest leader writes no bad signature, so stop verifying at the first one.
         let signed = ops.iter().filter_map(Op::signed).take_while(|s| self.verifies(scheme, s));
         let signed: Vec<&Signed> = signed.collect();
         self.apply_if(entry, |registry, op| registry.authorize(op, &signed))
@@ -231,8 +233,8 @@ impl Registry {
         events
     }
 
-    /// Keeps `watched` and `revoking` true. Only tickets that were touched can have changed: an
-    /// entry on one of 10,000 tickets costs no walk over the others.
+    /// Updates `watched` and `revoking`. Only the touched tickets can have changed, so an entry
+    /// about one of 10,000 tickets does not scan the others.
     fn note_unsettled(&mut self, touched: &Touched) {
         if touched.all {
             self.watched.clear();

@@ -22,13 +22,13 @@ pub struct Session {
     pub incarnation: Incarnation,
     /// Open, or how it ended.
     pub state: SessionState,
-    /// What was revoked by force from it while it was open. Its site may not know yet, however long
-    /// ago that was: every answer names these as long as the session is open.
+    /// The tickets that it lost to forced revokes. Its site may not know yet, however long ago that
+    /// was. So every answer names them while the session is open.
     pub taken: BTreeSet<(TicketId, Term)>,
 }
 
 impl Session {
-    /// It is over: nobody answers its renewals any more, so nothing needs to be named in them.
+    /// Ends the session. No voter promises it any more, so its revoked tickets need not be named.
     pub(super) fn end(&mut self, state: SessionState) {
         self.state = state;
         self.taken.clear();
@@ -106,12 +106,12 @@ pub enum FreeBecause {
     },
 }
 
-/// Why nothing moves by itself.
+/// Why a ticket does not move automatically.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
     /// An operator said so.
     Operator(Note),
-    /// It moved by itself and waits out its window.
+    /// It has moved automatically, and its one-move window is still open.
     OneMove {
         /// Entry of the move.
         since: LogIndex,
@@ -131,7 +131,7 @@ pub struct Ticket {
     pub holding: Holding,
     /// The newest term ever granted.
     pub last_term: Term,
-    /// Why nothing moves by itself, if so.
+    /// Why it does not move automatically, if so.
     pub hold: Option<Hold>,
     /// What `observe` or `confirm` proposed since the last change.
     pub proposed: Option<(MemberName, Note)>,
@@ -152,7 +152,7 @@ impl Ticket {
         }
     }
 
-    /// Whether the policy's proof for a new grant is there; else what is missing.
+    /// The proof that the policy still requires for a new grant, if any.
     pub fn proof_missing(&self) -> Option<Regrant> {
         let Holding::Free { because: FreeBecause::Lost { proof, .. }, .. } = &self.holding else {
             return None;
@@ -307,7 +307,7 @@ pub enum Event {
         site: MemberName,
         state: SiteState,
     },
-    /// An operation that did not hold; nothing changed by it.
+    /// An operation was not valid, and changed nothing.
     Skipped {
         op: usize,
         why: Skip,
@@ -328,10 +328,10 @@ pub enum Event {
     },
 }
 
-/// Which tickets entries may have changed: whoever keeps an index of tickets looks at these.
+/// The tickets that entries may have changed. Any index of tickets must update these.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touched {
-    /// Any of them: a session began or ended, or the registry is another one.
+    /// All tickets: a session began or ended, or the registry was replaced.
     pub all: bool,
     /// These.
     pub tickets: BTreeSet<TicketId>,
@@ -352,7 +352,7 @@ impl Touched {
         touched
     }
 
-    /// What this event touched, too.
+    /// Adds the tickets that this event touched.
     pub fn add(&mut self, event: &Event) {
         match event {
             Event::SessionOpened { .. }

@@ -1,26 +1,26 @@
 //! The deadline keeper as a state machine: no clock, no I/O, no allocation after `new`.
 //!
-//! What: per ticket it knows the moment at which dependents must begin to stop (`stop_at`, that is
-//! D − W − B in protocol.md) and the deadline D itself. Why: the agent promises to stop dependents
-//! in time, but an agent can be killed, frozen or starved; then somebody else on this node must
-//! keep its promise, or two sites run the same service. The failure prevented is exactly that one.
+//! For each ticket, it knows the deadline D and when dependents must begin to stop (`stop_at`,
+//! which is D − W − B in protocol.md). The agent promises to stop dependents in time, but it can be
+//! killed, frozen or starved. Another process on this node must then keep that promise. Otherwise
+//! two sites would run the same service.
 //!
-//! Order of events for one ticket: *armed* → (not renewed, `stop_at` passes) *running* its stop
-//! command → (confirmed) *idle*, or (D − W passes unconfirmed) *reset*. A reset is asked for once
-//! per ticket; afterwards the watchdog is never petted again unless the last resort reports that
-//! the dependents are dead without the node being so.
+//! A ticket starts *armed*. If `stop_at` passes without a renewal, its stop command is *running*.
+//! If the stop is confirmed, the ticket is *idle*. If D − W passes first, it is *reset*. The guard
+//! requests a reset once per ticket. After that it never pets the watchdog again, unless the last
+//! resort reports that it killed the dependents and left the node running.
 //!
-//! Invariants (the property test below holds a deliberately dumb twin against them):
+//! Invariants (the property test checks them with a deliberately simple reference model):
 //! - `never-late`: after a tick at `now`, no ticket with `now ≥ D − W` is armed or running.
 //! - `never-early`: no stop command is run while `now < stop_at`; no reset while `now < D − W`.
 //! - `pet-in-time` (R14): a pet at `t` implies `t + watchdog timeout ≤ D` for every armed ticket.
-//! - `extend-only`: no input brings the deadline of an armed ticket nearer.
+//! - `extend-only`: no input moves the deadline of an armed ticket earlier.
 //! - `terms-grow`: an input that carries a lower term than one seen changes nothing.
 //!
-//! One renewal covers all tickets of a site, so [`Input::ArmAll`] costs the same for one ticket
-//! and for 10,000: the common lease stands beside the table and each entry says whether it
-//! follows it. What is cached (`soonest`) is only ever a lower bound: too early costs one scan,
-//! too late cannot happen.
+//! One renewal covers all tickets of a site, so [`Input::ArmAll`] costs the same for one ticket as
+//! for 10,000. The common lease is stored outside the table, and each entry says whether it follows
+//! that lease. The cached `soonest` is only a lower bound. If it is too early, that costs one scan.
+//! It is never too late.
 
 mod table;
 #[cfg(test)]
@@ -85,7 +85,7 @@ impl Lease {
     }
 }
 
-/// What may happen to the guard.
+/// The guard's inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Input {
     /// Guard this ticket until these instants, or extend it.
@@ -102,7 +102,7 @@ pub enum Input {
         /// Until when.
         lease: Lease,
     },
-    /// The ticket is being revoked by force: it keeps its present lease whatever is renewed.
+    /// The ticket is under a forced revoke. It keeps its current lease despite renewals.
     Pin {
         /// Which ticket.
         ticket: Ticket,
@@ -116,7 +116,7 @@ pub enum Input {
         /// Under which grant (this one or a newer).
         term: Term,
     },
-    /// The agent's connection ended. Changes no deadline: it may be back within the lease.
+    /// The agent's connection ended. No deadline changes, because it may return within the lease.
     AgentGone,
     /// The agent is connected (again).
     AgentBack,
@@ -136,11 +136,11 @@ pub enum Input {
         /// The term of the reset.
         term: Term,
     },
-    /// Time passed. Given after all pending input has been given: renewals go before verdicts.
+    /// Time has passed. Send this after all pending input, so that renewals count first.
     Tick,
 }
 
-/// What became of an input; travels back to the agent.
+/// The result of an input, which is sent to the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Taken.
@@ -164,7 +164,7 @@ pub enum Reason {
     StopHung,
     /// The stop command ended with an error and time is up.
     StopFailed,
-    /// D − W had passed before a stop could begin: the guard itself was held up.
+    /// D − W passed before a stop could begin, because the guard itself was delayed.
     Overslept,
 }
 
@@ -286,7 +286,7 @@ impl Guard {
         }
     }
 
-    /// Sets W. Refused (`false`) where the watchdog could not fire between its last pet and D.
+    /// Sets W. Returns `false` if the watchdog could not fire between its last pet and D.
     pub fn set_margin(&mut self, margin: Duration) -> bool {
         if self.watchdog.is_some_and(|timeout| timeout > margin) {
             return false; // I2: W covers the watchdog
@@ -298,8 +298,8 @@ impl Guard {
         true
     }
 
-    /// Makes room for a ticket whose stop command is being registered. `None`: the table is full
-    /// of guarded tickets. The flag says that the place held another ticket or none before.
+    /// Allocates a slot for a ticket whose stop command is being registered. `None` if the table is
+    /// full of guarded tickets. The flag is true if the slot is new to this ticket.
     pub fn admit(&mut self, ticket: Ticket) -> Option<(SlotId, bool)> {
         self.table.admit(ticket)
     }
@@ -419,8 +419,9 @@ impl Guard {
         Verdict::Done
     }
 
-    /// The rare renewal that reaches less far than one before: every follower takes with it what it
-    /// has, so that those armed in between are given no more than they were ever told.
+    /// Handles the rare renewal that ends earlier than a previous one. Each entry keeps its current
+    /// lease as its own. So a ticket that was armed in between never gets more time than it was
+    /// given.
     fn leave_common(&mut self) {
         for id in self.table.ids() {
             let lease = self.lease(self.table.get(id));
@@ -501,13 +502,14 @@ impl Guard {
         if now.after(timeout) > self.soonest.deadline {
             self.scan(now); // the bound may be stale: look before withholding
         }
-        // R14: the last pet is such that the hardware fires before the soonest deadline.
+        // R14: stop petting early enough for the hardware to fire before the soonest deadline.
         if self.counts.reset == 0 && now.after(timeout) <= self.soonest.deadline {
             self.push(Effect::PetWatchdog);
         }
     }
 
-    /// Looks at every ticket: stops what is due, resets what is overdue, computes exact bounds.
+    /// Checks every ticket: stops those that are due, resets those that are overdue, and computes
+    /// exact bounds.
     fn scan(&mut self, now: BootTime) {
         let mut soonest = NEVER;
         let mut pinned = NEVER;
@@ -528,7 +530,7 @@ impl Guard {
             } else {
                 match slot.phase {
                     Phase::Armed if now < lease.stop_at => lease.stop_at,
-                    // A lease that was renewed meanwhile is valid: no second try before its end.
+                    // If the lease was renewed meanwhile, do not retry the stop before it ends.
                     Phase::Failed { retry_at } if now < retry_at.max(lease.stop_at) => {
                         retry_at.max(lease.stop_at).min(reset_at)
                     }
@@ -608,7 +610,7 @@ impl Guard {
     }
 
     fn push(&mut self, effect: Effect) {
-        // The driver drains after every step, and a scan leaves room: growth would be a fault.
+        // The driver drains after every step and a scan leaves room, so a full queue is a bug.
         assert!(self.effects.len() < MAX_EFFECTS, "effects are drained after every step");
         self.effects.push_back(effect);
     }

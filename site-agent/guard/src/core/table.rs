@@ -1,8 +1,8 @@
-//! The table of tickets: places fixed at start, an ordered directory, no hashing, no growth.
+//! The table of tickets. It has a fixed number of slots and a sorted directory, without hashing.
 //!
-//! A place is never freed, because it remembers the newest term of its ticket (`terms-grow`); when
-//! all places are taken, an idle one is given to the next ticket. Places are handed out in order,
-//! so that memory of a large table is touched, and locked, only as far as tickets exist.
+//! A slot is never freed, because it remembers the newest term of its ticket (`terms-grow`). When
+//! all slots are taken, the next ticket gets an idle one. Slots are assigned in order, so a large
+//! table touches and locks only the memory that its tickets need.
 
 use super::{BootTime, Lease, Term, Ticket};
 
@@ -36,7 +36,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Something may still be running for this ticket and a deadline stands.
+    /// Whether something may still run for this ticket, so that its deadline applies.
     pub fn guarded(self) -> bool {
         matches!(self, Self::Armed | Self::Running | Self::Failed { .. })
     }

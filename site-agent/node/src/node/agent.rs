@@ -1,9 +1,9 @@
-//! The site's agent: on which node it acts, and what is durable of its journal.
+//! Decides on which node the site's agent acts, and which writes to its journal are durable.
 //!
-//! *One at a time*: the place is free when its agent has said so, or when a quorate ring is without
-//! its node: what an agent may do without a write ends when its node's ring is no more quorate,
-//! which is before any other ring is. Where quorum does not say that much (`two_node`), the node
-//! must be known to be off.
+//! *One at a time*: the turn is free when its agent gives it up, or when a quorate ring forms
+//! without that agent's node. An agent's right to act without a write ends when its node's ring
+//! loses quorum, and that happens before any other ring gains it. If quorum does not guarantee that
+//! (`two_node`), the node must be known to be off.
 
 use tierce_ring::Guarantee;
 use tierce_scheduler::history::{Change, Presence};
@@ -15,7 +15,7 @@ use crate::message::Message;
 
 use super::Node;
 
-/// What is certain only when the next ring is: it came while the last one broke.
+/// A result that arrived while the ring was breaking. Only the next ring can confirm it.
 #[derive(Debug)]
 pub(super) enum Unsure {
     Answer { number: u64, result: Result<(), String> },
@@ -39,8 +39,8 @@ impl Node {
         self.replica.agency().acting.as_deref()
     }
 
-    /// Asks for the place of the site's agent if it is free and wanted,
-    /// and gives it back if it is not.
+    /// Requests the turn if it is free and an agent here wants it. Gives it up if that agent is
+    /// gone.
     pub(super) fn seek(&mut self) {
         let open = self.seeking.is_none() && self.unsure.is_empty() && !self.ending;
         if !open || self.acts.is_some() || self.replica.waits() || !self.ring().1 {
@@ -56,7 +56,7 @@ impl Node {
         self.seeking = Some(self.submit(&message, Guarantee::Safe));
     }
 
-    /// Whether nobody acts, or somebody whose node is not in this ring, which is the only one.
+    /// Whether no agent acts, or the acting one's node is outside this ring, the only quorate one.
     fn is_free(&self, ring: u64) -> bool {
         let names = self.names();
         let here = |acting: &str| names.values().any(|name| name == acting);
@@ -125,7 +125,8 @@ impl Node {
         }
     }
 
-    /// A piece of a write has come around. `sure`: all members have it, and they are the site.
+    /// Handles a delivered piece of a write. `sure` means that all members of a quorate ring have
+    /// it.
     fn wrote(&mut self, bytes: &[u8], last: bool, own: Option<u64>, sure: bool) {
         let number = own.and_then(|tag| self.written.remove(&tag));
         match self.replica.agency_mut().piece(bytes, last) {
@@ -156,7 +157,7 @@ impl Node {
             Unsure::Written { write, last } if self.acts.is_some() => {
                 self.effects.push_back(Effect::Written { write, last });
             }
-            // Who is gone meanwhile does not get it.
+            // An agent that has gone meanwhile does not get the turn.
             Unsure::Act { opened }
                 if self.journal().head.opened == opened && self.agent.is_some() =>
             {
@@ -168,7 +169,7 @@ impl Node {
         }
     }
 
-    /// The next ring is there. `kept`: it is quorate, and this node has what it goes on with.
+    /// Settles unsure results in the next ring. `kept` means that it is quorate and uses our copy.
     pub(super) fn resolve(&mut self, kept: bool) {
         for what in std::mem::take(&mut self.unsure) {
             match what {
@@ -207,8 +208,8 @@ impl Node {
         }
     }
 
-    /// A change of the journal goes to the disk, and with it where the site has gone on: a node
-    /// that was off must not take the copy of one that was merely cut off, and older.
+    /// Writes a change of the journal to disk, together with the last quorate ring. A node that was
+    /// off must not take the older copy of a node that was merely cut off.
     pub(super) fn keep(&mut self, write: Write) {
         self.replica.note_ring();
         self.effects.push_back(Effect::Keep(self.journal().head, write));

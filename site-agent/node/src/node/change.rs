@@ -1,4 +1,4 @@
-//! Changes that somebody wants made.
+//! Changes that callers request.
 
 use tierce_cib::patch::{apply, make};
 use tierce_cib::time::Moment;
@@ -19,7 +19,7 @@ pub(super) struct Push {
     pub(super) number: u64,
     pub(super) new: Box<Document>,
     pub(super) force: bool,
-    /// So often it may begin again.
+    /// How many retries are left.
     pub(super) tries: u32,
     /// The version that it was compared with.
     pub(super) judged: Option<(u64, u64)>,
@@ -40,19 +40,19 @@ impl Node {
         }
     }
 
-    /// What speaks against giving the site this configuration.
+    /// The findings against giving the site this configuration.
     pub fn compare(&self, new: &Document, now: Moment) -> Vec<Finding> {
         compare(self.replica.doc(), new, &self.node_list(), now)
     }
 
-    /// A change that fits this copy's version, and no other: so what is found here holds for all
+    /// Submits a patch. It applies only to this copy's version, so the findings here hold for all
     /// copies.
     pub(super) fn patch(&mut self, number: u64, text: String) {
         let live = self.replica.doc();
         let changed =
             Document::parse(text.as_str()).ok().and_then(|patch| apply(live, &patch).ok());
         let found = changed.map(|new| compare_change(live, &new, &self.node_list()));
-        // One that does not fit is refused by all, for what is wrong with it.
+        // If the patch does not apply, every node refuses it later with the exact reason.
         if let Err(why) = self.may_change().and_then(|()| refused(found.unwrap_or_default())) {
             return self.answer(number, Err(why.to_string()));
         }
@@ -99,7 +99,7 @@ impl Node {
         let Some(tag) = own else { return };
         let Some(number) = self.asked.remove(&tag) else { return };
         match self.pushes.remove(&tag) {
-            // The status has changed meanwhile: it is written down anew.
+            // The status has changed meanwhile, so build the patch again.
             Some(push) if result.is_err() && push.tries > 0 => {
                 self.push(clock, Push { tries: push.tries - 1, ..push });
             }
@@ -121,7 +121,7 @@ impl Node {
         self.asked.insert(tag, number);
     }
 
-    /// What happens needs no quorum to be so; a node that knows nothing yet has nobody to tell.
+    /// Submits status changes. They record facts, so they need no quorum, only a copy of the CIB.
     pub(super) fn status(&mut self, number: u64, changes: Vec<Change>) {
         if self.replica.waits() {
             return self.answer(number, Err(Refused::Joining.to_string()));

@@ -1,4 +1,4 @@
-//! What the coordinator has the scheduler plan, and what it lets nobody do.
+//! How the coordinator runs the scheduler, and which fencings it forbids.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::node_list::{NodeList, fits, members, states, was_seen};
 use crate::replica::fencings;
 use crate::spare::{Because, Scene, Spared, spare};
 
-/// What fencing is held to, and what is known of it.
+/// The constraints on fencing, and its current state.
 #[derive(Debug)]
 pub(super) struct Fences {
     pub(super) node_list: NodeList,
@@ -47,7 +47,7 @@ impl Fences {
         self.began.get_or_insert((clock.since, clock.moment.epoch()));
     }
 
-    /// How long machines may still boot, and until when that is by the calendar.
+    /// How much longer machines may take to boot, and when that ends by the calendar.
     fn boots(&self, now: Duration) -> Option<(Duration, i64)> {
         let (began, epoch) = self.began?;
         let left = (began + BOOT).checked_sub(now).filter(|left| !left.is_zero())?;
@@ -87,8 +87,8 @@ fn think(
     Ok((planned, fenced.into_iter().map(reason).collect()))
 }
 
-/// The same, but a lost ticket stops what it allowed instead of switching nodes off; nothing: it
-/// does so already.
+/// The CIB changed so that a lost ticket stops its resources instead of switching nodes off. `None`
+/// if that is already so.
 fn stopping(mut doc: Document) -> Option<Document> {
     let configuration = doc.root().child("configuration")?;
     let fences = |e: &Element<'_>| e.attr("loss-policy") == Some("fence");
@@ -120,7 +120,7 @@ impl Node {
         {
             let node_list = self.node_list();
             if !fits(self.replica.doc(), &node_list) {
-                // Nothing is planned for names that nobody has: first all copies say who is here.
+                // Do not plan for nodes that do not exist. First correct the nodes in all copies.
                 self.plan = Some(lost);
                 let tag = self.submit(&Message::Nodes(node_list), Guarantee::Agreed);
                 self.writes.insert(tag);
@@ -145,7 +145,7 @@ impl Node {
             && let Some(doc) = stopping(self.replica.to_plan())
             && let Ok(instead) = think(doc, clock.moment, lost)
         {
-            // What a ticket allowed has to end all the same.
+            // The resources of a lost ticket must still stop.
             (planned, reasons) = instead;
             spared = self.spare(clock, &reasons, node_list);
         }
@@ -154,7 +154,7 @@ impl Node {
             planned.look_again = planned.look_again.map(|again| again.min(left));
         }
         self.fences.reasons = reasons;
-        // They would come true when nobody thinks of them any more.
+        // Otherwise these requests would take effect later, when nobody expects them.
         self.drop_requests(|node| spared.iter().any(|s| s.node == node && too_many(s)));
         if self.fences.spared != spared {
             for new in spared.iter().filter(|s| too_many(s) && !self.fences.spared.contains(s)) {
@@ -211,8 +211,8 @@ impl Node {
         self.status(number, vec![Change::Attribute { node, name, value }]);
     }
 
-    /// All in one message: between two, what is left of them could come true.
-    /// Whether there were any.
+    /// Drops fencing requests, and returns whether there were any. It uses one message, because the
+    /// remaining requests could take effect between two.
     fn drop_requests(&mut self, of: impl Fn(&str) -> bool) -> bool {
         let there =
             states(self.replica.doc()).filter(|(name, state)| of(name) && is_requested(*state));
@@ -228,7 +228,7 @@ impl Node {
         any
     }
 
-    /// No device has switched it off, as often as it was tried.
+    /// Handles a node that no device has switched off in any attempt.
     pub(super) fn not_fenced(&mut self, node: &str, attempts: u32) {
         let then = if self.drop_requests(|name| name == node) {
             "it goes on as before".to_owned()
@@ -249,8 +249,8 @@ impl Node {
         &self.fences.spared
     }
 
-    /// Has a node switched off. All nodes know of it before it is done: whoever does it may be the
-    /// next to go.
+    /// Orders a node to be switched off. All nodes learn of it first, because the node that fences
+    /// may be the next to die.
     pub(super) fn fence(&mut self, clock: Clock, call: u64, node: String, action: String) {
         let why = self.fences.reasons.get(&node).cloned();
         let why = why.unwrap_or_else(|| "the plan asks for it".to_owned());
@@ -270,8 +270,8 @@ impl Node {
         self.effects.push_back(Effect::Fence { call, node, action, why });
     }
 
-    /// Fencings that this node remembers and that came after all that the copy knows which it has
-    /// taken: when a whole site has lost its power, only some may have heard of the last ones.
+    /// Resubmits the fencings that this node remembers and that are newer than any in the copy that
+    /// it took. After a site-wide power loss, only some nodes may know the last ones.
     pub(super) fn remind(&mut self, before: &Document) {
         let at = |(at, _): &(i64, Change)| *at;
         let last = fencings(self.replica.doc()).iter().map(at).max().unwrap_or(0);

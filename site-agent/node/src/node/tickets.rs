@@ -1,5 +1,5 @@
-//! Tickets that several sites compete for: held for a time,
-//! and given back when nothing runs under them (in-time).
+//! Timed tickets, which several sites compete for. The site holds one for a limited time, and
+//! releases it only when nothing runs under it (in-time).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +29,7 @@ fn change(ticket: &str, attribute: &str, value: Option<String>) -> Change {
     Change::Ticket { ticket: ticket.to_owned(), attribute: attribute.to_owned(), value }
 }
 
-/// Tickets that are lost are held for no time any more: somebody may grant them by hand.
+/// Lost tickets are no longer timed, so that an operator can grant them by hand.
 pub(super) fn not_timed(lost: &[String]) -> Vec<Change> {
     lost.iter().map(|ticket| change(ticket, TIMED, None)).collect()
 }
@@ -82,7 +82,7 @@ impl Node {
         let state = self.states().find(|t| t.id() == Some(&ticket));
         let term = state.and_then(|t| number(t, "term")).unwrap_or(0);
         if of.is_some_and(|of| of < term) {
-            // Of the older one nothing is left, and the newer one is not meant.
+            // Nothing is left of the older term, and the request is not about the newer one.
             return self.answer(asked, Ok(()));
         }
         let changes = vec![
@@ -134,7 +134,7 @@ impl Node {
         }
     }
 
-    /// Whether an operation may begin here; nothing: nobody knows yet.
+    /// Whether an operation may begin here. `None` if that is not known yet.
     fn may_begin(&self, operation: &Operation, now: Duration) -> Option<bool> {
         let mut may = Some(true);
         for ticket in &operation.tickets {
@@ -149,7 +149,7 @@ impl Node {
         may
     }
 
-    /// Begins an operation, or waits with it for a while, or lets it be.
+    /// Begins an operation, delays it for a while, or drops it.
     pub(super) fn begin(
         &mut self,
         call: u64,
@@ -173,7 +173,7 @@ impl Node {
         }
     }
 
-    /// An order that was not begun: what was noted of it is forgotten.
+    /// Drops an order that was not begun, and removes it from the history.
     pub(super) fn let_be(&mut self, call: u64, operation: &Operation) {
         let (node, rsc) = (operation.record.node.clone(), operation.record.rsc.clone());
         let changes = vec![Change::Forget { node, instance: rsc.clone(), rsc }];
@@ -190,7 +190,7 @@ impl Node {
         self.timed().map(due).min()
     }
 
-    /// Looks whether time is over, asks how much is left, begins what has waited for it.
+    /// Revokes expired tickets, asks how much time is left, and begins orders that waited for that.
     pub(super) fn watch(&mut self, now: Duration) {
         let over = |(ticket, term): &(&str, u64)| {
             self.leases.ends(ticket, *term).is_some_and(|end| end <= now)
@@ -226,7 +226,7 @@ impl Node {
         }
     }
 
-    /// Tickets whose release the coordinator before has not told.
+    /// Tickets whose release the previous coordinator has not reported.
     pub(super) fn releasing(&self) -> BTreeSet<String> {
         let under_way = self.states().filter(|t| is_true(t.attr(RELEASING)));
         under_way.filter_map(|t| t.id().map(str::to_owned)).collect()

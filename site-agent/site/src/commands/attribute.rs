@@ -1,5 +1,4 @@
-//! `crm_attribute`, `crm_master`, `attrd_updater`: what is known of nodes,
-//! and the options of the cluster.
+//! `crm_attribute`, `crm_master`, `attrd_updater`: node attributes and cluster options.
 
 use clap::{ArgGroup, Parser};
 use tierce_cib::values::{add_scores, score, show_score};

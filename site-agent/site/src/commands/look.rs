@@ -1,4 +1,4 @@
-//! `crm_mon`, `crm_node`, `cibadmin --query`: the cluster, looked at.
+//! `crm_mon`, `crm_node`, `cibadmin --query`: read-only views of the cluster.
 
 use clap::{ArgGroup, Parser, ValueEnum};
 use tierce_cib::time::Moment;

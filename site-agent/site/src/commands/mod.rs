@@ -1,13 +1,13 @@
-//! The commands of Pacemaker that resource agents call, under their names.
+//! The Pacemaker commands that resource agents call, under their original names.
 //!
-//! An agent keeps in the cluster what it knows of its service: how good a copy of a database is,
-//! who was promoted last. Agents that exist do so by calling `crm_attribute` and the like; here
-//! these names are links to this program, in a folder that agents find by `HA_SBIN_DIR` and `PATH`.
-//! What they get is what Pacemaker's own commands print and return. An option that is not here is
-//! refused, never skipped.
+//! A resource agent stores facts about its service in the cluster, such as how current a database
+//! replica is or who was promoted last. Existing agents do that by calling `crm_attribute` and
+//! similar commands. Here these names are links to this program, in a folder that agents find
+//! through `HA_SBIN_DIR` and `PATH`. Output and exit codes match Pacemaker's own commands. An
+//! unsupported option is refused, never ignored.
 //!
-//! A command reads the node's copy of the CIB, says what it wants changed, and waits until the copy
-//! has it: so the next command sees what this one has written.
+//! A command reads the node's copy of the CIB, submits its changes, and waits until the copy has
+//! them. So the next command sees what this one wrote.
 //!
 //! | module | commands |
 //! |---|---|
@@ -151,7 +151,7 @@ fn words<P: Parser>(name: &str, words: Vec<String>) -> Result<P, CommandError> {
     Ok(P::try_parse_from(std::iter::once(name.to_owned()).chain(words))?)
 }
 
-/// Runs one of the commands at the node with this socket; what it prints, or why it does nothing.
+/// Runs a command against the node at this socket. Returns its output, or why it did nothing.
 pub fn call(name: &str, words: &[String], socket: &Path) -> Result<String, CommandError> {
     let command = Command::named(name)
         .ok_or_else(|| CommandError::Failed(format!("there is no command {name}")))?;
@@ -182,7 +182,7 @@ fn carried_out(command: Command, words: &[String], socket: &Path) -> Result<Stri
     changed(socket, |world| (command.run)(world, words.to_vec()))
 }
 
-/// Others change the configuration, too: then a patch does not fit any more, and it begins again.
+/// Runs a command, and retries it if a concurrent change of the configuration breaks its patch.
 fn changed(
     socket: &Path,
     run: impl Fn(&World) -> Result<Said, CommandError>,

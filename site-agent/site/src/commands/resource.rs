@@ -135,7 +135,7 @@ fn located(world: &World, id: &str, quiet: bool) -> Result<Said, CommandError> {
     Ok(Said::out(lines(places)))
 }
 
-/// Its history goes, so that the cluster asks its agent anew.
+/// Deletes the resource's history, so that the cluster probes it again.
 fn cleaned(world: &World, id: Option<&str>, node: Option<&str>) -> Result<Said, CommandError> {
     let of = id.map(|id| known(&world.cib, id)).transpose()?;
     let within = |rsc: &str| {

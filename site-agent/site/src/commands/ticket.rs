@@ -1,7 +1,7 @@
 //! `crm_ticket`: what this site knows of its tickets.
 //!
-//! Here it only reads them, sets attributes and puts them on standby without being forced: who may
-//! hold a ticket is decided between the sites.
+//! Without force, it only reads tickets, sets attributes and puts tickets on standby. The sites
+//! decide together who may hold a ticket.
 
 use clap::{ArgGroup, Parser};
 use tierce_cib::values::is_true;

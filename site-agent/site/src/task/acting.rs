@@ -25,15 +25,15 @@ impl Task {
         self.tell_agent(FromNode::Acts(journal));
     }
 
-    /// The connection ends behind this word; when the process has ended, too, the place is free.
+    /// The connection ends after this message. The turn is free once the process has ended too.
     pub(super) fn end_agent(&mut self, why: &str) {
         tracing::info!(why, "the agent here ends");
         self.tell_agent(FromNode::Ends(why.to_owned()));
         self.agent = None;
     }
 
-    /// Until when the agent may act. Only in the ring that the node knows of:
-    /// another one may have another agent.
+    /// Tells the agent until when it may act. It does so only for the ring that the node knows,
+    /// because another ring may have another agent.
     pub(super) async fn prolong(&mut self) {
         self.health.acted_at = Some(clock().since);
         if let Ok(Some((ring, until))) = self.membership.lend().await

@@ -12,7 +12,7 @@ use crate::view::NodeRole;
 
 impl Task {
     pub(super) fn ask(&mut self, ask: Ask) {
-        // Who does not wait for the answer any more does not need it.
+        // A failed send is fine: that caller no longer waits for the answer.
         match ask {
             // The loop answers these, because they have to wait.
             Ask::Membership(_) | Ask::Agent(..) | Ask::Reload(..) => {}
@@ -62,7 +62,7 @@ impl Task {
                 }
             }
             Ask::Gone(number) => {
-                // The next one is here already, which proves that it is dead.
+                // The next agent has already connected, which proves that this one is dead.
                 if self.agent.as_ref().is_some_and(|agent| agent.number != number) {
                     return;
                 }

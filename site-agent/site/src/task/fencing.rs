@@ -1,4 +1,4 @@
-//! Switching other nodes off, and who says that one is.
+//! Switches other nodes off, and handles confirmations that a node is off.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::view::{FencingView, Trial};
 use crate::{concerns, devices};
 
 impl Task {
-    /// A fence device is started where it is watched; it can be used from everywhere.
+    /// A fence device is started on the node that monitors it, but every node can use it.
     pub(super) fn device(&mut self, call: u64, operation: &Operation) {
         let (rsc, task) = (operation.record.rsc.clone(), operation.record.task.as_str());
         let runs = self.started.contains(&rsc);
@@ -104,7 +104,7 @@ impl Task {
         Err(format!("{why}; nothing was changed; docs/fencing.md says which devices can"))
     }
 
-    /// A person's word is a proof like a device's, unless a device says otherwise.
+    /// An operator's confirmation counts like a device's proof, unless a device contradicts it.
     pub(super) fn is_down(
         &mut self,
         said: Confirmation,
@@ -159,8 +159,8 @@ impl Task {
         settings
     }
 
-    /// A person has told another node that a machine is off. A fencing that went on here could hit
-    /// that machine after its repair.
+    /// Ends a fencing after an operator has told another node that the machine is off. Otherwise
+    /// the fencing could hit that machine after its repair.
     pub(super) fn end_needless_fencings(&self) {
         let Some((fencer, _)) = &self.fencer else { return };
         for node in self.fencing.values().filter(|node| concerns::is_down(self.node.cib(), node)) {

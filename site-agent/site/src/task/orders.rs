@@ -1,4 +1,4 @@
-//! What the coordinator orders of this node: operations of its resources, once or again and again.
+//! Carries out the coordinator's orders to this node: single and recurring resource operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,7 +115,7 @@ impl Task {
         self.submit_status(changes);
     }
 
-    /// What begins under tickets is noted, and the guard has to know of it first.
+    /// Records an operation that starts under tickets, and arms the guard before it begins.
     fn guarded(&mut self, operation: &Operation, held: Vec<Held>) -> Vec<Armed> {
         let Some(guard) = &mut self.guard else { return Vec::new() };
         if held.is_empty() {

@@ -88,8 +88,8 @@ impl Site {
     }
 }
 
-/// A CIB in which nothing is configured: older than every other. As in clusters that pcs sets up,
-/// what runs does not move for balance alone.
+/// An empty CIB, which is older than any other. As in clusters that pcs sets up, running resources
+/// do not move merely for balance.
 fn empty() -> Document {
     let mut doc = Document::new("cib");
     let root = doc.root().node_id();

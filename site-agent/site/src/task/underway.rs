@@ -1,9 +1,9 @@
-//! Operations under way on this node: none overtakes another one of its resource.
+//! The operations under way on this node. Those of one resource never overtake each other.
 //!
-//! An operation begins later than it was ordered, for the guard has to know of its ticket first.
-//! Meanwhile the coordinator may have changed its mind, or be another one that knows nothing of the
-//! order and looks where the resource runs. So a stop takes back what has not begun, and whoever
-//! looks waits until that has ended.
+//! An operation begins some time after its order, because the guard must know its ticket first.
+//! Meanwhile the coordinator may change its plan. Or a new coordinator, which does not know the
+//! order, may probe the resource. So a stop cancels an operation that has not begun, and a probe
+//! waits until that operation has ended.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +83,7 @@ impl Underway {
 }
 
 impl OperationSlot {
-    /// Waits until nothing that was ordered before changes what is to be looked at.
+    /// Waits for the earlier operations that could change the result of this one.
     pub(super) async fn comes(&mut self) {
         for over in &mut self.before {
             while over.changed().await.is_ok() {}

@@ -21,11 +21,11 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
 impl Client<'_> {
-    /// Removes a member and, where the authority's folder is, takes its certificates back.
+    /// Removes a member. If the authority's folder is here, also revokes its certificates.
     pub(super) async fn remove_member(&self, member: &str) -> Answer {
         let removed: Name = member.parse().map_err(|e: IdentityError| usage(e.to_string()))?;
         if member == self.shared.name.as_str() {
-            // It would not hear whether it was decided, and its certificates would stay good.
+            // It would never learn the outcome, and its certificates would stay valid.
             return Err(Failure::from(error(
                 code::NOT_NOW,
                 format!("{member} is this site: no site removes itself"),
@@ -106,7 +106,7 @@ impl Client<'_> {
         }
     }
 
-    /// Takes the certificates of a member back, and says what became of that.
+    /// Revokes the certificates of a member, and returns the result as text.
     async fn take_back(&self, dir: PathBuf, member: Name) -> Result<String, Failure> {
         let revoked = self.off_thread(move || {
             let who = Revoke::Member(member.clone());

@@ -1,16 +1,17 @@
-//! One ticket on this node, as a state machine without clock, I/O or log call.
+//! One ticket on this node, as a state machine without clock, I/O or logging.
 //!
-//! What: it is given the holder's orders and the results of actions, and says what is to be done
-//! next. It works towards a *goal* and not through a script: every input is followed by one look
-//! at what is and what should be (`reconcile`), so a newer order supersedes an older one at any
-//! point, and an order given twice does nothing twice. The failure prevented: a `Stopped` that is
-//! said while something still runs, or a start that slips in behind a stop.
+//! It takes the holder's orders and the results of actions, and says what to do next. It works
+//! towards a *goal* instead of following a script. After every input, it compares the actual state
+//! with the desired one (`reconcile`). So a newer order supersedes an older one at any point, and a
+//! repeated order has no further effect. This prevents two failures: reporting `Stopped` while
+//! something still runs, and a start that slips in after a stop.
 //!
-//! Up: guard armed, resources in listed order, then the endpoints (address, route, names), then
-//! `Started`. Down: endpoints shut, resources in reverse order, route withdrawn, guard disarmed,
-//! `Stopped`; what was under way upwards is cancelled first.
+//! To go up, it arms the guard, starts the resources in the listed order, opens the endpoints
+//! (address, route, names) and reports `Started`. To go down, it first cancels any start under way.
+//! Then it shuts the endpoints, stops the resources in reverse order, withdraws the route, disarms
+//! the guard and reports `Stopped`.
 //!
-//! Invariants (tests below hold them after every step):
+//! Invariants (the tests check them after every step):
 //! - `one-action`: a resource has at most one action at a time (so no monitor beside a stop).
 //! - `stopped-means-stopped` (R17): `Stopped` only when every resource was confirmed not running
 //!   and the endpoints were confirmed shut.
@@ -71,8 +72,8 @@ pub(crate) enum Input {
     Acted { part: usize, serial: u64, verdict: Verdict },
     /// The endpoints are open, or why not.
     Opened { serial: u64, outcome: Result<(), String> },
-    /// It cannot be held here: open endpoints turned out to be another's,
-    /// the guard does not take it.
+    /// The ticket cannot be held here: its endpoints belong to another holder, or the guard refuses
+    /// it.
     Hopeless(String),
     /// The endpoints are shut, or why that is not known.
     Shut { serial: u64, outcome: Result<(), String> },
@@ -124,10 +125,11 @@ pub(crate) enum Telling {
     Note { part: usize, what: String },
 }
 
-/// What is worked for.
+/// The desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Goal {
-    /// After a start of the agent: what runs is left alone until then, so that an order finds it.
+    /// After the agent starts, running resources are left alone until then, so an order can adopt
+    /// them.
     Unknown { until: HolderTime },
     /// Everything runs.
     Up,
@@ -165,7 +167,7 @@ pub(crate) struct Machine {
     since: HolderTime,
     /// The goal was reached and told.
     told: bool,
-    /// Up was given up; only a new order or a retry changes that.
+    /// Why the start was abandoned. Only a new order or a retry clears it.
     gave_up: Option<String>,
     /// `Run` is still in force: the goal is down only until the settings are exchanged.
     reconfiguring: bool,
@@ -515,7 +517,7 @@ impl Machine {
                 if fatal || part.restarts > restarts {
                     self.give_up(format!("the {action} of {name} failed: {why}"));
                 } else {
-                    // What came after it depends on it: all of that is stopped first.
+                    // Later resources depend on this one, so stop them all first.
                     for part in &mut self.parts[index..] {
                         part.redo |= part.state != PartState::Stopped;
                     }

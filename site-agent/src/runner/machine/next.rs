@@ -1,4 +1,4 @@
-//! What is next: one look at what is and what should be, after every input.
+//! Chooses the next step after every input, by comparing the actual state with the goal.
 
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
@@ -48,7 +48,7 @@ impl Machine {
 
     /// Brings the resources up, one after the other; `true` when all run.
     fn all_running(&mut self, now: HolderTime) -> bool {
-        // First what a failure has left to be stopped, last first.
+        // First stop what a failure has marked for a restart, in reverse order.
         if let Some(index) = (0..self.parts.len()).rev().find(|i| self.parts[*i].redo) {
             match self.parts[index].busy.as_ref().map(|busy| busy.action) {
                 Some(Action::Stop) => {}
@@ -76,7 +76,7 @@ impl Machine {
                 PartState::Stopped | PartState::Unknown => return false,
             }
         }
-        // What runs without the guard's knowledge may go on, but its endpoints are not opened anew.
+        // Resources that the guard does not know may keep running, but get no new endpoints.
         may_start || matches!(self.endpoint, Endpoint::Open { .. })
     }
 
@@ -101,7 +101,7 @@ impl Machine {
         if self.told {
             return self.probe_standby(now);
         }
-        // What is under way upwards ends now.
+        // Cancel any start that is under way.
         for index in 0..self.parts.len() {
             let upwards = self.parts[index].busy.as_ref().is_some_and(|busy| {
                 matches!(busy.action, Action::Start | Action::Monitor)

@@ -1,9 +1,9 @@
-//! What a Pacemaker's CIB says of tickets, and what Tierce adds to it.
+//! Reads the state of tickets from Pacemaker's CIB, and computes what Tierce adds to it.
 //!
-//! Pacemaker starts what depends on a granted ticket on any node that has room. Nothing there ends
-//! with a lease. So each dependent gets one more constraint: it runs only on nodes with the
-//! attribute `tierce-TICKET`. A node has that attribute only while its own guard watches the lease.
-//! Whoever grants the ticket by hand starts nothing with it.
+//! Pacemaker starts the dependents of a granted ticket on any node that has room, and knows no
+//! leases. So Tierce adds a constraint to each dependent: it runs only on nodes with the attribute
+//! `tierce-TICKET`. A node has that attribute only while its own guard watches the lease. So
+//! granting the ticket by hand starts nothing.
 
 mod down;
 mod whole;
@@ -21,7 +21,7 @@ use down::Down;
 /// Begins the id of every constraint that is Tierce's.
 const OURS: &str = "tierce-guard-";
 
-/// How it is with a ticket in this cluster.
+/// The state of a ticket in this cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::runner) struct Seen {
     /// The cluster says that it is granted.
@@ -132,7 +132,7 @@ fn holds(there: Element<'_>, rsc: &str, role: Option<&str>, attribute: &str) -> 
     only && place && says("attribute", attribute) && says("operation", "not_defined")
 }
 
-/// How it is with these tickets, and how what depends on each ends on a node.
+/// The state of these tickets, and how to stop the dependents of each on a node.
 pub(super) fn look(
     doc: &mut Document,
     tickets: &[String],
@@ -148,7 +148,7 @@ pub(super) fn look(
     Ok(states.collect())
 }
 
-/// How it is with these tickets in a cluster of Tierce's own, whose nodes are all guarded.
+/// The state of these tickets in a cluster of Tierce's own nodes, which are all guarded.
 pub(in crate::runner) fn runs(
     doc: &mut Document,
     tickets: &[String],
@@ -187,7 +187,7 @@ fn planned<'a>(
 pub(super) fn online(doc: &Document) -> Vec<String> {
     let status = doc.root().child("status");
     let states = status.into_iter().flat_map(|status| status.children_named("node_state"));
-    // Pacemaker 3 has the time since when in the place of a word.
+    // Pacemaker 3 has a timestamp here instead of a word.
     let yes = |state: &Element<'_>, name| {
         state.attr(name).is_some_and(|said| !matches!(said, "false" | "offline" | "0"))
     };

@@ -1,10 +1,10 @@
-//! This node of a Pacemaker cluster: what may run here, and how it ends when the cluster does not
-//! end it in time.
+//! This node of a Pacemaker cluster: what may run here, and how to stop it if the cluster is too
+//! slow.
 //!
-//! Pacemaker begins nothing new while another operation is under way, also one of another service.
-//! A lease does not wait for that. So what is still active when half of the time is over is stopped
-//! here, with the agents that Pacemaker uses. How that is done is noted on disk before anything may
-//! start, for the case that Pacemaker does not answer.
+//! Pacemaker starts no new operation while another is under way, even one of another service. A
+//! lease does not wait for that. So when half the time has passed, this node stops what is still
+//! active, using the same resource agents as Pacemaker. It writes the stop instructions to disk
+//! before anything may start, in case Pacemaker does not answer later.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,7 +28,7 @@ fn notes(data: &Path, ticket: &str) -> PathBuf {
     data.join("pacemaker").join(format!("{}.json", ticket.replace('/', "%")))
 }
 
-/// Notes how what depends on a ticket ends here. A reader finds the old text or the new one.
+/// Atomically writes the instructions for stopping a ticket's dependents on this node.
 pub(super) fn note(data: &Path, ticket: &str, ends: &[End]) -> std::io::Result<()> {
     let place = notes(data, ticket);
     let text = serde_json::to_vec(ends)?;
@@ -41,7 +41,7 @@ pub(super) fn note(data: &Path, ticket: &str, ends: &[End]) -> std::io::Result<(
     fs::rename(new, place)
 }
 
-/// There when the node has ended something of a ticket without Pacemaker.
+/// The file that exists if this node has stopped a ticket's dependents without Pacemaker.
 fn ended(data: &Path, ticket: &str) -> PathBuf {
     notes(data, ticket).with_extension("ended")
 }
@@ -55,7 +55,7 @@ fn noted(data: &Path, ticket: &str) -> Vec<End> {
 pub(super) async fn allow(data: &Path, ticket: &str, until: Instant) -> Result<(), String> {
     let ends = ends(ticket, until).await?;
     note(data, ticket, &ends).map_err(|e| format!("noting what runs here: {e}"))?;
-    // What it has seen since then would keep the service from this node.
+    // The failures that Pacemaker has recorded since then would keep the service off this node.
     if fs::remove_file(ended(data, ticket)).is_ok() {
         forget_failures(&ends).await;
     }
@@ -115,8 +115,7 @@ pub(super) async fn end(
     if let Err(e) = fs::write(ended(data, ticket), "") {
         tracing::warn!("Pacemaker will count as a failure that {ticket} was ended here: {e}");
     }
-    // Else its status says that it still runs, until Pacemaker has time for it.
-    // The lease does not wait for that.
+    // Otherwise Pacemaker shows it as running until it gets round to it. The lease cannot wait.
     for record in left.iter().filter(|end| end.active).map(|end| &end.operation.record) {
         let mut cleanup = Command::new("crm_resource");
         cleanup.args(["--cleanup", "--resource", &record.rsc, "--node", &record.node]);
@@ -125,7 +124,7 @@ pub(super) async fn end(
             tracing::warn!("crm_resource: {e}");
         }
     }
-    // Where Pacemaker runs and has not taken that in, it could start it again.
+    // If Pacemaker runs and has missed that change, it could start the resources again.
     closed.map(drop).or_else(|why| if is_there() { Err(why) } else { Ok(()) })
 }
 
@@ -134,8 +133,8 @@ fn is_there() -> bool {
     processes::any(|name| name.starts_with("pacemaker-contr"))
 }
 
-/// Stops it without Pacemaker. What cannot be stopped before something else is (a file system in
-/// use) has another turn.
+/// Stops the resources without Pacemaker. One that must wait for another (a file system in use) is
+/// tried again.
 async fn stop(ends: &[End], ocf_root: Option<&Path>, until: Instant) -> Result<(), String> {
     let names: BTreeSet<&str> = ends.iter().map(|end| &*end.operation.record.rsc).collect();
     for group in processes::starts_of(&names) {
@@ -199,8 +198,8 @@ async fn stop_one(executor: &Executor, end: &End, until: Instant) -> Result<(), 
     if over(seen.status) { Ok(()) } else { Err(format!("{done}; then {seen}")) }
 }
 
-/// Pacemaker sees that something has ended behind its back. That counts against neither the
-/// resource nor the node.
+/// Clears the failures that Pacemaker records when a resource stops behind its back. They are the
+/// fault of neither the resource nor the node.
 async fn forget_failures(ends: &[End]) {
     for end in ends {
         let record = &end.operation.record;

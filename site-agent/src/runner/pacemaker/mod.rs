@@ -1,10 +1,10 @@
-//! A ticket at a site whose cluster is Pacemaker's.
+//! A ticket at a site that runs Pacemaker.
 //!
-//! Pacemaker knows tickets and no leases: who stops writing leaves a ticket granted for ever, and
-//! it starts dependents on nodes where nobody watches a lease. So every node of the cluster has an
+//! Pacemaker has tickets but no leases. A ticket stays granted for ever if its writer stops, and
+//! dependents start on nodes where nobody watches a lease. So every node of the cluster runs an
 //! agent. One of them acts for the site: it grants and revokes the cluster's tickets. The others
-//! follow it: each pulls the time that is left. And each lets dependents run on its own node only
-//! while its guard knows when they must have ended.
+//! follow it, and each asks it for the time that is left. Every agent lets dependents run on its
+//! node only while its guard knows their deadline.
 //!
 //! Reading order: `cib` (what the CIB says, and what is added to it; no I/O), `here` (this node),
 //! this file (the cluster).
@@ -145,10 +145,10 @@ pub(super) async fn stop_here(
     tokio::join!(revoked, ended).1
 }
 
-/// Not aside any more: whoever grants it next, booth for example, expects that it counts.
+/// Also clears standby, so that the next grant (by booth, for example) takes effect.
 const REVOKE: [&str; 6] = ["--revoke", "--force", "-S", "standby", "-v", "false"];
 
-/// First in a way that loses nothing; what has not ended by then ends as its constraint says
+/// Tries a clean stop first. What still runs after that ends as its constraint says
 /// (`loss-policy`).
 async fn revoke(held: &Held, until: Instant) -> Result<(), String> {
     let name = held.ticket.as_str();
@@ -187,8 +187,8 @@ async fn ends_everywhere(name: &str, until: Instant) -> Result<(), String> {
     }
 }
 
-/// Whether the ticket is granted, and dependents may run on this node. One that is not, while
-/// something still runs, has to end first.
+/// Whether the ticket is granted and dependents may run on this node. It is an error if dependents
+/// still run without the ticket: they must stop first.
 async fn uses(name: &str, until: Instant) -> Result<bool, String> {
     let (seen, _) = look_at(name, until).await?;
     match seen {
@@ -212,9 +212,9 @@ async fn ends(name: &str, until: Instant) -> Result<Vec<End>, String> {
     Ok(schedule(&mut doc, moment()?).map_err(|e| e.to_string())?.ends(name, &node))
 }
 
-/// Has the CIB say that only guarded nodes run what depends on these tickets. A start and the look
-/// that comes now and then may both find that a constraint is missing. The second one cannot create
-/// it any more, looks again, and finds it there.
+/// Adds the constraints that keep these tickets' dependents on guarded nodes. A start and the
+/// periodic check may both find a constraint missing. The slower one fails to create it, checks
+/// again and finds it there.
 async fn repair(tickets: &[String], until: Instant) -> Result<(), String> {
     let mut last = Ok(());
     for _ in 0..3 {
@@ -277,7 +277,7 @@ pub(super) async fn look(
     Ok(Look { version, tickets: seen, concerns, names: concerns::names(&doc), online, node })
 }
 
-/// Somebody has granted a ticket that this site does not hold.
+/// Revokes a ticket that somebody has granted although this site does not hold it.
 pub(super) async fn take_back(name: &str) -> Result<(), String> {
     ticket(name, &REVOKE, Instant::now() + CLUSTER_ANSWER).await
 }

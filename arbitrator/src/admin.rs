@@ -1,8 +1,9 @@
-//! The tenant commands: with a daemon through its socket, without one on the directory.
+//! The tenant commands. They use the daemon's socket if it runs, and the directory otherwise.
 //!
-//! Adding is prepared by the command itself in both cases, because joining needs the network for
-//! seconds and a daemon has better to do. Root does all of it as the owner of the directory: so an
-//! unprivileged daemon can read what was added, and cannot lead root to files of others.
+//! In both cases the command itself prepares a new tenant, because joining waits on the network for
+//! seconds and should not occupy the daemon. Root does all of this as the owner of the directory.
+//! So an unprivileged daemon can read what was added, and cannot trick root into touching other
+//! files.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -77,7 +78,7 @@ impl Admin {
         .and_then(|info| not_ended(name, info))
         .and_then(|info| staged.tenant().set_quota(quota).map(|()| info));
         let info = prepared.map_err(|trouble| {
-            // A certificate that a join string has paid for is kept for the next attempt.
+            // Keep a certificate that used up a join string, for the next attempt.
             if matches!(source, Source::Join(_)) && certificate_for(&staged.pki(), name).is_ok() {
                 return trouble;
             }
@@ -174,7 +175,7 @@ pub(crate) fn removed(name: &str, kept: Option<&Path>) -> String {
     }
 }
 
-/// An ended certificate is refused here, where somebody is looking.
+/// Refuses an expired certificate now, while an operator is watching.
 fn not_ended(name: &str, info: CertInfo) -> Result<CertInfo, Trouble> {
     if info.not_after <= SystemTime::now() {
         let at = times::utc(info.not_after);

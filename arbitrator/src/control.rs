@@ -1,7 +1,7 @@
 //! The control socket: one request per connection, from root or the daemon's own user.
 //!
-//! The format is `tierce_wire::control`. What only a site's agent can answer is refused in so many
-//! words: an arbitrator holds no tickets.
+//! The format is `tierce_wire::control`. A request that only a site's agent can answer is refused
+//! with the reason: an arbitrator holds no tickets.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

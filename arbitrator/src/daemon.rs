@@ -1,9 +1,11 @@
-//! The daemon from its first to its last moment.
+//! The daemon's life cycle.
 //!
-//! Starting: take the directory, bind what is local, give up files (no thread exists yet), bind the
-//! UDP socket, become an ordinary user, start log and recorder, give up system calls, open every
-//! tenant, say READY. Ending: say STOPPING, let members write their last, let peers hear of it, all
-//! within two seconds; a second signal ends at once.
+//! To start, the daemon locks the directory, binds the local sockets and restricts file access, all
+//! before any thread exists. It then binds the UDP socket, becomes an ordinary user, starts the log
+//! and the recorder, and restricts system calls. Finally it opens every tenant and reports READY.
+//!
+//! To stop, it reports STOPPING, lets the members finish their writes and tells the peers, all
+//! within two seconds. A second signal ends it at once.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
@@ -160,7 +162,7 @@ fn bind_control(path: &Path, owner: Option<(Uid, Gid)>) -> Result<StdUnixListene
     }
     // Whoever owns the folder may put links into it.
     let _owner = path.parent().map(AsOwner::of).transpose()?;
-    // We hold the lock, so a socket that is here is a dead daemon's, unless somebody answers.
+    // We hold the lock, so an existing socket belongs to a dead daemon, unless it answers.
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
         let used = std::io::Error::from(std::io::ErrorKind::AddrInUse);
         return Err(Trouble::io("listening at", path)(used));
@@ -195,7 +197,7 @@ fn bind_metrics(addr: SocketAddr) -> Result<std::net::TcpListener, Trouble> {
     bind().map_err(Trouble::io("serving metrics at", Path::new(&addr.to_string())))
 }
 
-/// The recorder's directory must be the user's that the daemon becomes.
+/// The recorder's directory must belong to the user that the daemon becomes.
 fn memory_dir(target: Option<&Target>) -> Result<PathBuf, Trouble> {
     let given = std::env::var_os("RUNTIME_DIRECTORY").filter(|d| !d.is_empty());
     let Some(target) = target else {
@@ -208,7 +210,7 @@ fn memory_dir(target: Option<&Target>) -> Result<PathBuf, Trouble> {
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {}
         Err(e) => return Err(Trouble::io("making", &dir)(e)),
     }
-    // Everybody may have put something there before us, a link to anywhere included.
+    // Anybody could have put something there first, including a symlink.
     let found = std::fs::symlink_metadata(&dir).map_err(Trouble::io("looking at", &dir))?;
     if found.is_dir() && found.uid() == target.uid.as_raw() && found.mode() & 0o022 == 0 {
         return Ok(dir);
@@ -217,7 +219,8 @@ fn memory_dir(target: Option<&Target>) -> Result<PathBuf, Trouble> {
     Err(Trouble::io("using", &dir)(why))
 }
 
-/// Log and recorder; a recorder that cannot be had is a warning: the voters come first.
+/// Starts the log and the recorder. A failed recorder is only a warning, because voting matters
+/// more.
 fn start_trace(
     options: &TraceOptions,
     memory: Result<PathBuf, Trouble>,
@@ -238,9 +241,9 @@ fn link_settings() -> Settings {
     settings
 }
 
-/// Strangers choose how many connections are refused, so the log has a sum per minute
-/// (`maintenance`) instead of a line each; the recorder has them all,
-/// the metrics count them by reason.
+/// Strangers control how many connections are refused. So the log has one total per minute
+/// (`maintenance`) instead of a line for each. The recorder has them all, and the metrics count
+/// them by reason.
 const LOG_FILTER: &str = "info,tierce_member::host=error";
 
 /// The name under which this process logs and records: one machine may run several.

@@ -1,8 +1,8 @@
 //! `/metrics`, `/healthz` and `/readyz`, on a loopback address of their own.
 //!
-//! `/healthz` answers 200 while the process works and 503 when its main loop does not turn; a
-//! tenant's trouble is not the process's: it stands in the body. `/readyz` answers 200 once every
-//! tenant of the directory was tried, and 503 again when the end begins.
+//! `/healthz` answers 200 while the process works, and 503 when its main loop is stuck. A tenant's
+//! trouble does not change the status; it appears in the body. `/readyz` answers 200 once every
+//! tenant in the directory has been tried, and 503 again when the shutdown begins.
 
 use std::sync::Arc;
 

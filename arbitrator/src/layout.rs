@@ -1,10 +1,9 @@
 //! The data directory: which tenants there are, and who may change that now.
 //!
-//! The directory is the configuration, so it must never be half of something. A tenant is prepared
-//! beside its place (`tenants/.NAME.new`) and appears by one rename; it leaves by one rename. The
-//! daemon holds `lock` for as long as it runs and has written into it where it takes commands;
-//! commands that find the lock free hold it while they work, so a daemon that starts at the same
-//! moment waits for them.
+//! The directory is the configuration, so it must never be half changed. A tenant is prepared in
+//! `tenants/.NAME.new`. One rename adds it, and one rename removes it. The daemon holds `lock` as
+//! long as it runs, and writes into it where it takes commands. A command that finds the lock free
+//! holds it while it works, so a daemon that starts at the same moment waits.
 //!
 //! The directory belongs to the daemon's user. Root works in it as that user ([`AsOwner`]).
 
@@ -33,10 +32,10 @@ const MAX_LOCK_BYTES: u64 = 64 << 10;
 
 /// What one tenant may use of the arbitrator.
 ///
-/// Connections, datagrams and frames are enforced by the link. Tickets and store are the tenant's
-/// own decisions, which a voter cannot refuse without being another voter than its peers: they are
-/// reported when over the quota. A store over twice its quota stops the tenant's member, since the
-/// disk is everybody's, and a stopped voter is a safe one.
+/// The link enforces the limits on connections, datagrams and frames. Tickets and the store follow
+/// from the tenant's own decisions, which a voter cannot refuse without diverging from its peers.
+/// So exceeding those quotas is only reported. But a store over twice its quota stops the tenant's
+/// member, because all tenants share the disk, and a stopped voter is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Quota {
@@ -173,7 +172,7 @@ impl DataDir {
         Ok((Uid::from_raw(meta.uid()), Gid::from_raw(meta.gid())))
     }
 
-    /// All tenants, by name. What is no tenant's name is named in the second list.
+    /// All tenants by name, and a second list of the entries that are not valid tenant names.
     pub(crate) fn names(&self) -> Result<(Vec<String>, Vec<String>), Trouble> {
         let (mut names, mut strange) = (Vec::new(), Vec::new());
         let dir = self.tenants();
@@ -284,7 +283,7 @@ impl TenantDir {
         let path = self.quota_file();
         quota.check().map_err(Trouble::Quota)?;
         let bad = |e: serde_json::Error| Trouble::File { path: path.clone(), what: e.to_string() };
-        // Only what somebody has chosen: an earlier release refuses a budget that it does not know.
+        // Write only non-default values. An earlier release refuses a budget that it does not know.
         let fields = |quota: &Quota| -> serde_json::Result<BTreeMap<String, serde_json::Value>> {
             serde_json::to_value(quota).and_then(serde_json::from_value)
         };
@@ -342,8 +341,8 @@ pub(crate) fn read_member(from: &Path, tenant: &str) -> Result<MemberFiles, Trou
 // --- coming and going -----------------------------------------------------------------------
 
 impl DataDir {
-    /// A place to prepare a tenant in. What an interrupted attempt left there is kept when it
-    /// holds a certificate: a join string works only once.
+    /// A folder in which to prepare a tenant. The remains of an interrupted attempt are kept if
+    /// they hold a certificate, because a join string works only once.
     pub(crate) fn stage(&self, name: &str) -> Result<Staged, Trouble> {
         let dir = self.tenants().join(format!(".{name}.new"));
         if dir.exists() && certificate_for(&dir.join("pki"), name).is_err() {
@@ -364,8 +363,8 @@ impl DataDir {
         sync_dir(&self.tenants())
     }
 
-    /// Takes a tenant's data away: to `removed/`, or for good with all that earlier removals have
-    /// left. Gives where it is now.
+    /// Moves a tenant's data to `removed/` and returns its new path. With `purge`, deletes it
+    /// together with the data of earlier removals.
     pub(crate) fn take_away(&self, name: &str, purge: bool) -> Result<Option<PathBuf>, Trouble> {
         let place = self.tenant(name);
         let mut purged = if purge { self.left_of(name)? } else { Vec::new() };
@@ -399,7 +398,7 @@ impl DataDir {
             for entry in listing {
                 let entry = entry.map_err(Trouble::io("listing", &dir))?;
                 let found = entry.file_name();
-                // What follows is a time, or it is another tenant, whose name begins alike.
+                // The rest must be a time. Otherwise it is another tenant with the same prefix.
                 let at = found.to_str().and_then(|found| found.strip_prefix(&begin));
                 if at.is_some_and(times::is_stamp) {
                     left.push(entry.path());
@@ -419,7 +418,7 @@ impl DataDir {
             make_dir(&removed)?;
             removed.join(format!("{name}-{now}"))
         };
-        // First out of service by one rename; a crash then leaves litter, never half a tenant.
+        // Rename it first. A crash then leaves only litter, never half a tenant.
         fs::rename(place.path(), &away).map_err(Trouble::io("taking away", place.path()))?;
         sync_dir(&self.tenants())?;
         Ok(away)

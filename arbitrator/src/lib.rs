@@ -1,13 +1,13 @@
-//! The third site's daemon: a voter for many tenants that do not know each other.
+//! The arbitrator daemon: a third voter for many unrelated tenants.
 //!
-//! Two sites cannot tell a dead peer from a cut line; a third voter can. It is small work, so one
-//! process does it for many tenants, and that is where the danger is: what one tenant does or
-//! suffers must not reach another. A damaged store, an expired certificate, a flood, a full quota
-//! stop or slow the tenant that has them and nobody else, and the operator reads why in one line.
+//! Two sites cannot tell a dead peer from a broken link, but a third voter can. That is little
+//! work, so one process does it for many tenants. The risk is that one tenant's actions or faults
+//! affect another. So a damaged store, an expired certificate, a flood or a full quota stops or
+//! slows only the tenant concerned. The operator sees the reason in one line.
 //!
-//! There is no cluster file. An arbitrator never holds tickets, founds nothing and dials nobody: it
-//! shows each tenant's certificate on one UDP socket, and learns from the tenant's sites what their
-//! cluster is. Its data directory is all its configuration:
+//! There is no cluster file. An arbitrator never holds tickets, founds no cluster and dials nobody.
+//! It presents each tenant's certificate on one UDP socket, and learns about each cluster from that
+//! tenant's sites. Its data directory is its whole configuration:
 //!
 //! ```text
 //! DIR/lock                   held while the daemon runs; says where it listens for commands
@@ -22,15 +22,14 @@
 //! Invariants:
 //! - *one daemon per directory*: commands edit it themselves only while they hold `lock`;
 //! - *whole or absent*: a tenant appears in `tenants/` by one rename, with its certificate in it;
-//! - *a stopped voter is a safe voter* (R5a, R6): every trouble of a tenant ends in its member
-//!   being stopped, never in an answer that no disk has;
+//! - *a stopped voter is a safe voter* (R5a, R6): every failure of a tenant stops its member, and
+//!   never leads to an answer that is not on disk;
 //! - *nothing but QUIC is open to the world*: commands come over a private unix socket, metrics
 //!   are served on a loopback address.
 //!
-//! Reading order: [`cli`](Cli) (what is asked), `layout` and `admin` (the directory), `daemon` (the
-//! order of starting and ending), `tenant` and `tenants` (tenants in service), `maintenance`
-//! (certificates, quotas, second chances), `control`, `metrics`, `http`, `report` (what is said),
-//! `hardening`, `limits`.
+//! Reading order: [`cli`](Cli) (the commands), `layout` and `admin` (the directory), `daemon`
+//! (start and shutdown), `tenant` and `tenants` (tenants in service), `maintenance` (certificates,
+//! quotas, retries), `control`, `metrics`, `http`, `report` (output), `hardening`, `limits`.
 
 mod admin;
 mod cli;

@@ -8,9 +8,9 @@ use std::time::Duration;
 pub(crate) const MAX_CONNECTIONS: usize = 16_384;
 /// Link events that may wait for the members' tasks.
 pub(crate) const EVENT_QUEUE: usize = 4_096;
-/// Renewal period that the link's idle time is made for. Both sides of a connection announce an
-/// idle time and the shorter one counts, so that of the site decides; this one must be longer than
-/// that of the slowest profile (cautious: P = 8 s).
+/// The renewal period from which the link's idle timeout is derived. Both sides announce an idle
+/// timeout, and the shorter one applies. So that the site's applies, this period must be longer
+/// than that of the slowest profile (cautious: P = 8 s).
 pub(crate) const LONGEST_PERIOD: Duration = Duration::from_secs(10);
 /// Renewals of that period that may be missing.
 pub(crate) const LOSSES: u32 = 6;
@@ -46,24 +46,25 @@ pub(crate) const LOOK_PAUSE: Duration = Duration::from_millis(5);
 pub(crate) const MEASURE_EVERY: u32 = 5;
 /// How often a sum of refused connections is logged, in looks: once a minute.
 pub(crate) const REFUSALS_EVERY: u32 = 30;
-/// A tenant that its disk stopped is tried again after this time, then after twice as long; and not
-/// before there is room.
+/// The first wait before retrying a tenant that a disk fault has stopped. Each retry doubles it.
+/// There is no retry until the disk has room.
 pub(crate) const RETRY_FIRST: Duration = Duration::from_secs(2);
-/// The longest such wait: a disk that is well again is not to wait for its operator.
+/// The longest such wait, so that a tenant recovers without an operator once the disk is well.
 pub(crate) const RETRY_LONGEST: Duration = Duration::from_mins(5);
-/// A tenant that was served for so long has recovered: its next trouble is a new one. (Were its
-/// disk not well, it would have been stopped by its first decisions.)
+/// A tenant that has been served for this long has recovered, and its next failure counts as new.
+/// If its disk were still bad, its first decisions would have stopped it.
 pub(crate) const RETRY_AFRESH: Duration = Duration::from_secs(10);
 /// Waits between attempts to renew a certificate, at least and at most.
 pub(crate) const RENEW_WAIT: (Duration, Duration) =
     (Duration::from_secs(5), Duration::from_hours(1));
-/// How often the authority of each tenant is asked what it has taken back; and how soon after a
-/// change of members, for a removed one's certificates are taken back with it.
+/// How often each tenant's revocation list is fetched, and how soon after a change of members.
+/// Removing a member also revokes its certificates.
 pub(crate) const REVOKED_EVERY: Duration = Duration::from_hours(1);
 pub(crate) const REVOKED_AFTER_CHANGE: Duration = Duration::from_secs(10);
 /// Certificates renewed at once.
 pub(crate) const MAX_RENEWING: usize = 4;
-/// Share of a tenant's store quota at which its member is stopped: the disk is everybody's.
+/// The multiple of its store quota at which a tenant's member is stopped. All tenants share the
+/// disk.
 pub(crate) const STORE_STOP_FACTOR: u64 = 2;
 
 /// A member that was told to end is waited for this long.
@@ -74,7 +75,7 @@ pub(crate) const MEMBERS_END: Duration = Duration::from_secs(1);
 pub(crate) const LINK_END: Duration = Duration::from_millis(500);
 /// Threads that may still be busy (name resolution) are left behind after this time.
 pub(crate) const RUNTIME_END: Duration = Duration::from_millis(200);
-/// A tenant's old task is gone this long after it ended at most; attempts and the wait between.
+/// How many attempts wait for a tenant's old task to go away, and the pause between them.
 pub(crate) const TAKEOVER_TRIES: (u32, Duration) = (100, Duration::from_millis(20));
 /// Attempts to get the directory's lock, and the wait between: commands hold it for a moment.
 pub(crate) const LOCK_TRIES: (u32, Duration) = (40, Duration::from_millis(50));

@@ -1,14 +1,14 @@
-//! What has to be looked at again and again: certificates, quotas, second chances.
+//! Periodic work: certificates, quotas, and retries of stopped tenants.
 //!
-//! Certificates are replaced under a running daemon, by an operator or by ourselves. A changed file
-//! is taken up within two seconds (or at once by SIGHUP). In the last third of a certificate's life
-//! the daemon renews it by itself: the ledger's configuration says where the tenant's sites are,
-//! and the one that has the authority answers. Warnings come first in the log, and stay in the
-//! metrics and in `tenant list` until it is done.
+//! An operator or the daemon itself can replace a certificate while the daemon runs. A changed file
+//! is loaded within two seconds, or at once on SIGHUP. In the last third of a certificate's
+//! lifetime, the daemon renews it. The ledger's configuration gives the addresses of the tenant's
+//! sites, and the site with the authority answers. A warning appears in the log first, and stays in
+//! the metrics and in `tenant list` until the renewal succeeds.
 //!
-//! A certificate that ends while its member runs does not stop the member: connections that are up
-//! go on, no peer accepts a new one, and stopping would only take those that are left. A member is
-//! not *started* on an ended certificate.
+//! A certificate that expires does not stop a running member. Open connections continue, and peers
+//! accept no new ones. Stopping would only lose the connections that are left. But a member is not
+//! *started* with an expired certificate.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -121,7 +121,7 @@ pub(crate) async fn look(tenants: &Arc<Tenants>, measure: bool) {
 
 // --- certificates ---------------------------------------------------------------------------
 
-/// Takes up changed files: reloads a tenant that runs, tries one that its files had stopped.
+/// Handles changed files: reloads a running tenant, or retries one that its files had stopped.
 async fn certificate_files(tenants: &Arc<Tenants>, m: &Measured) {
     let seen = tenants.with(&m.name, |e| {
         let changed = e.files != m.files;
@@ -245,8 +245,8 @@ async fn renew(tenants: &Arc<Tenants>, name: &str) {
     }
 }
 
-/// Asks authorities what they have taken back. One that does not answer is asked again in its turn:
-/// the old list goes on being enforced.
+/// Fetches the authorities' revocation lists. If one does not answer, its old list stays in force
+/// until its next turn.
 fn revocations_due(tenants: &Arc<Tenants>, asking: &Arc<Semaphore>) {
     let now = Instant::now();
     let due: Vec<String> = tenants
@@ -293,9 +293,9 @@ fn revocations_due(tenants: &Arc<Tenants>, asking: &Arc<Semaphore>) {
 
 // --- second chances -------------------------------------------------------------------------
 
-/// A tenant that its disk stopped is opened again, from what is on the disk, as soon as that has
-/// room: a restart of its voter, with all that follows from one (R2, R4, R5c). On a full disk it is
-/// not even tried: it would come, fail with its next decision, and go.
+/// Reopens a tenant that a disk fault has stopped, as soon as the disk has room. This restarts its
+/// voter from the disk, with the usual consequences (R2, R4, R5c). It is not tried on a full disk,
+/// where the voter would only fail again at its next decision.
 async fn second_chance(tenants: &Arc<Tenants>, name: &str) {
     let due = tenants.with(name, |e| e.retry_at.is_some_and(|at| at <= Instant::now()));
     if due == Some(true) {

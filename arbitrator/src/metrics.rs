@@ -1,4 +1,4 @@
-//! Prometheus' view of the daemon, made anew for every scrape from one snapshot.
+//! The daemon's Prometheus metrics. Each scrape builds them from one snapshot.
 //!
 //! Series per tenant are bounded: the first 2,000 tenants by name have their own, the others are
 //! added up under `tenant="_others"` (for the end of a certificate: the earliest). No label carries

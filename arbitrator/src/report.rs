@@ -1,5 +1,4 @@
-//! What the arbitrator can tell a site for `tierce report`: the part of the site's own tenant, and
-//! nothing of others.
+//! The arbitrator's part of `tierce report`. A site gets the data of its own tenant only.
 
 use std::sync::Arc;
 
@@ -38,16 +37,16 @@ fn gather(shared: &Shared, runtime: &Handle, tenant: &str) -> Parcel {
     let mut redactor = Redactor::default();
     redactor.name(tenant);
     if let Some(recorder) = tierce_trace::recorder() {
-        // What has no tenant is the business of whoever runs the arbitrator,
-        // unless there is but one.
+        // Entries without a tenant are for the arbitrator's operator, unless there is only one
+        // tenant.
         let ours = |entry: &Entry| {
             // In what a member says, it is a field of the span around it.
             let of = entry.get("tenant").or_else(|| entry.get("member.tenant"));
             of.and_then(Value::as_str).map_or(alone, |of| of == tenant)
         };
         let own = |process: &str, _: &str| process == recorder.process();
-        // This run and the one before. Not the dumps: one tenant's question would take a shared
-        // machine's memory for them.
+        // This run and the previous one. Omit the dumps: one tenant's request must not use that
+        // much of a shared machine's memory.
         let rings = recorder.path().parent().unwrap_or(recorder.path());
         redactor.word(&rings.display().to_string());
         parcel.add_recordings(&[("recorder", rings)], &own, &ours);

@@ -1,7 +1,7 @@
-//! One look at all tenants, for lists and metrics alike.
+//! A snapshot of all tenants, for both lists and metrics.
 //!
-//! Each member is asked on its own task; a snapshot is used again for half a second, so that nobody
-//! who asks often makes the members work.
+//! Each member is queried on its own task. A snapshot is reused for half a second, so frequent
+//! requests do not load the members.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime};

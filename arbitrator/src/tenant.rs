@@ -81,7 +81,7 @@ pub(crate) struct TenantState {
     pub(crate) retry_wait: Duration,
     pub(crate) served_since: Option<Instant>,
     pub(crate) renew_at: Option<Instant>,
-    /// When the authority is asked next what it has taken back.
+    /// When to fetch the authority's revocation list next.
     pub(crate) revoked_at: Option<Instant>,
 }
 
@@ -150,8 +150,8 @@ impl TenantState {
         self.retry_wait = (self.retry_wait * 2).min(RETRY_LONGEST);
     }
 
-    /// The store of a member that ended by its own failure is still open in this process: the
-    /// first reason is the one to read. A slow disk gives it back after a while.
+    /// Notes that this process still has the store of a failed member open, and keeps the original
+    /// reason first. A slow disk releases the store after a while.
     pub(crate) fn still_held(&mut self) {
         if let Condition::Stopped { why, .. } = &mut self.condition
             && !why.ends_with(STILL_HELD)
@@ -161,8 +161,8 @@ impl TenantState {
         self.try_later();
     }
 
-    /// Notes an alarm; gives whether the recording is to be kept. All tenants share the few that
-    /// are: one that raises alarms all the time must not push out those of others.
+    /// Notes an alarm, and returns whether to keep the recording. All tenants share a few
+    /// recordings, so one that raises alarms all the time must not push out those of others.
     pub(crate) fn note(&mut self, text: &str) -> bool {
         self.alarms_total += 1;
         self.alarms.push_front(Noted { at: SystemTime::now(), text: short(text) });

@@ -1,11 +1,11 @@
-//! The tenants in service: each one member, each with its own fate.
+//! The tenants in service. Each has one member, and fails independently of the others.
 //!
-//! A tenant is taken in (its folder read, its store opened, its member started), watched (the
-//! member's events), and taken out. Whatever goes wrong with one of them becomes a word in its own
-//! entry. Changes go one at a time; looking never waits for a change.
+//! Adding a tenant reads its folder, opens its store and starts its member. The daemon then watches
+//! the member's events until the tenant is removed. A tenant's failure is recorded in its own
+//! entry. Changes happen one at a time, and reads never wait for a change.
 //!
-//! A member that was stopped by its own trouble is told from one that we stopped by its
-//! *generation*: what an older generation still says is not heard.
+//! The *generation* tells a member that failed from one that the daemon stopped. Late reports from
+//! an older generation are ignored.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -91,8 +91,8 @@ struct Started {
 }
 
 impl Tenants {
-    /// Reads the directory: takes in what is new, takes out what is gone, tries again what is
-    /// stopped, and gives new quotas. Every tenant's failure is its own.
+    /// Reads the directory. Adds new tenants, removes missing ones, retries stopped ones and
+    /// applies new quotas. One tenant's failure does not affect the others.
     pub(crate) async fn read_directory(self: &Arc<Self>) -> Result<(), Trouble> {
         let (names, strange) = self.data.names()?;
         for name in strange {
@@ -218,8 +218,8 @@ impl Tenants {
         result
     }
 
-    /// Opens the store and starts the member, away from the other members' thread. The old
-    /// member's task may still be putting its things away, so a place that is taken is tried again.
+    /// Opens the store and starts the member, off the other members' thread. The old member's task
+    /// may still be cleaning up, so this retries while its place is taken.
     async fn start_member(
         &self,
         name: &str,
@@ -329,7 +329,7 @@ fn cause_of(trouble: &Trouble) -> Cause {
     }
 }
 
-/// A store's trouble says effect and next step apart from what happened.
+/// The full text of a trouble. A store's error keeps its effect and next step separate.
 fn in_full(trouble: &Trouble) -> String {
     match trouble {
         Trouble::Host(HostError::Store(e)) => format!("{e}; {}; {}", e.effect(), e.next_step()),
@@ -373,7 +373,7 @@ async fn pump(
                     tracing::debug!(tenant = name, index = index.0, "decided: {text}");
                 }
             }
-            // An arbitrator's holder does not exist; an order would be a defect of the core.
+            // An arbitrator has no holder, so an order would be a bug in the core.
             MemberEvent::Order(order) => {
                 tenants.alarm(&name, &format!("an arbitrator was given an order: {order:?}"));
             }
@@ -402,7 +402,7 @@ async fn pump(
 }
 
 impl Tenants {
-    /// A member has ended. If it is still the one in service, it ended by its own trouble.
+    /// Handles the end of a member. If it is still the one in service, it has failed.
     fn ended(&self, name: &str, generation: u64, fatal: Option<String>) {
         let why =
             fatal.unwrap_or_else(|| "its member ended without a reason: see the log".to_owned());

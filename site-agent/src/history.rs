@@ -114,7 +114,7 @@ impl History {
         self.decided(registry.applied(), Vec::new());
     }
 
-    /// Rows that found no room.
+    /// The number of rows that were dropped because the queue was full.
     pub(crate) fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }

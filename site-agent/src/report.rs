@@ -182,7 +182,7 @@ fn site(parcel: &mut Parcel, socket: &Path) -> String {
     asked(Question::Cib)
 }
 
-/// What a command prints, errors included, as far as there is time and room.
+/// A command's output, including errors, within limits of time and size.
 fn said(words: &[&str]) -> Vec<u8> {
     let within = REPORT_ASKS.as_secs().to_string();
     let mut command = Command::new("timeout");

@@ -1,7 +1,7 @@
-//! A token bucket: how one tenant's flood is kept from being everybody's.
+//! A token bucket. It keeps one tenant's flood from affecting the others.
 //!
-//! It counts in whole tokens and nanoseconds, so that it neither drifts nor needs a timer: tokens
-//! that came due are added when the next one is asked for. The caller passes the time.
+//! It counts whole tokens and nanoseconds, so it does not drift. It needs no timer, because each
+//! request first adds the tokens that are due. The caller passes the time.
 
 use std::time::{Duration, Instant};
 
@@ -26,13 +26,13 @@ impl Bucket {
         }
     }
 
-    /// Takes one token; `false` means that the thing is beyond the allowance.
+    /// Takes one token. `false` means that the allowance is used up.
     pub(crate) fn take(&mut self, now: Instant) -> bool {
         self.take_many(now, 1).is_ok()
     }
 
-    /// Takes so many tokens (a whole burst at the most), or none: then it gives the time until they
-    /// are there.
+    /// Takes `count` tokens, but at most a full burst. If there are too few, takes none and returns
+    /// the time until there are enough.
     pub(crate) fn take_many(&mut self, now: Instant, count: u32) -> Result<(), Duration> {
         self.fill(now);
         let count = count.min(self.burst);

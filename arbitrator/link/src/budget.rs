@@ -1,8 +1,8 @@
-//! What one tenant may make this process do, all its connections together.
+//! Limits the work that all connections of one tenant may cause in this process.
 //!
-//! Every frame is work for the one thread that serves all tenants, and memory until that work is
-//! done. So frames wait until their tenant may bring them in, and flow control makes the sender
-//! wait. Datagrams that would have to wait are dropped.
+//! Every frame is work for the single thread that serves all tenants, and uses memory until that
+//! work is done. So a frame waits until its tenant's budget admits it, and flow control then makes
+//! the sender wait. A datagram that would have to wait is dropped.
 
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -25,7 +25,7 @@ pub(crate) struct Budget {
     places: Arc<Semaphore>,
 }
 
-/// Bytes that keep their places until the last of their users has dropped them.
+/// Bytes that hold their places in the budget until their last user drops them.
 struct Placed {
     bytes: Bytes,
     _places: OwnedSemaphorePermit,

@@ -1,4 +1,4 @@
-//! What the link counts. Nothing is dropped or refused without a counter saying so.
+//! The link's counters. Everything that is dropped or refused is counted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

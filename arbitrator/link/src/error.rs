@@ -1,7 +1,7 @@
-//! What can go wrong on a link, in words: what happened, what it means, what to do next.
+//! The errors of a link. Each says what happened, what it means and what to do next.
 //!
-//! Refusals are data, not prose: the same [`Refusal`] is counted, put into events and carried to
-//! the peer as a TLS alert or a close code, so that both sides' operators read the same word.
+//! Refusals are data, not text. The same [`Refusal`] is counted, put into events, and sent to the
+//! peer as a TLS alert or a close code. So the operators of both sides read the same word.
 
 use std::fmt;
 use std::io;
@@ -95,7 +95,7 @@ pub enum Refusal {
     UnknownTenant,
     /// The certificate does not come from the tenant's authority.
     WrongCa,
-    /// The certificate has ended, or has not begun (check the wall clocks).
+    /// The certificate has expired or is not valid yet (check the wall clocks).
     Expired,
     /// The certificate is on the tenant's revocation list.
     Revoked,
@@ -210,8 +210,8 @@ impl Refusal {
         Self::ALL.get(usize::try_from(index).ok()?).copied()
     }
 
-    /// What a TLS alert says about a certificate. The numbers are those of RFC 8446, section 6;
-    /// which error gives which alert is rustls' choice and is held by our tests.
+    /// The refusal that a TLS alert stands for. The numbers are from RFC 8446, section 6. rustls
+    /// chooses the alert for each error, and our tests pin that choice.
     fn from_alert(alert: u64) -> Self {
         match alert {
             48 => Self::WrongCa,
@@ -376,7 +376,7 @@ pub enum PkiError {
         /// The member's folder.
         member: PathBuf,
     },
-    /// The authority does not know any more what it has taken back.
+    /// The authority has forgotten some of its revocations.
     #[error(
         "the authority has forgotten {lost} of the revoked certificates in {}; \
          that older list stays in force; copy the file into the authority's folder", path.display()

@@ -1,5 +1,5 @@
-//! One request and one answer on a connection of their own, from the client's side. No daemon is
-//! needed: a socket is made for the call.
+//! The client side of one request and answer on a dedicated connection. It opens its own socket, so
+//! it needs no daemon.
 
 use std::fmt::Display;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -57,7 +57,7 @@ impl Asker {
         let asked = async {
             let line = self.connect(protocol, whom, address).await?;
             let answer = line.ask(&request(), protocol.largest).await;
-            // A connection that ended says why better than the stream that ended with it.
+            // The connection's close reason is more useful than the stream's error.
             let ended = line.end().await;
             answer.ok_or_else(|| ended.unwrap_or(AskError::Answer("it ended too early")))
         };
@@ -127,8 +127,8 @@ impl From<quinn::ConnectionError> for AskError {
     }
 }
 
-/// Asks at an address. The request is made when the connection is there, which is within `connect`.
-/// The whole is bounded by a timeout around it alone.
+/// Sends a request to an address. The request is built once the connection is up, which must happen
+/// within `connect`. The caller must put a timeout around the whole call.
 pub(crate) async fn exchange(
     target: SocketAddr,
     tenant: &Tenant,
@@ -141,7 +141,7 @@ pub(crate) async fn exchange(
     let line = connected.map_err(|_| AskError::unreachable("nobody answers"))??;
     let answer = line.ask(&request(), largest).await;
     let ended = line.end().await;
-    // A connection that ended says why better than the stream that ended with it.
+    // The connection's close reason is more useful than the stream's error.
     answer.ok_or_else(|| ended.unwrap_or(AskError::Answer("it ended too early")))
 }
 
@@ -165,7 +165,7 @@ impl Line {
         let endpoint = quinn::Endpoint::client(local).map_err(AskError::unreachable)?;
         let crypto = QuicClientConfig::try_from(config).map_err(AskError::unreachable)?;
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-        // An answer that takes a while to make is no silence: members end idle connections soon.
+        // Keep the connection alive during a slow answer, because members soon close idle ones.
         let mut transport = TransportConfig::default();
         transport.keep_alive_interval(Some(EXCHANGE_KEEP_ALIVE));
         config.transport_config(Arc::new(transport));
@@ -179,8 +179,8 @@ impl Line {
         self.conn.open_bi().await.ok()
     }
 
-    /// One question on a stream of its own; nothing: the connection has ended,
-    /// or the answer is too large.
+    /// Sends one request on a new stream. `None` if the connection has ended or the answer is too
+    /// large.
     pub(crate) async fn ask(&self, request: &[u8], largest: usize) -> Option<Vec<u8>> {
         let (mut send, mut recv) = self.stream().await?;
         send.write_all(request).await.ok()?;
@@ -188,7 +188,7 @@ impl Line {
         recv.read_to_end(largest).await.ok()
     }
 
-    /// Ends it in order, and says why it had ended before, if it had.
+    /// Closes the connection cleanly. If it had already ended, returns why.
     pub(crate) async fn end(self) -> Option<AskError> {
         // Read before we close, which would overwrite it.
         let ended = self.conn.close_reason();

@@ -1,8 +1,8 @@
-//! Small files that must be whole or absent: keys, certificates, revocation lists.
+//! Atomic writes of small files: keys, certificates and revocation lists.
 //!
-//! A power cut in the middle of writing a key leaves a member that cannot speak. So each file is
-//! written beside its final name, synced, renamed over it, and the folder is synced: after a crash
-//! the reader sees the old file or the new one. Everything is readable by its owner only.
+//! A half-written key after a power cut would leave a member unable to connect. So each file is
+//! written under a temporary name, synced and renamed, and then the folder is synced. After a
+//! crash, a reader sees either the old file or the new one. Only the owner can read these files.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -48,8 +48,8 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Reads a small file, whoever may have put it there: a pipe would keep us waiting for ever, and
-/// a device has no end. A file beyond the bound is an error, not an allocation.
+/// Reads a small file from an untrusted place. It must be a regular file, because a pipe could
+/// block for ever and a device has no end. A file beyond the bound is an error.
 pub fn read_small(path: &Path) -> io::Result<Vec<u8>> {
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     must_be_regular(&file)?;

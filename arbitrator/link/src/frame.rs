@@ -1,8 +1,8 @@
 //! Frames on a stream: a length of four bytes, big endian, then that many bytes.
 //!
-//! The decoder is total and holds no more than one frame plus one chunk, whatever the peer claims:
-//! a length beyond the bound is refused when it is read, and memory grows with the bytes that came,
-//! not with the length that was promised.
+//! The decoder accepts any input, and holds at most one frame plus one chunk, whatever the peer
+//! claims. It refuses a length beyond the bound as soon as it reads it. Its memory grows with the
+//! bytes received, not with the announced length.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;

@@ -1,11 +1,11 @@
-//! Who a member is: tenant, role and name, as they stand in its certificate.
+//! A member's identity: the tenant, role and name in its certificate.
 //!
-//! An identity is written once, as a URI in the certificate (`tierce://TENANT/site/NAME`), and is
-//! believed only after the chain to that tenant's own authority has been verified. Names are narrow
-//! on purpose: they become part of DNS names, file names, metric labels and log lines, and a name
-//! that needs no escaping anywhere cannot be escaped wrongly.
+//! The certificate contains the identity once, as a URI (`tierce://TENANT/site/NAME`). It is
+//! trusted only after the chain to that tenant's own authority has been verified. Names
+//! deliberately allow few characters. They appear in DNS names, file names, metric labels and log
+//! lines, and never need escaping there.
 //!
-//! Invariant: a [`Tenant`] or [`Name`] that exists is valid; there is no other way to make one.
+//! Invariant: every [`Tenant`] and [`Name`] is valid, because all constructors check it.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,9 +1,9 @@
-//! What the nodes of a site ask the one whose agent acts for it, again and again: until when they
-//! may run what.
+//! The connection on which the nodes of a site keep asking the acting node what they may run, and
+//! until when.
 //!
-//! Several machines may have the certificate of one site. One of them is the site's member; the
-//! others follow it. Questions and answers are opaque here, and only machines with the site's own
-//! certificate are heard.
+//! Several machines may have a site's certificate. One of them is the site's member, and the others
+//! follow it. Questions and answers are opaque here. Only machines with the site's own certificate
+//! are accepted.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,25 +1,24 @@
 //! QUIC between members: identities, join strings, datagrams and streams.
 //!
-//! The protocol core decides what members say to each other; this crate carries it, and makes sure
-//! that whoever speaks is who it claims to be. It knows nothing of tickets: it moves opaque bytes
-//! between members of one tenant, for many tenants on one socket.
+//! The protocol core decides what members say to each other. This crate carries those messages and
+//! authenticates their senders. It knows nothing of tickets. It moves opaque bytes between the
+//! members of a tenant, for many tenants on one socket.
 //!
-//! Why so: a promise is worth what the identity behind it is worth. A stranger who could renew, or
-//! a member of one tenant who could vote in another, would break exclusivity without any clock or
-//! disk failing. And a promise that comes late is no promise: a connection that has died must be
-//! replaced within a renewal period or two, whatever the transport's own retransmission thinks.
+//! A promise is only as reliable as the identity behind it. If a stranger could renew, or a member
+//! of one tenant could vote in another, two sites could become active without any clock or disk
+//! failing. A late promise is useless too. So a dead connection must be replaced within one or two
+//! renewal periods, regardless of the transport's own retransmission.
 //!
-//! Reading order: [`identity`] (who), [`pki`] (certificates), [`join`] (becoming a member), `tls`
-//! (handshakes), [`link`] (connections), [`verdict`] (which half of a site goes on),
-//! [`report`] (what members can tell), [`lease`] (what other nodes of a site ask),
+//! Reading order: [`identity`] (who a member is), [`pki`] (certificates), [`join`] (becoming a
+//! member), `tls` (handshakes), [`link`] (connections), [`verdict`] (which half of a site
+//! continues), [`report`] (members' reports), [`lease`] (questions from a site's other nodes),
 //! [`limits`] (every bound).
 //!
 //! Invariants:
-//! - *one tenant*: the two ends of a connection have certificates of one and the same authority;
-//! - *one connection* per pair of members carries traffic; which one is decided alike at both ends;
-//! - *bounded*: every queue, buffer, retry and wait is bounded in [`limits`]; what is dropped is
-//!   counted;
-//! - *datagrams never wait, frames keep order*: a renewal that cannot go out now is worthless, a
+//! - *one tenant*: both ends of a connection have certificates from the same authority;
+//! - *one connection* carries the traffic of a pair of members, and both ends choose the same one;
+//! - *bounded*: [`limits`] bounds every queue, buffer, retry and wait, and every drop is counted;
+//! - *datagrams never wait, frames keep order*: a delayed renewal is worthless, but a delayed
 //!   ledger entry is not.
 
 mod alpn;

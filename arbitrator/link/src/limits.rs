@@ -1,8 +1,8 @@
 //! Every bound of the link, and the settings that a daemon may choose, in one place.
 //!
-//! An arbitrator carries 2,000 connections of people who do not know each other, in 300 MB. So what
-//! one connection may make us hold is small, what one tenant may make us do is metered, and what a
-//! stranger may make us do before he has shown a certificate is least of all.
+//! An arbitrator serves 2,000 connections of unrelated tenants in 300 MB. So each connection may
+//! use only a little memory, and each tenant's work is metered. A client that has not shown a
+//! certificate yet gets the smallest allowance of all.
 
 use std::time::Duration;
 
@@ -32,13 +32,13 @@ pub const PACKETS_PER_SECOND: u32 = 4_000;
 pub const PACKETS_AT_ONCE: u32 = 8_000;
 /// Connections whose packets are counted. An arbitrator has 2,000.
 pub const MAX_SENDERS: usize = 8_192;
-/// What waits for one tenant's member has this many places, of [`PLACE_BYTES`] each. So one tenant
-/// takes a small part of the queue that all share, and 8 MiB.
+/// The places for input that waits for one tenant's member, of [`PLACE_BYTES`] each. So one tenant
+/// uses only a small part of the shared queue, and at most 8 MiB.
 pub const TENANT_PLACES: u32 = 128;
 /// Bytes to a place; the smallest message has one, too.
 pub const PLACE_BYTES: usize = 64 << 10;
-/// A frame counts once towards its tenant's rate, and once more for so many bytes: reading them is
-/// work, too.
+/// A frame costs one token of its tenant's rate, plus one for each this many bytes, because reading
+/// them is work too.
 pub const FRAME_TOKEN_BYTES: usize = 4 << 10;
 /// Joins served at once, and as many renewals; each costs a signature and two syncs of a disk.
 pub const MAX_CONCURRENT_JOINS: usize = 8;
@@ -59,7 +59,7 @@ pub const MAX_CONCURRENT_REPORTS: usize = 3;
 pub const TENANT_REPORTS: usize = 2;
 /// Time that one report may take, on either side: tens of megabytes over a slow line.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Who is not reached within this time has no part in a report.
+/// A member that is not reached within this time is left out of a report.
 pub const REPORT_CONNECT: Duration = Duration::from_secs(3);
 /// Largest report of one process, packed.
 pub const MAX_REPORT_BYTES: usize = 64 << 20;
@@ -71,8 +71,8 @@ pub const LEASE_TIMEOUT: Duration = Duration::from_secs(1);
 pub const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest question and answer: 10,000 tickets fit.
 pub const MAX_LEASE_BYTES: usize = 2 << 20;
-/// Whoever waits for an answer shows this often that he is there: the shortest profile ends
-/// connections that are idle for 300 ms.
+/// The keep-alive interval while waiting for an answer. The shortest profile closes connections
+/// that are idle for 300 ms.
 pub const EXCHANGE_KEEP_ALIVE: Duration = Duration::from_millis(50);
 /// Largest file that is read from an authority's or a member's folder.
 pub const MAX_PKI_FILE_BYTES: u64 = 16 << 20;
@@ -80,9 +80,9 @@ pub const MAX_PKI_FILE_BYTES: u64 = 16 << 20;
 pub const MAX_TENANTS: usize = 10_000;
 /// Handshakes under way at once, before anyone has shown a certificate.
 pub const MAX_OPEN_HANDSHAKES: usize = 256;
-/// Attempts to dial under way at once. A site has a handful of peers and never waits; a process
-/// with thousands, started at once, would spend all its time on handshakes that then come too late,
-/// abandon them and begin anew (measured: 2,000 at once on half a core never settle).
+/// Concurrent dial attempts. A site has a handful of peers and never waits for this. A process that
+/// dialled thousands at once would spend all its time on handshakes, time them out and start again.
+/// Measured: 2,000 at once on half a core never settle.
 pub const MAX_CONCURRENT_DIALS: usize = 64;
 /// From this many open handshakes on, a client must first prove that it owns its address.
 pub const RETRY_FROM_OPEN_HANDSHAKES: usize = 192;
@@ -143,8 +143,8 @@ pub struct Settings {
     pub idle_timeout: Duration,
     /// The dialler pings after this much silence; P is right.
     pub keep_alive: Duration,
-    /// With this much unanswered sending a connection is dropped and dialled anew, without waiting
-    /// for the idle time or for quinn's growing retransmission time.
+    /// After sending for this long without an answer, the link drops a connection and dials again.
+    /// It does not wait for the idle timeout or for quinn's growing retransmission interval.
     pub dead_after: Duration,
     /// Assumed round trip before the first measurement; the first retransmission of a handshake
     /// comes after three of these.
@@ -161,8 +161,8 @@ pub struct Settings {
     pub handshake_timeout: Duration,
     /// Connections on the socket.
     pub max_connections: usize,
-    /// New handshakes that are answered per second; what is beyond is not answered at all, and
-    /// honest clients repeat themselves.
+    /// New handshakes that are answered per second. The rest get no answer, and honest clients
+    /// retry.
     pub handshakes_per_second: u32,
     /// Handshakes that may come at once after a pause.
     pub handshake_burst: u32,
@@ -190,7 +190,7 @@ impl Settings {
             alpns: vec![b"tierce/3".to_vec(), b"tierce/2".to_vec()],
             idle_timeout: period * k,
             keep_alive: period,
-            // Two pings unanswered; below the idle time, so that this finds it first.
+            // Two unanswered pings. That is below the idle timeout, so it triggers first.
             dead_after: period * 5 / 2,
             // Handshakes are repeated after 180 and 540 ms: a peer that comes back is found within
             // half a second, and a slow path costs two small packets more.
@@ -204,10 +204,9 @@ impl Settings {
             handshakes_per_second: 500,
             handshake_burst: 2_000,
             event_queue: 1_024,
-            // One step of a member may answer all clients of a site (64, and 32 commands of its
-            // own) and send as many entries. What finds no room is lost, and its client waits ten
-            // seconds to hear that nothing is known: 64 were too few.
-            // The queue grows as it is used.
+            // One step of a member may answer all clients of a site (64, plus 32 commands of its
+            // own) and send as many entries. A frame that does not fit is lost, and its client gets
+            // an unknown outcome after ten seconds. 64 was too small. The queue grows on demand.
             frame_queue: 1_024,
             frame_queue_bytes: 8 << 20,
             shutdown_wait: Duration::from_secs(1),

@@ -1,8 +1,8 @@
 //! Heap memory, counted per tenant.
 //!
-//! What a tenant sends grows when it is decoded, and it ends up in many places. So nothing here
-//! estimates: the allocator notes in front of each block whose work asked for it. That tenant gets
-//! the credit when the block is freed, on whichever thread.
+//! A tenant's data grows when it is decoded, and ends up in many places. So this module does not
+//! estimate. The allocator stores in front of each block which tenant's work requested it. That
+//! tenant is credited when the block is freed, on any thread.
 //!
 //! An allocation never fails because of a budget. The tenant's tasks look at their account
 //! between their steps. In a program without the [`Metered`] allocator all accounts stay at zero.

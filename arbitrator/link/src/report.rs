@@ -1,9 +1,8 @@
-//! What a member can tell of what happened, given to a site of its tenant that asks:
-//! `tierce report`.
+//! Serves a member's report to a site of its tenant, for `tierce report`.
 //!
-//! The question has no words, the answer is made by the member's process ([`Teller`]) and opaque
-//! here. Sites may ask every member. An arbitrator may ask nobody: it is often somebody else's
-//! machine, and has no business in the sites.
+//! The request is empty. The member's process builds the answer ([`Teller`]), which is opaque here.
+//! Sites may ask every member. An arbitrator may ask nobody, because it is often a third party's
+//! machine and must not see into the sites.
 
 use std::path::Path;
 use std::sync::Arc;

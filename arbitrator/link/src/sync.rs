@@ -1,5 +1,5 @@
-//! Locks without poison: a panic in a daemon ends it (`abort_on_panic`), and in tests the first
-//! panic is the one to read. No lock of this crate is held across an await.
+//! Locks that ignore poisoning. A panic ends a daemon (`abort_on_panic`), and in tests only the
+//! first panic matters. No lock of this crate is held across an await.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

@@ -1,13 +1,14 @@
-//! TLS 1.3 for many tenants on one socket: who is shown which certificate, and whose word counts.
+//! TLS 1.3 for many tenants on one socket: which certificate each client is shown, and which
+//! certificates are trusted.
 //!
-//! The failure that this file prevents is a member of tenant A speaking as a member of tenant B on
-//! a shared arbitrator. Three locks, each enough by itself against an honest mistake:
+//! This file keeps a member of tenant A from speaking as a member of tenant B on a shared
+//! arbitrator. There are three checks, and each alone catches an honest mistake:
 //! - the server's certificate is chosen by the tenant in the server name, and by nothing else;
 //! - a client's certificate is checked against the authority of the tenant that *it* names;
 //! - after the handshake (`link::accept`) the two tenants must be the same.
 //!
-//! There is no resumption and no 0-RTT: a resumed session would skip the check of certificates,
-//! and with it expiry, revocation and the third lock.
+//! There is no resumption and no 0-RTT. A resumed session would skip the check of certificates, and
+//! with it expiry, revocation and the third check.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -231,8 +232,8 @@ impl ClientCertVerifier for TenantClients {
     }
 }
 
-/// All authorities of one tenant have one name, so a certificate of another of them shows as a bad
-/// signature. Both sides are told what it means.
+/// All authorities of a tenant have the same name, so a certificate from another of them looks like
+/// a bad signature. This reports the real cause to both sides.
 fn other_authority(error: TlsError) -> TlsError {
     match error {
         TlsError::InvalidCertificate(CertificateError::BadSignature) => {
@@ -256,8 +257,8 @@ fn verify_signature(
 
 // --- client side ----------------------------------------------------------------------------
 
-/// Why our own check of the server failed, for whoever dialled: the error that quinn hands up is
-/// only an alert number.
+/// Why our own check of the server failed. The dialler needs this, because quinn's error has only
+/// an alert number.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Verdict(Arc<Mutex<Option<Refusal>>>);
 

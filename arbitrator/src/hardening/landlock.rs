@@ -1,8 +1,9 @@
-//! Which files the process may still reach, and that it may open no TCP socket to the world.
+//! Restricts the files that the process can reach, and forbids new TCP connections and listeners.
 //!
-//! Reading and writing: the data directory and the recorder's. Reading: what resolving the names
-//! of join servers needs, and the source of random numbers. Everything else is out of reach, also
-//! for root. Certificates of the system are not among it: only the tenants' own authorities count.
+//! It may read and write the data directory and the recorder's directory. It may read what is
+//! needed to resolve the names of join servers, and the source of random numbers. Everything else
+//! is out of reach, even for root. That includes the system's certificates, because only the
+//! tenants' own authorities are trusted.
 
 use std::path::PathBuf;
 

@@ -1,10 +1,10 @@
-//! What the process gives up once it has what it needs.
+//! The privileges that the process drops once it has what it needs.
 //!
-//! The daemon faces the world with one UDP socket and parses what strangers send. Should that ever
-//! go wrong, the intruder is to find a process that owns one directory, can start no program and
-//! can become nobody else. Each step is taken where the kernel has it, and each says whether it
-//! was: in the log, and in `/healthz`. A step that is unavailable does not stop the daemon (an
-//! arbitrator that does not run protects nobody), but it is never silently missing.
+//! The daemon exposes one UDP socket and parses what strangers send. If that is ever exploited, the
+//! intruder should get a process that owns one directory, cannot start programs and cannot change
+//! its user. Each step is applied if the kernel supports it, and the log and `/healthz` say whether
+//! it was. An unavailable step is always reported. It does not stop the daemon, because an
+//! arbitrator that does not run protects nobody.
 //!
 //! Order: the local listener and the control socket are bound, then `landlock` before any thread
 //! exists (threads inherit it), then the UDP socket, then `user` (all threads), then `seccomp` (all

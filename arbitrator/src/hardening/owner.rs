@@ -11,13 +11,13 @@ use crate::trouble::Trouble;
 /// The group of a user whom the system does not know: `nogroup`, which owns nothing.
 const NO_GROUP: Gid = Gid::from_raw(65_534);
 
-/// While this lives, root is the user to whom a folder belongs. That user may have planted anything
-/// there, links to root's files first of all. They lead root no further than they lead him.
+/// While this exists, root acts as the owner of a folder. That user may have planted anything
+/// there, such as links to root's files. Those links then give no more access than the user has.
 #[must_use]
 pub(crate) struct AsOwner(Option<(Gid, Vec<Gid>)>);
 
 impl AsOwner {
-    /// Who is not root, or works in a folder of root's, stays who he is.
+    /// Changes nothing if the process is not root, or if root owns the folder.
     pub(crate) fn of(dir: &Path) -> Result<Self, Trouble> {
         let meta = fs::metadata(dir).map_err(Trouble::io("looking at", dir))?;
         let uid = Uid::from_raw(meta.uid());
@@ -25,7 +25,7 @@ impl AsOwner {
             return Ok(Self(None));
         }
         let refused = |e: nix::Error| Trouble::User { user: uid.to_string(), why: e.to_string() };
-        // Not the folder's group: it may be root's, and what that may do the owner may not.
+        // Use the user's group. The folder's group may be root's, with rights that the owner lacks.
         let gid = User::from_uid(uid).map_err(refused)?.map_or(NO_GROUP, |user| user.gid);
         // From here on, a step that fails undoes those before it.
         let changed = Self(Some((getegid(), getgroups().map_err(refused)?)));
@@ -39,7 +39,7 @@ impl AsOwner {
 impl Drop for AsOwner {
     fn drop(&mut self) {
         if let Some((gid, groups)) = &self.0 {
-            // Were one refused, we would have fewer rights than before, which harms nobody.
+            // If one of these fails, we only have fewer rights than before, which is harmless.
             let _ = seteuid(Uid::from_raw(0)).and_then(|()| setegid(*gid));
             let _ = setgroups(groups);
         }

@@ -1,9 +1,9 @@
 //! Which system calls the process may no longer make.
 //!
-//! A deny-list that answers EPERM, not an allow-list: an allow-list would have to follow every
-//! change of the C library, and its first omission would kill a voter in the field. Denied is what
-//! turns a hole into a way on: starting programs, looking into other processes, mounting, loading
-//! code into the kernel, changing namespaces, clocks or the machine's state.
+//! This is a deny-list that returns EPERM. An allow-list would have to follow every change of the C
+//! library, and its first omission would kill a voter in production. The list denies the calls that
+//! let an intruder go further: starting programs, inspecting other processes, mounting, loading
+//! kernel code, and changing namespaces, clocks or the machine's state.
 
 use std::collections::BTreeMap;
 

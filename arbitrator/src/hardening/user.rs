@@ -16,7 +16,7 @@ pub(crate) struct Target {
     pub(crate) gid: Gid,
 }
 
-/// Whom a process that was told `asked` becomes; `None`: it stays who it is.
+/// The user to switch to, given the name in `asked`. `None` if the process keeps its user.
 pub(crate) fn default_user(asked: Option<&str>) -> Result<Option<Target>, Trouble> {
     let name = asked.unwrap_or(DEFAULT_USER);
     let refused = |why: String| Trouble::User { user: name.to_owned(), why };

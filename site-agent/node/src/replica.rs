@@ -45,7 +45,7 @@ impl Replica {
         replica
     }
 
-    /// Something changes in this ring.
+    /// Notes that the copy changes in this ring.
     pub(crate) fn goes_on_in(&mut self, (ring, quorate): (u64, bool)) {
         if quorate {
             self.stamp.quorate = ring;
@@ -125,7 +125,7 @@ impl Replica {
             return;
         }
         if changes.iter().any(|change| matches!(change, Change::Fencing(_))) {
-            // Several may remember the same one.
+            // Several nodes may remember the same fencing.
             let known = fencings(&self.doc);
             let known = |change: &Change| known.iter().any(|(_, known)| known == change);
             let new: Vec<Change> = changes.iter().filter(|c| !known(c)).cloned().collect();
@@ -139,7 +139,7 @@ impl Replica {
         self.changed(ring);
     }
 
-    /// Makes it say who is a node of the site.
+    /// Corrects the CIB's list of nodes.
     pub(crate) fn fit(&mut self, node_list: &NodeList, ring: (u64, bool)) {
         fit(&mut self.doc, node_list);
         if let Ok(version) = Version::of(self.doc.root()) {
@@ -190,7 +190,7 @@ impl Replica {
         for (id, name) in members {
             let node = name.clone();
             if others.contains(id) {
-                // Whatever it ran under another CIB is looked for anew.
+                // Probe again whatever it ran under another CIB.
                 changes.push(Change::Node { node: node.clone(), presence: Presence::Left });
             }
             if others.contains(id) || !here(name) {

@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::format::about;
 use crate::shared::Shared;
 
-/// How often the certificate is looked at.
+/// How often the certificate is checked.
 const EVERY: Duration = Duration::from_hours(1);
 /// How often the agent fetches the authority's revocation list.
 const REVOKED_EVERY: Duration = Duration::from_mins(10);
@@ -25,7 +25,7 @@ const REVOKED_EVERY: Duration = Duration::from_mins(10);
 const REVOKED_AFTER_CHANGE: Duration = Duration::from_secs(10);
 
 impl Agent {
-    /// Looks at the certificate now and then; a renewal runs in a task of its own.
+    /// Checks the certificate periodically. A renewal runs in its own task.
     pub(super) fn look_at_certificate(&mut self) {
         if self.certificate_looked.is_some_and(|at| at.elapsed() < EVERY) {
             return;

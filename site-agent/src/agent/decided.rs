@@ -47,7 +47,7 @@ impl Agent {
                 }
                 if *site == here && !automatic && new {
                     self.owed.insert(*ticket, *term);
-                    // Orders come before news: it may run already.
+                    // Orders come before this event, so the service may already run.
                     let told = self.shared.state().told.get(ticket).cloned();
                     if let Some(told) = told.filter(|t| t.term == *term) {
                         self.tell_result(*ticket, &told);

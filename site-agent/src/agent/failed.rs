@@ -134,7 +134,7 @@ impl Agent {
     }
 }
 
-/// The wait after a failed start that follows so many others.
+/// The wait after a failed start, given the number of earlier failures.
 fn back_off(failures: u32) -> Duration {
     RETRY_FIRST.saturating_mul(2u32.saturating_pow(failures)).min(RETRY_LONGEST)
 }

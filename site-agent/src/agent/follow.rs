@@ -69,7 +69,7 @@ pub(super) async fn run(
         ask.send_replace(Question { node: runner.nodes().own(), ..lease.question() });
     }
     asking.abort();
-    // The guard keeps services running while the lease lasts, so an upgrade interrupts nothing.
+    // Leave running services to the guard while the lease lasts, so an upgrade interrupts nothing.
     runner.shutdown().await;
     standby.end().await;
     Ok(After::Exit(ExitCode::SUCCESS))
@@ -245,7 +245,7 @@ impl Lease {
                     ticket.state = State::Stopped;
                 }
             }
-            // The next answer begins it again.
+            // The next answer starts it again.
             RunnerEvent::StartFailed { ticket, why, .. } => {
                 tracing::warn!(ticket = ticket.0, "nothing of it may run here yet: {why}");
                 if let Some(ticket) = self.up.get_mut(ticket) {

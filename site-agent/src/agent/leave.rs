@@ -79,7 +79,7 @@ impl Agent {
         };
         self.shared.runner.shutdown().await;
         let ended = timeout(MEMBER_ENDS, self.shared.member.shutdown()).await;
-        // The rest can take a second, which the next agent needs for its session.
+        // The rest can take a second, so hand over first. The next agent needs that time.
         if let Some(turn) = self.turn.take().filter(|_| ended.is_ok()) {
             turn.give_up();
         }

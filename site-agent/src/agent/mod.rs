@@ -145,7 +145,7 @@ struct Signals {
     hup: Signal,
 }
 
-/// How long a signal may take from its handler to who listens.
+/// How long a signal may take to get from its handler to the listener.
 const UNDER_WAY: Duration = Duration::from_millis(20);
 
 enum Heard {
@@ -226,7 +226,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Comes back when the turn has ended, if there is one.
+/// Returns when the turn ends. Never returns if there is no turn.
 async fn over(turn: &mut Option<standby::Acting>) -> End {
     let Some(turn) = turn else { return std::future::pending().await };
     let Some(at) = turn.ends_at else {

@@ -189,7 +189,7 @@ pub(super) struct Acting {
     pub(super) ended: oneshot::Receiver<String>,
     /// It was told to end, and does so then.
     pub(super) ends_at: Option<Instant>,
-    /// Holds the place until it is aborted, or the process ends.
+    /// Holds the turn until it is aborted or the process ends.
     carrier: JoinHandle<()>,
 }
 

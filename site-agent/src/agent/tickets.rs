@@ -156,7 +156,7 @@ async fn differences(shared: &Arc<Shared>) -> Option<Differences> {
     if asked.await != Some(true) {
         return None;
     }
-    // An old registry would lack tickets that exist, and their policy would be set back.
+    // An old registry could lack existing tickets, whose policy would then be reset.
     if !matches!(shared.member.command(Command::Read).await, Outcome::Done { .. }) {
         return None;
     }
@@ -176,7 +176,7 @@ fn equal_files(member: &Member, registry: &Registry) -> bool {
     registry.site_names().iter().all(|site| site == name || same(site))
 }
 
-/// False: the outcome is unknown, look again.
+/// Returns false if the outcome is unknown and must be checked again.
 async fn set_timing(shared: &Arc<Shared>, timing: Timing) -> bool {
     match shared.member.command(Command::SetTiming(timing)).await {
         Outcome::Done { .. } => {

@@ -63,7 +63,7 @@ impl Agent {
     /// Remembers what became of a grant, and tells the cluster when somebody may wait for it.
     pub(super) fn tell_result(&mut self, ticket: TicketId, told: &StartReport) {
         self.shared.state().told.insert(ticket, told.clone());
-        // A failure is told in any case: other sites show it.
+        // Always report a failure, because other sites show it.
         if self.owed.get(&ticket) != Some(&told.term) && told.result.is_ok() {
             return;
         }

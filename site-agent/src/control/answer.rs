@@ -1,4 +1,4 @@
-//! From the protocol's refusals to what a client reads: four parts and an exit code.
+//! Turns the protocol's refusals into errors for clients, with four parts and an exit code.
 
 use tierce_ticket::command::{Outcome, Refusal, RefusalCode};
 use tierce_wire::control::{ErrorView, Reply};

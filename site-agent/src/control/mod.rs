@@ -137,7 +137,7 @@ async fn client(mut reader: OwnedReadHalf, mut writer: OwnedWriteHalf, shared: A
     loop {
         tokio::select! {
             reply = &mut work => {
-                // What was said last comes first.
+                // Send pending progress before the final reply.
                 while let Ok(p) = told.try_recv() {
                     let _ = send(&mut writer, &p).await;
                 }

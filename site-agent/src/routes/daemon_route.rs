@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::config::speakers::Through;
 use crate::limits::{ROUTER_LEFT, ROUTER_LOOK, ROUTER_RETRY, ROUTER_SETTLE, ROUTER_TIMEOUT};
 
-/// How a route shall be.
+/// The desired state of a route.
 #[derive(Clone, Debug, PartialEq)]
 enum Wish {
     /// No order yet. A route that an earlier agent left stays until this time, in case it is
@@ -29,7 +29,7 @@ enum Wish {
 /// What a daemon was seen to do.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
-    /// Why it is not as it shall be.
+    /// Why it is not in the desired state.
     pub(super) trouble: Option<String>,
     /// What its neighbours were told of each prefix.
     pub(super) told: BTreeMap<IpNet, Proof>,
@@ -148,7 +148,7 @@ impl Driver {
             // An interrupted update leaves the state unknown, so the next wish is always sent.
             self.done.remove(prefix);
             if !matches!(wish, Wish::Announced(_)) {
-                // One that is down would learn the route again when it starts.
+                // A daemon that is down would otherwise load the route again when it starts.
                 self.through.daemon.forget(*prefix).map_err(|e| e.to_string())?;
             }
             let until = Instant::now() + ROUTER_TIMEOUT;

@@ -14,7 +14,7 @@ use crate::config::RouteConfig;
 use crate::config::speakers::{RouteError, SpeakerSettings, Through, ipv4};
 use crate::limits::BGP_HOLD;
 
-/// Whom a route goes out by, in words.
+/// What announces a route, in words.
 fn by(route: &RouteConfig) -> String {
     match route {
         RouteConfig::Bgp(bgp) => format!("BGP, AS{}", bgp.local_as),
@@ -49,7 +49,7 @@ fn good(what: impl Display) -> RouteFinding {
 
 /// Tests, in a private network, whether this kernel shuts a gate by itself when its lease ends.
 pub fn kernel_lease() -> RouteFinding {
-    /// What switchover.md allows a gate to be late.
+    /// How late a gate may shut, according to switchover.md.
     const LATE: Duration = Duration::from_millis(20);
     match tierce_gate::try_out() {
         Ok(trial) if trial.late <= LATE => {
@@ -219,7 +219,7 @@ async fn look_at_area(
     let full = |status: &OspfStatus| {
         status.neighbours.values().any(|neighbour| neighbour.state == NeighbourState::Full)
     };
-    // Whether there is one or the time is over: the state says it.
+    // Ignore a timeout: the status below shows whether there is a neighbour.
     let _ = tokio::time::timeout_at(until.into(), watch.wait_for(full)).await;
     let status = watch.borrow().clone();
     ospf(view, prefix, &status);

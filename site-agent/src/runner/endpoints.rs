@@ -153,11 +153,11 @@ impl Endpoints {
         let required = address.gate.as_deref() == Some("required");
         let (true, Some(until)) = (gated(setting, address), until) else { return Ok(()) };
         let Kernel::Ready(gate) = &mut self.gate else {
-            // `prepare` has forbidden the start where it is required.
+            // If the gate is required, `prepare` has already forbidden the start.
             return if required { Err("the kernel gate is missing".to_owned()) } else { Ok(()) };
         };
         let opened = match gate.renew(address.ip, Deadline(until.as_nanos())) {
-            // Somebody flushed the rules: they are laid out anew, once.
+            // Somebody has flushed the rules. Recreate them, once.
             Err(GateError::TableGone) => {
                 self.gate = Kernel::Unused;
                 self.protect(address)?;
@@ -209,7 +209,7 @@ impl Endpoints {
         }
     }
 
-    /// Gate and address away, now. Both are tried; the first failure is returned.
+    /// Shuts the gate and removes the address. Tries both, and returns the first failure.
     pub(crate) fn shut(&mut self, setting: &Setting) -> Result<(), String> {
         let Some(address) = &setting.address else { return Ok(()) };
         let mut result = Ok(());
@@ -221,7 +221,7 @@ impl Endpoints {
                 Err(error) => Err(error.to_string()),
             };
             tracing::debug!(ticket = %setting.name, "address shut");
-            // Nobody's safety hangs on this: what is left ends by its own timeout.
+            // Safety does not depend on this: the remaining flows time out by themselves.
             if let Err(why) = forget_flows(address.ip) {
                 tracing::warn!(ip = %address.ip, %why, "old connections are still tracked");
             }

@@ -12,7 +12,7 @@ use super::limits::{HANDLER_INTERVAL, HANDLER_TIMEOUT, LAG_STEP};
 use super::settings::Setting;
 use crate::config::Span;
 
-/// One thing that is asked again and again.
+/// A check that runs repeatedly.
 #[derive(Clone, Debug)]
 struct Check {
     words: Vec<String>,

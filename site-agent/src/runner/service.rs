@@ -81,7 +81,7 @@ pub(super) struct Bare {
     pub(super) up: bool,
 }
 
-/// What came back from beside the loop.
+/// The result of a background task.
 pub(super) enum Done {
     Acted {
         ticket: usize,

@@ -116,7 +116,7 @@ impl Service {
             cluster::held(name, term, self.stop_at(*index), self.rest(*index))
         });
         let held: Vec<_> = held.collect();
-        // One at a time: the next renewal says what this one would.
+        // One request at a time. The next renewal carries the same information.
         if held.is_empty() || std::mem::replace(&mut self.prolonging, true) {
             return;
         }

@@ -147,7 +147,7 @@ pub async fn renew(dir: &Path, addresses: &[String]) -> Result<CertInfo, JoinErr
 pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinError> {
     let tls = Arc::new(TenantTls::load(dir, TenantQuota::default())?);
     let answer = match ask_as_member(&tls, addresses, &JoinRequest::Crl).await {
-        // The list has this member on it, who must learn of it all the same.
+        // The list revokes this member, which must still be able to learn that.
         Err(JoinError::Link { refusal: Refusal::Revoked, .. }) => {
             let trust = || Trust::Tenant { tls: tls.clone(), peer: None };
             ask_any(addresses, &tls.info.identity.tenant, &trust, None, &JoinRequest::Crl).await
@@ -260,8 +260,8 @@ async fn ask_as_member(
     ask_any(addresses, &tls.info.identity.tenant, &trust, Some(tls), request).await
 }
 
-/// Asks the addresses in turn until one answers the request. What an answer says is final: a
-/// secret that was refused at one address is not offered to the next.
+/// Tries the addresses in turn until one answers. Any answer is final: a secret that one address
+/// refused is not offered to the next.
 async fn ask_any(
     addresses: &[String],
     tenant: &Tenant,

@@ -1,5 +1,5 @@
-//! What travels on a join connection: one request and one answer, postcard, each on its half of one
-//! stream. The decoders are total; the reader bounds the bytes.
+//! The messages of a join connection: one request and one answer in postcard, on the two halves of
+//! one stream. The decoders accept any input, and the reader bounds its size.
 
 use serde::{Deserialize, Serialize};
 

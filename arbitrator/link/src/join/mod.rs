@@ -1,13 +1,13 @@
-//! How a member comes to a tenant, and how it keeps its certificate fresh.
+//! How a member joins a tenant, and how it renews its certificate.
 //!
-//! An operator invites a member by name and hands over one string. The string says where to go
-//! (addresses), whom to trust (the authority's fingerprint), until when, and carries a secret that
-//! works once. The new member makes its own key; the key never travels. Who serves joins is any
-//! member that has the authority's folder at hand: it must show a certificate of that very
-//! authority before the secret is sent to it.
+//! An operator invites a member by name and hands over one string. The string contains the
+//! addresses to contact, the authority's fingerprint, an expiry time and a one-time secret. The new
+//! member generates its own key, which never leaves its machine. Any member that has the
+//! authority's folder can serve joins. It must present a certificate from that authority before the
+//! secret is sent to it.
 //!
-//! Renewal goes the same way without a string: the member shows the certificate that it has. So a
-//! certificate rolls while the daemon runs: [`renew`], then reload the tenant.
+//! Renewal works the same way, but the member presents its current certificate instead of a string.
+//! So a certificate can be replaced while the daemon runs: [`renew`], then reload the tenant.
 //!
 //! An [`Invitation`] also brings the configuration, and lets a node join its own site.
 //!

@@ -1,7 +1,7 @@
 //! Serving joins and renewals: one request, one answer, then the connection ends.
 //!
-//! Whoever has no certificate cannot keep others from asking: a place at the authority is taken
-//! when a request has been read, and of those who say nothing the oldest gives way.
+//! Clients without a certificate cannot lock others out. A client takes a slot at the authority
+//! only after its request has been read. If too many clients stay silent, the oldest is dropped.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -137,7 +137,7 @@ fn decide(offers: &Offers, shown: Option<&CertInfo>, bytes: &[u8]) -> Option<Joi
         (Some(JoinRequest::Join { identity, secret, csr }), _) => {
             ca?.redeem(&secret, &identity, &csr)
         }
-        // It is signed and no secret, and whom it names can show no certificate any more.
+        // The list is signed and public, and a member on it has no valid certificate to show.
         (Some(JoinRequest::Crl), _) => match ca?.crl() {
             Ok(crl) => return Some(JoinResponse::Crl(crl)),
             Err(_) => Err(JoinRefusal::Internal),

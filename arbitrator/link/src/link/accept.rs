@@ -1,9 +1,9 @@
 //! Incoming connections: which are answered, which are accepted, and under which name.
 //!
-//! Before a certificate is shown, a stranger costs one token of a bucket and one of a bounded
-//! number of open handshakes; beyond that he is not answered, and from a lower mark on he must
-//! first prove that he receives at his address. After the handshake the last lock is tried (same
-//! tenant in server name and certificate), then the greeting is read.
+//! Before it shows a certificate, a client costs one token and one of a bounded number of open
+//! handshakes. Beyond those limits it gets no answer. Above a lower threshold, it must first prove
+//! that it receives packets at its address. After the handshake comes the last check of the tenant:
+//! the server name and the certificate must name the same one. Then the greeting is read.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ pub(super) async fn accept_loop(inner: Arc<Inner>) {
             inner.counters.refuse(Refusal::TooManyConnections);
             incoming.refuse();
         } else if open >= MAX_OPEN_HANDSHAKES || !bucket.take(Instant::now()) {
-            // No answer at all: an honest client repeats itself, a forged one gets no echo.
+            // Send no answer. An honest client retries, and a spoofed address gets no traffic.
             inner.counters.refuse(Refusal::TooManyHandshakes);
             incoming.ignore();
         } else if open >= RETRY_FROM_OPEN_HANDSHAKES && incoming.may_retry() {

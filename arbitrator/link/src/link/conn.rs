@@ -102,7 +102,7 @@ pub(super) async fn read_hello(recv: &mut RecvStream) -> Option<(Hello, FrameDec
     }
 }
 
-/// Starts the tasks of an adopted connection. Between adoption and this call nothing may wait: a
+/// Starts the tasks of an adopted connection. Do not await between the adoption and this call. A
 /// caller that is cancelled there would leave a connection that nobody reads or releases.
 pub(super) fn run(inner: &Arc<Inner>, conn: Arc<Conn>, streams: Streams, tls: &TenantTls) {
     let Streams { send, answer, recv, decoder, queue } = streams;

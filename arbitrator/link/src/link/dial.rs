@@ -1,10 +1,10 @@
-//! Dialling: addresses become a connection, again and again, for as long as the peer is registered.
+//! Dials a peer and keeps redialling it, for as long as it is registered.
 //!
-//! All addresses of a peer race with a head start for the better ones; the first that finishes its
-//! handshake is greeted, and only that one, so that the peer never sees the losers. Attempts begin
-//! at least `backoff_min` and at most `backoff_max` apart, the time of an attempt included: while a
-//! peer is away there is always an attempt under way or about to be, and one whose process comes
-//! back is found within a retransmission.
+//! All addresses of a peer race, and the better ones get a head start. Only the first connection
+//! that finishes its handshake is greeted, so the peer never sees the losers. Attempts start
+//! between `backoff_min` and `backoff_max` apart, including the time of the attempt itself. So
+//! while a peer is away, an attempt is always under way or about to start. A peer that comes back
+//! is found within one retransmission.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -38,8 +38,8 @@ pub(super) fn start(inner: &Arc<Inner>, spec: PeerSpec, max_peers: usize) -> Res
     })
 }
 
-/// Ends the connections of silent peers, whoever dialled them: who only accepts must not send into
-/// the void either, and makes room for the peer's next dial.
+/// Closes the connections of silent peers, whichever side dialled. The accepting side must stop
+/// sending to a dead connection too, and this makes room for the peer's next dial.
 pub(super) async fn watch_loop(inner: Arc<Inner>) {
     let dead_after = inner.settings.dead_after;
     let period = (dead_after / 4).clamp(Duration::from_millis(5), Duration::from_millis(500));
@@ -49,7 +49,7 @@ pub(super) async fn watch_loop(inner: Arc<Inner>) {
     loop {
         ticks.tick().await;
         let now = std::time::Instant::now();
-        // What we did not wake for lies on our side, and the answers may be waiting unread.
+        // If we woke late, that is our own fault, and the answers may be waiting unread.
         let overslept = now.saturating_duration_since(last).saturating_sub(period * 2);
         last = now;
         for conn in inner.connections() {
@@ -66,9 +66,9 @@ pub(super) async fn watch_loop(inner: Arc<Inner>) {
     }
 }
 
-/// Frames sent that a living peer acknowledges. Acknowledgements themselves are not among them: a
-/// peer that pings rarely owes nothing between two pings. Control frames count, since what is sent
-/// again after a cut may be nothing else; those that answer the peer's own sending do not matter.
+/// Counts the sent frames that a live peer must acknowledge. Acknowledgements do not count, because
+/// a peer that pings rarely owes nothing between two pings. Control frames count, because they may
+/// be all that is resent after an outage. Frames that answer the peer's own sending do not matter.
 fn owing_an_answer(sent: &quinn::FrameStats) -> u64 {
     let once = u64::from(sent.handshake_done);
     sent.ping + sent.datagram + sent.stream + sent.crypto + sent.new_connection_id + once
@@ -83,7 +83,7 @@ async fn dial_loop(inner: Arc<Inner>, spec: PeerSpec, changed: Arc<Notify>) {
     let mut swap_at = Instant::now();
     loop {
         wait_until_gone(&inner, &spec, &changed).await;
-        // Never closed, so always had; waits only in a process with very many peers.
+        // The semaphore is never closed. Only a process with very many peers waits here.
         let permit = inner.dial_permits.acquire().await;
         let began = Instant::now();
         let tried = attempt(&inner, &spec, first).await;
@@ -96,7 +96,8 @@ async fn dial_loop(inner: Arc<Inner>, spec: PeerSpec, changed: Arc<Notify>) {
                     backoff.reset();
                     continue;
                 }
-                // Up and gone at once: somebody is unwell; do not help him spin.
+                // The connection ended at once, so something is wrong. Back off instead of
+                // spinning.
             }
             Err(failure) => {
                 first = (first + 1) % spec.addresses.len();
@@ -150,8 +151,8 @@ impl Backoff {
         self.next = self.min;
     }
 
-    /// Between half of the step and the whole, so that members that lost the same peer at the
-    /// same time do not come back at the same time.
+    /// A random time between half the step and the whole step. So members that lost the same peer
+    /// together do not redial together.
     fn next(&mut self) -> Duration {
         let step = self.next;
         self.next = (step * 2).min(self.max);
@@ -183,7 +184,7 @@ impl Failure {
         Self { remote, reason, by }
     }
 
-    /// Of several failures the one that says most is told: silence says least.
+    /// Ranks failures, so that the most informative one is reported. A timeout ranks lowest.
     fn weight(&self) -> u8 {
         match self.reason {
             Refusal::Timeout => 0,
@@ -218,7 +219,7 @@ async fn attempt(inner: &Arc<Inner>, spec: &PeerSpec, first: usize) -> Result<us
         Ok(Err(reason)) => reason,
         Err(_) => Refusal::Timeout,
     };
-    // What the peer said when it closed says more than what we were waiting for.
+    // The peer's close reason is more informative than our own error.
     if let Some(error) = quic.close_reason() {
         return Err(Failure::of(&error, remote));
     }
@@ -226,8 +227,8 @@ async fn attempt(inner: &Arc<Inner>, spec: &PeerSpec, first: usize) -> Result<us
     Err(Failure { remote, reason, by: RefusedBy::Us })
 }
 
-/// Runs all, each with a head start over the next; gives the first success, or when time is up the
-/// failure that says most.
+/// Runs all dials, each with a head start over the next. Returns the first success, or the most
+/// informative failure when time is up.
 async fn race(
     futures: Vec<DialFuture>,
     stagger: Duration,

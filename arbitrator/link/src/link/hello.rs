@@ -1,13 +1,13 @@
-//! The greeting: the first frame each way, by which two members agree on one connection.
+//! The greeting: the first frame in each direction. Two members use it to agree on one connection.
 //!
-//! Both of two sites dial each other, so two connections may come up at once, and each side may
-//! hold one that the other has given up. Closing the wrong one would make the pair flap. So each
-//! dialler says what it knows: which run of its process this is, which of its dials, and which of
-//! the *other's* dials it had last accepted. From that, [`arbitrate`] decides alike at both ends:
-//! 1. a peer that has restarted wins with its new connection: the old one is dead;
-//! 2. of two dials of one side, the later;
-//! 3. of two dials of different sides, the one by the smaller name; unless the other side had
-//!    accepted that one before it dialled, which means that it has dropped it since.
+//! Two sites dial each other, so two connections may come up at once. Each side may also hold one
+//! that the other has given up. Closing the wrong one would make the pair flap. So each dialler
+//! sends the ID of its process, the number of this dial, and the last of the *other* side's dials
+//! that it accepted. From these, [`arbitrate`] makes the same choice at both ends:
+//! 1. If the peer has restarted, its new connection wins, because the old one is dead.
+//! 2. Of two dials by the same side, the later one wins.
+//! 3. Of two dials by different sides, the one by the smaller name wins. But if the other side had
+//!    accepted that one before it dialled, it has dropped it since, and its own dial wins.
 
 use bytes::Bytes;
 
@@ -77,7 +77,7 @@ pub(super) struct Claim {
     pub(super) peer_run: ProcessId,
     /// Which of the dialler's dials it is.
     pub(super) dial: DialSeq,
-    /// Of the peer's dials: the newest of *ours*, of this run, that it had accepted before.
+    /// For a dial by the peer: the newest of *our* dials in this run that it had accepted before.
     pub(super) peer_had: DialSeq,
 }
 

@@ -1,8 +1,8 @@
 //! The link's socket, with a rate limit for each connection.
 //!
-//! Whoever floods a member costs it a decryption for each packet, however many of them its quota
-//! drops afterwards, and the packets of all others wait for that. So what one connection brings in
-//! beyond [`PACKETS_PER_SECOND`] is dropped before it is decrypted. QUIC sends again what counts.
+//! Each packet of a flood costs a decryption, even if the quota drops it afterwards, and all other
+//! packets wait for that. So a connection's packets beyond [`PACKETS_PER_SECOND`] are dropped
+//! before decryption. QUIC retransmits those that matter.
 
 use std::collections::HashMap;
 use std::io::{self, IoSliceMut};
@@ -28,8 +28,8 @@ pub(super) struct Limited {
     counters: Arc<Counters>,
 }
 
-/// A connection as its packets show it: who sends, and the identifier that this process gave it
-/// (RFC 9000, 17.3.1). Handshakes have none yet.
+/// Identifies a connection from its packets: the sender's address, and the connection ID that this
+/// process chose (RFC 9000, 17.3.1). Handshakes have no ID yet.
 type Sender = (SocketAddr, [u8; 8]);
 
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl AsyncUdpSocket for Limited {
         let received = ready!(self.socket.poll_recv(cx, bufs, meta))?;
         let (now, mut senders) = (Instant::now(), lock(&self.senders));
         for (meta, buf) in meta[..received].iter_mut().zip(bufs) {
-            // What the kernel has joined comes from one socket, and counts for its first packet.
+            // Packets that the kernel has coalesced come from one socket. Charge all to the first.
             let packets = meta.len.div_ceil(meta.stride.max(1));
             let from = sender(meta.addr, &buf[..meta.len]);
             if !senders.admit(now, from, packets as u32) {

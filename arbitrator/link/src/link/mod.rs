@@ -1,21 +1,22 @@
 //! Connections between members: one socket, many tenants, one connection per pair.
 //!
-//! A daemon binds a [`Link`], adds tenants (each a member's folder), registers the peers that it
-//! dials, and reads one bounded queue of [`LinkEvent`]s. A site dials its arbitrators and the other
-//! sites; an arbitrator dials nobody. The link dials and re-dials by itself, whether or not there
-//! is anything to say: a connection that is first missed when a renewal is due is missed too late.
+//! A daemon binds a [`Link`], adds tenants (one member's folder each) and registers the peers to
+//! dial. It then reads one bounded queue of [`LinkEvent`]s. A site dials its arbitrators and the
+//! other sites. An arbitrator dials nobody. The link dials and redials even when it has nothing to
+//! send, because noticing a lost connection only when a renewal is due is too late.
 //!
-//! Flow: `transport` (quinn's settings) → `accept` (strangers become members or go) and `dial`
-//! (addresses become a connection) → `hello` (which connection stays) → `table` (who is connected)
-//! → `conn` (bytes in, bytes out) → `watch` (is the peer still there).
+//! Flow: `transport` (quinn's settings) → `accept` (authenticates or refuses clients) and `dial`
+//! (connects to addresses) → `hello` (chooses which connection stays) → `table` (who is connected)
+//! → `conn` (sends and receives) → `watch` (detects dead peers).
 //!
 //! Rules for the reader of events:
 //! - an `Up` for a peer that is up already replaces its connection;
 //!   no `Down` comes for the old one;
 //! - a `Down` always names the connection of the last `Up`;
 //! - frames come in order and once within one connection; a frame sent before a `Down` may be lost;
-//! - a certificate that ends while its connection is up does not end the connection (that would be
-//!   an outage by calendar); the next handshake is refused. Revocation does end it, at reload;
+//! - a certificate that expires does not end an open connection, because the calendar must not
+//!   cause an outage. The next handshake is refused. A revocation does end the connection, at
+//!   reload;
 //! - datagrams may be lost, and are dropped here (counted) when the queue is three quarters full;
 //!   frames wait for the reader, and through flow control make the peer wait.
 
@@ -55,8 +56,8 @@ use crate::tls::{self, TenantTable, TenantTls};
 
 use table::Inner;
 
-/// What a node speaks while another one acts for its site. Who dials it goes on to the next address
-/// at once.
+/// The protocol that a node offers while another one acts for its site. A dialler that gets it
+/// tries the next address at once.
 pub(crate) const STANDBY_ALPN: &[u8] = b"tierce-standby/1";
 
 /// Names one connection for as long as the process runs.
@@ -180,8 +181,8 @@ impl Link {
         Self::open(addr, settings)
     }
 
-    /// For a node that stands by, as the member whose folder this is: it answers who asks for a
-    /// report, and no member.
+    /// Opens a link for a standby node, with the member's folder `dir`. It serves reports, but
+    /// accepts no members.
     pub fn stand_by(addr: SocketAddr, dir: &Path, teller: Teller) -> Result<Self, LinkError> {
         let settings = Settings { alpns: vec![STANDBY_ALPN.to_vec()], ..Settings::default() };
         let (link, _) = Self::open(addr, settings)?;
@@ -271,8 +272,8 @@ impl Link {
         Ok(self.reload_tenant(tenant)?)
     }
 
-    /// Asks the authority, at one of these addresses, for the list of certificates that it has
-    /// taken back, and enforces it. Gives whether the list is a newer one.
+    /// Fetches the authority's revocation list from one of these addresses, and enforces it.
+    /// Returns whether the list is newer.
     pub async fn update_revocations(
         &self,
         tenant: &Tenant,

@@ -1,9 +1,9 @@
 //! The revocation list travels from member to member.
 //!
 //! When a dial fails because either side has revoked the other, the dialler connects once more and
-//! both swap their lists. It shows no certificate and accepts a revoked one: a list counts because
-//! the authority has signed it, whoever brings it. Sites dial all members, so the list reaches
-//! every member that can talk to one that has it.
+//! the two swap their lists. The dialler shows no certificate and accepts a revoked one. That is
+//! safe because the authority's signature makes a list valid, whoever delivers it. Sites dial all
+//! members, so the list reaches every member that can talk to one that has it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

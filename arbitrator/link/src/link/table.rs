@@ -1,8 +1,9 @@
-//! Who is connected: the state that all tasks of a link share, and every change of it.
+//! The table of connected peers, which all tasks of a link share, and every change to it.
 //!
-//! Each change that the daemon must hear of is made together with its event: room in the queue is
-//! had first, then the table is changed and the event put in under one lock. So events come in the
-//! order of the changes, and a `Down` is never about a connection that another has replaced.
+//! A change that the daemon must learn of is made together with its event. The code first reserves
+//! room in the queue. It then changes the table and queues the event under one lock. So events
+//! arrive in the order of the changes, and a `Down` never refers to a connection that has been
+//! replaced.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -190,8 +191,8 @@ impl Inner {
             slot.accepted = Accepted { run: conn.claim.peer_run, dial: conn.claim.dial };
         }
         if let Some(old) = slot.current.replace(conn.clone()) {
-            // When two dials have crossed, the peer still uses the old one until it has our answer
-            // on the new: closing it now would show it a moment without any.
+            // When two dials cross, the peer uses the old connection until it gets our answer on
+            // the new one. Closing the old one now would leave it briefly without any.
             let crossed =
                 !conn.claim.ours && old.claim.ours && old.claim.peer_run == conn.claim.peer_run;
             old.supersede(if crossed { self.settings.dial_timeout } else { Duration::ZERO });
@@ -278,8 +279,8 @@ impl Inner {
         Ok(())
     }
 
-    /// What to say in the greeting of the next dial to this peer. Nothing if it is connected by
-    /// now: whoever greets thereby says that it has dropped all that it had accepted before.
+    /// The greeting for the next dial to this peer. An error if the peer is connected by now,
+    /// because a greeting says that all connections accepted earlier have been dropped.
     pub(super) fn greeting(&self, peer: &Identity) -> Result<Hello, Refusal> {
         let mut peers = lock(&self.peers);
         let slot = peers.get_mut(&peer.tenant).and_then(|slots| slots.get_mut(&peer.name));
@@ -349,8 +350,8 @@ impl Inner {
             slot.retire(DownReason::Shutdown, Refusal::Shutdown);
         }
         drop(peers);
-        // A closing endpoint would answer newcomers as one whose connections are all in use does.
-        // Unanswered, they repeat themselves until whoever has the port next answers.
+        // A closing endpoint would answer new clients as if it had no free connections. Without an
+        // answer, they retry until the next owner of the port answers.
         self.endpoint.set_server_config(None);
         self.endpoint.close(Refusal::Shutdown.code(), reason.as_bytes());
     }

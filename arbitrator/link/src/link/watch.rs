@@ -1,9 +1,9 @@
-//! Is the peer still there? Told from the transport's counters, without a timer per connection.
+//! Detects a dead peer from the transport's counters, without a timer per connection.
 //!
-//! quinn notices a dead path by its idle time, and until then it retransmits at doubling intervals
-//! (up to 2^16 times the first): after a cut heals, the next probe may be long in coming. A new
-//! connection is there in one round trip. So silence that is not explained by our own silence ends
-//! the connection early.
+//! quinn notices a dead path only at its idle timeout. Until then it retransmits at doubling
+//! intervals, up to 2^16 times the first. So after an outage ends, the next probe may be a long way
+//! off, while a new connection takes one round trip. The link therefore closes a connection early
+//! if it keeps sending and the peer stays silent.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +21,8 @@ impl Watch {
         self.unanswered_since = self.unanswered_since.map(|since| since + overslept);
     }
 
-    /// Takes a reading of what was sent and owes an answer, and of packets received; `true` when
-    /// the peer is taken for dead.
+    /// Takes the counts of sent frames that need an answer and of received packets. Returns `true`
+    /// if the peer counts as dead.
     pub(super) fn is_dead(
         &mut self,
         now: Instant,

@@ -29,7 +29,7 @@ use crate::identity::{Identity, Role, Tenant};
 use crate::limits::{CA_CERTIFICATE_LIFE, CERTIFICATE_BACKDATE, MEMBER_CERTIFICATE_LIFE};
 
 const CA_KEY_FILE: &str = "ca-key.pem";
-/// A list says when the next one comes; nobody enforces it (see `crl`), so it is generous.
+/// A list states when the next one is due. Nobody enforces that (see `crl`), so it is generous.
 const CRL_LIFE: Duration = Duration::from_hours(3_650 * 24);
 
 /// A certificate authority, opened.
@@ -71,7 +71,7 @@ pub struct Granted {
     pub crl: Option<Vec<u8>>,
 }
 
-/// What to take back.
+/// What to revoke.
 #[derive(Debug, Clone)]
 pub enum Revoke {
     /// One certificate.
@@ -89,7 +89,7 @@ pub struct IssuedInfo {
     pub serial: Serial,
     /// Valid until.
     pub not_after: SystemTime,
-    /// Whether it was taken back.
+    /// Whether it was revoked.
     pub revoked: bool,
 }
 
@@ -257,7 +257,8 @@ impl Ca {
             what: "reading back a certificate",
             why: "it does not say what it was made to say".into(),
         })?;
-        // In the ledger before anyone has it: what is not in the ledger cannot be revoked by name.
+        // Record it before handing it out. A certificate outside the ledger cannot be revoked by
+        // name.
         ledger.append(&[Entry::Issued {
             at: unix_now(),
             identity,
@@ -335,8 +336,7 @@ impl Ca {
         if invited != *claimed {
             return Err(JoinRefusal::WrongName { invited: Box::new(invited) });
         }
-        // Spent before the certificate exists: a crash between costs an invitation, never two
-        // certificates.
+        // Mark it used first. A crash then wastes an invitation, but never yields two certificates.
         ledger.append(&[Entry::Used { at: now, hash }]).map_err(internal)?;
         let (cert, _) = self.sign(&mut ledger, invited, &request.public_key).map_err(internal)?;
         drop(ledger);
@@ -373,7 +373,7 @@ impl Ca {
     }
 }
 
-/// Looks at every invitation, and at every byte of its hash, whatever matches first.
+/// Compares every invitation and every byte of its hash, without stopping at a match.
 fn find_invite(ledger: &Ledger, hash: &str) -> Option<(Identity, u64)> {
     let mut found = None;
     for entry in &ledger.entries {
@@ -401,8 +401,8 @@ fn internal(error: PkiError) -> JoinRefusal {
 // --- revoking and listing -------------------------------------------------------------------
 
 impl Ca {
-    /// Takes certificates back and writes the new list. Gives the number of certificates taken
-    /// back now. Members enforce it when they have the new `crl.pem` and reload.
+    /// Revokes certificates and writes the new list. Returns how many this call revoked. Members
+    /// enforce the list once they have the new `crl.pem` and reload.
     pub fn revoke(&self, what: &Revoke) -> Result<usize, PkiError> {
         let now = unix_now();
         let mut ledger = self.ledger()?;
@@ -483,7 +483,7 @@ impl Ca {
         Ok(self.settled(None)?.1.map(|list| list.der.to_vec()))
     }
 
-    /// Gives a member's folder on the same machine the list of what was taken back; whether it is
+    /// Copies the revocation list to a member's folder on the same machine. Returns whether it is
     /// newer than the one there.
     pub fn publish_crl(&self, member_dir: &Path) -> Result<bool, PkiError> {
         self.has_made(member_dir)?;
@@ -496,9 +496,8 @@ impl Ca {
         Ok(self.settled(None)?.0)
     }
 
-    /// The ledger and the list, each with all that the other one and a member's list take back.
-    /// They differ after a crash between two writes, and after an older copy of the folder was
-    /// restored.
+    /// The ledger and the list, each completed with the revocations in the other and in a member's
+    /// list. They differ after a crash between two writes, or after a restore of an older folder.
     fn settled(&self, theirs: Option<&Crl>) -> Result<(Ledger, Option<Crl>), PkiError> {
         let mut ledger = Ledger::open(&self.dir)?;
         let ours = readable(Crl::load(&self.dir.join(CRL_FILE), &self.der))?;

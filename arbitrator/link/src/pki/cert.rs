@@ -1,4 +1,4 @@
-//! What a member's certificate says. The bytes come from strangers: everything here is total.
+//! Parses a member's certificate. The bytes are untrusted, so nothing here panics on any input.
 
 use std::fmt;
 use std::str::FromStr;
@@ -112,8 +112,8 @@ pub struct CertInfo {
 }
 
 impl CertInfo {
-    /// Reads a certificate. `None` when it is not one of ours in form; whether it may be believed
-    /// is another question, which the chain answers.
+    /// Parses a certificate. `None` if it does not have our form. This does not check whether it
+    /// can be trusted; verifying the chain does that.
     pub fn from_der(der: &[u8]) -> Option<Self> {
         let (rest, cert) = X509Certificate::from_der(der).ok()?;
         if !rest.is_empty() {
@@ -146,8 +146,8 @@ impl CertInfo {
     }
 }
 
-/// The one identity that a certificate names. Two identities are none: which of them was meant
-/// would depend on who reads it.
+/// The single identity that a certificate names. A certificate with two has none, because different
+/// readers could pick different ones.
 pub(crate) fn identity_of(der: &[u8]) -> Option<Identity> {
     let (_, cert) = X509Certificate::from_der(der).ok()?;
     identity_in(&cert)

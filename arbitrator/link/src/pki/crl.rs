@@ -1,10 +1,9 @@
-//! The list of certificates that an authority has taken back.
+//! The list of certificates that an authority has revoked.
 //!
-//! A list is believed only after its signature has been checked against the tenant's authority, and
-//! only one with all its entries and more replaces it: neither who can copy files about nor an
-//! authority that was restored from an older copy must bring back a list from before a revocation.
-//! An old list goes on being enforced: that it is old is a reason to fetch a new one, not a reason
-//! to stop a cluster.
+//! A list is trusted only after its signature has been checked against the tenant's authority. Only
+//! a list with all its entries and more can replace it. So neither someone who copies files nor an
+//! authority restored from a backup can undo a revocation. An old list stays in force. Its age is a
+//! reason to fetch a new one, not to stop a cluster.
 
 use std::collections::BTreeSet;
 use std::path::Path;

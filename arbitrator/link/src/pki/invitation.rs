@@ -1,8 +1,8 @@
 //! The join string: what an operator copies from one screen to another.
 //!
-//! `tierce1-` and then base64url of a small record with a checksum, so that a string cut short by
-//! the clipboard is told from one that is wrong. The decoder is total and bounded. The secret is
-//! never shown by `Debug`.
+//! It is `tierce1-` followed by a small record with a checksum, in base64url. The checksum tells a
+//! string that the clipboard cut short from one that is wrong. The decoder accepts any input and is
+//! bounded. `Debug` never shows the secret.
 
 use std::fmt;
 use std::str::FromStr;

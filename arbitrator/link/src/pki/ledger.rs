@@ -1,9 +1,8 @@
-//! What an authority remembers: one JSON object per line, appended and synced before it counts.
+//! The authority's records: one JSON object per line. A line counts once it is appended and synced.
 //!
-//! Lines are never changed. A line without its newline at the end of the file is a write that a
-//! crash cut short; nobody was told of it, so it is cut off. A damaged line before the end is not
-//! explained by any crash: it is refused, because a forgotten "used" would let an invitation be
-//! used twice.
+//! Lines are never changed. A last line without a newline is a write that a crash interrupted.
+//! Nobody was told of it, so it is removed. No crash explains a damaged line before the end. The
+//! ledger is then refused, because a forgotten "used" would let an invitation be used twice.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -30,7 +29,7 @@ pub(super) enum Entry {
     Invited { at: u64, identity: Identity, hash: String, expires: u64, addresses: Vec<String> },
     /// The invitation with this hash is spent.
     Used { at: u64, hash: String },
-    /// A certificate was taken back.
+    /// A certificate was revoked.
     Revoked { at: u64, serial: Serial },
 }
 
@@ -94,7 +93,7 @@ impl Ledger {
         }
         let written = self.file.write_all(&lines).and_then(|()| self.file.sync_all());
         if let Err(source) = written {
-            // Take back what may stand there in part: the caller is told that nothing happened.
+            // Remove any partial write, because the caller is told that nothing happened.
             let _ = self.file.set_len(before);
             let _ = self.file.sync_all();
             return Err(PkiError::File { path: self.path.clone(), source });
@@ -103,7 +102,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// All that was taken back.
+    /// All revoked certificates.
     pub(super) fn revoked(&self) -> BTreeSet<Serial> {
         let serial = |e: &Entry| match e {
             Entry::Revoked { serial, .. } => Some(serial.clone()),

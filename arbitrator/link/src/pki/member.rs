@@ -1,9 +1,9 @@
 //! A member's own folder: `ca.pem`, `cert.pem`, `key.pem`, and `crl.pem` if anything was revoked.
 //!
-//! Key and certificate are two files, and no rename replaces two files at once. So a change writes
-//! the new key *and* the old one into `key.pem`, then the certificate, then the new key alone; and
-//! the reader takes whichever key of `key.pem` belongs to the certificate. At every moment of a
-//! change, and after a power cut at any of them, the folder holds a pair that works.
+//! The key and the certificate are two files, and no rename replaces two files at once. So a change
+//! first writes both the new key *and* the old one into `key.pem`. It then writes the certificate,
+//! and finally the new key alone. A reader uses whichever key in `key.pem` matches the certificate.
+//! So the folder always holds a working pair, even after a power cut during a change.
 
 use std::fs;
 use std::path::Path;
@@ -128,8 +128,8 @@ pub(crate) fn write_member(
     }
 }
 
-/// Replaces the list if the authority has signed the new one and takes more back now. Gives whether
-/// it did. Without a list the authority says that it has taken nothing back.
+/// Replaces the list if the authority has signed the new one and it revokes more. Returns whether
+/// it did. No list means that the authority claims to have revoked nothing.
 pub(crate) fn take_up_crl(dir: &Path, ca_der: &[u8], der: Option<&[u8]>) -> Result<bool, PkiError> {
     // Lists come from several peers at once, and an older one must not overwrite a newer one.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());

@@ -1,19 +1,20 @@
 //! One certificate authority per tenant: who belongs to it, until when, and who no longer does.
 //!
-//! A tenant's authority is a folder on a machine of its operator. It signs members' certificates,
-//! keeps a ledger of what it signed and whom it invited, and publishes a list of what it revoked.
-//! An arbitrator that serves a thousand tenants holds a thousand member certificates and not one
-//! authority: it cannot make members, and one tenant's authority counts for nothing in another.
+//! A tenant's authority is a folder on one of its operator's machines. It signs members'
+//! certificates, keeps a ledger of its certificates and invitations, and publishes a revocation
+//! list. An arbitrator that serves a thousand tenants holds a thousand member certificates, but no
+//! authority. So it cannot create members. One tenant's authority is not trusted in any other
+//! tenant.
 //!
 //! Reading order: [`cert`](self) (what a certificate says), `crl` (what is revoked), `ledger` (what
 //! the authority remembers), `ca` (issue, invite, redeem, revoke),
 //! `invitation` (the join string), `member` (a member's own folder).
 //!
 //! Invariants:
-//! - *one use*: an invitation is marked used, durably, before the certificate that it buys exists;
+//! - *one use*: an invitation is durably marked as used before its certificate exists;
 //! - *whole or absent*: no crash leaves half a key, or a certificate without its key;
-//! - *narrow*: what a signing request asks for is ignored but for its key; the identity comes from
-//!   the invitation, or from the certificate that is renewed.
+//! - *narrow*: only the key of a signing request is used. The identity comes from the invitation,
+//!   or from the certificate that is being renewed.
 
 mod ca;
 mod cert;

@@ -1,14 +1,14 @@
-//! Which half of a site goes on when its nodes do not hear each other.
+//! Decides which half of a site continues when its nodes cannot reach each other.
 //!
-//! A site with an even number of votes may break into two rings of which neither has a majority.
-//! Both ask the tenant's arbitrator, and it decides for one ring at a time, for [`LEASE`]: another
-//! ring of that site waits until this is over. So one that is not renewed has stopped before
-//! another begins.
+//! A site with an even number of votes may split into two rings, neither with a majority. Both ask
+//! the tenant's arbitrator. It decides for one ring at a time, for [`LEASE`], and any other ring of
+//! that site must wait until then. So a ring whose verdict is not renewed stops before another
+//! starts.
 //!
-//! The arbitrator counts from its answer; who asks counts from before he asked, and a little less,
-//! for the clocks ([`Verdict::until`]). Decisions are on no disk: an arbitrator that has just begun
-//! decides nothing new until what it may have said before is over, but goes on with the ring that
-//! has its verdict still.
+//! The arbitrator counts from its answer. The asking node counts from before it asked, less an
+//! allowance for clock error ([`Verdict::until`]). Verdicts are not stored on disk. So a restarted
+//! arbitrator gives no new verdict until any earlier one must have expired. It does renew the
+//! verdict of a ring that still has one.
 //!
 //! Reading order: `tie_breaker` (the rule), `server`, [`Arbiter`] (who asks).
 
@@ -59,8 +59,8 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Until when the ring may go on, asked at this time of a clock that is wrong by a hundredth at
-    /// the most, as the arbitrator's may be.
+    /// Until when the ring may continue, if it asked at `asked`. This clock and the arbitrator's
+    /// may each be wrong by at most 1 %.
     pub fn until(self, asked: Duration) -> Option<Duration> {
         match self {
             Self::Yes(time) => Some(asked + time * 98 / 100),
@@ -84,7 +84,7 @@ pub struct VerdictError {
 #[derive(Debug)]
 pub struct Arbiter {
     asker: Asker,
-    /// No other member's word counts: two arbitrators could favour two halves.
+    /// Only this member's verdict counts, because two arbitrators could choose different halves.
     arbitrator: Identity,
     addresses: Vec<String>,
 }

@@ -22,8 +22,8 @@ impl TieBreaker {
 
     /// Decides for a site's ring.
     ///
-    /// A ring that has a verdict while it asks *this* process has it from the earlier one, which
-    /// has ended, and is the only one: so it goes on before `free_from`, too.
+    /// A ring that renews a verdict unknown to *this* process got it from the previous process,
+    /// which has ended. No other ring can have one, so it may continue even before `free_from`.
     pub(crate) fn decide(&mut self, now: Instant, site: &Identity, question: &Question) -> Verdict {
         self.decided.retain(|_, (_, until)| *until > now);
         let taken = match self.decided.get(site) {

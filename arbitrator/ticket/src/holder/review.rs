@@ -38,7 +38,7 @@ impl Holder {
 
     // ----- rest ----------------------------------------------------------------------------
 
-    /// When the first of the tickets at rest has to begin to stop (R14).
+    /// When the first resting ticket must begin to stop (R14).
     fn first_stop(&self) -> Option<HolderTime> {
         let (longest, _) = self.resting.last_key_value()?;
         Some(self.stop_at(*longest, self.deadline))
@@ -199,7 +199,7 @@ impl Holder {
                 h.phase = Phase::Running;
                 self.orders.push_back(rules::r18_run_order(id, term));
             }
-            // It may run without any lease, so no deadline would stop it.
+            // It may run without a lease, so no deadline would stop it.
             (Phase::Inherited, Some(why)) if h.freeze && why != StopReason::LeaseEnding => {
                 h.phase = Phase::Stopping;
                 self.orders.push_back(Order::Stop { ticket: id, term, why, by });

@@ -193,7 +193,7 @@ impl Ledger {
         }
     }
 
-    /// Enough voters have said yes. The founding rule asks for all of them.
+    /// Whether enough voters have granted their vote. The founding rule requires all of them.
     fn elected(&self) -> bool {
         let (State::PreCandidate(b) | State::Candidate(b)) = &self.state else { return false };
         let voters = self.log.configuration().0.voter_ids();

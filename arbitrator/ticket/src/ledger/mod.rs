@@ -26,8 +26,8 @@
 //!   a cluster starts only after every founding voter has taken part once.
 //!
 //! Invariants, asserted in release builds and by [`Ledger::invariants`]:
-//! - *one vote*: no two votes in one Raft term,
-//!   across restarts (the vote is durable before it leaves);
+//! - *one vote*: no two votes in one Raft term, even across restarts (a vote is durable before it
+//!   is sent);
 //! - *own durability*: a leader counts itself only for entries that its journal holds;
 //! - *commit forward*: the commit index never decreases, and a committed entry is never truncated.
 //!   A message that asks for either is refused with an alarm, because one of the two members is

@@ -28,7 +28,7 @@ pub(super) enum Passage {
 }
 
 impl Member {
-    /// Whether the member of this name, with this number, may say this.
+    /// Whether the member with this name and number may send this message.
     pub(super) fn may_say(&self, from: &MemberName, id: MemberId, message: &Message) -> Passage {
         let Some(f) = &self.formed else { return Passage::Unheard };
         match f.may_say(from, id, message) {

@@ -142,7 +142,7 @@ fn a_renewal_sets_the_timer_and_a_vote_waits_until_it_has_run_out() {
     assert!(!d.may_fence(at(LONG_AFTER + 7), target));
     assert!(!d.voter.lives(at(LONG_AFTER + 8), session), "it has run out");
     assert!(d.may_fence(at(LONG_AFTER + 8), target));
-    // A shorter promise, as after a change of the timing, takes nothing back.
+    // A shorter promise, as after a change of the timing, does not shorten an earlier one.
     d.renew(at(LONG_AFTER + 1), session, seconds(1));
     assert_eq!(d.voter.free_at(target), at(LONG_AFTER + 8));
     let unknown = SessionId(99);

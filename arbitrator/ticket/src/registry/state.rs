@@ -165,7 +165,7 @@ impl Ticket {
         matches!(self.holding, Holding::Free { wanted: true, .. })
     }
 
-    /// Whether a leader has to look at it: it wants a holder, or waits out a window.
+    /// Whether the leader must check it: it needs a holder or is in a one-move window.
     pub(super) fn is_watched(&self) -> bool {
         self.wants_holder() || matches!(self.hold, Some(Hold::OneMove { .. }))
     }

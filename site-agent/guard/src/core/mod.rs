@@ -455,7 +455,7 @@ impl Guard {
             return Verdict::StaleTerm;
         }
         if slot.phase == Phase::Reset {
-            return Verdict::Busy; // asked for already; it cannot be taken back
+            return Verdict::Busy; // a requested reset cannot be cancelled
         }
         self.settle(id, Phase::Idle);
         self.table.get_mut(id).term = term;

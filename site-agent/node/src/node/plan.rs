@@ -55,7 +55,7 @@ impl Fences {
     }
 }
 
-/// What is to be done, and which nodes are to be switched off for what reason.
+/// The plan, and the nodes to switch off with their reasons.
 type Thought = (Planned, BTreeMap<String, String>);
 
 fn think(

@@ -83,7 +83,7 @@ impl Underway {
 }
 
 impl OperationSlot {
-    /// Waits for the earlier operations that could change the result of this one.
+    /// Waits until earlier operations can no longer change what this one examines.
     pub(super) async fn comes(&mut self) {
         for over in &mut self.before {
             while over.changed().await.is_ok() {}
@@ -98,7 +98,7 @@ impl OperationSlot {
     /// Waits until it must not.
     pub(super) async fn voided(&mut self) {
         if self.void.wait_for(|void| *void).await.is_err() {
-            std::future::pending::<()>().await; // nobody can take it back any more
+            std::future::pending::<()>().await; // nobody can cancel it any more
         }
     }
 }

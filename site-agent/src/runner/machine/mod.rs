@@ -56,7 +56,7 @@ pub(crate) struct Plan {
 pub(crate) enum Input {
     /// Dependents may run.
     Run(Term),
-    /// The same while new settings wait: if nothing runs, they are exchanged first.
+    /// Like `Run`, while new settings are pending. If nothing runs, they are applied first.
     RunReconfigured(Term),
     /// Dependents must stop; the guard steps in at `by`.
     Stop { term: Term, by: HolderTime },
@@ -66,7 +66,7 @@ pub(crate) enum Input {
     Prepare,
     /// A start that was given up is tried again.
     Retry,
-    /// The same with new settings: everything stops first, so that they can be exchanged.
+    /// Like `Retry`, with new settings. Everything stops first, so that they can be applied.
     Reconfigure,
     /// An action ended.
     Acted { part: usize, serial: u64, verdict: Verdict },
@@ -100,9 +100,9 @@ pub(crate) enum Effect {
     Shut { serial: u64 },
     /// Withdraw the route.
     Withdraw,
-    /// Have the guard know the ticket under this term.
+    /// Arm the guard for the ticket under this term.
     Arm(Term),
-    /// Have it forget it.
+    /// Disarm the guard.
     Disarm(Term),
     /// Tell the agent.
     Tell(Telling),

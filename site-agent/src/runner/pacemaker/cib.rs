@@ -26,7 +26,7 @@ const OURS: &str = "tierce-guard-";
 pub(in crate::runner) struct Seen {
     /// The cluster says that it is granted.
     pub(in crate::runner) granted: bool,
-    /// It is put aside: nothing may run under it, though it is granted.
+    /// It is on standby: nothing may run under it, although it is granted.
     pub(in crate::runner) aside: bool,
     /// Some resource of the cluster depends on it.
     pub(in crate::runner) used: bool,
@@ -203,7 +203,7 @@ fn names(doc: &Document, ticket: &str) -> Vec<Dependent> {
     dependents(doc, ticket).into_iter().map(owned).collect()
 }
 
-/// Whether a ticket is granted, and whether it is put aside.
+/// Whether a ticket is granted, and whether it is on standby.
 fn granted(doc: &Document, ticket: &str) -> (bool, bool) {
     let tickets = doc.root().child("status").and_then(|status| status.child("tickets"));
     let state = tickets.and_then(|t| t.children().find(|t| t.id() == Some(ticket)));
@@ -253,7 +253,7 @@ pub(super) fn await_pending_ends(doc: &mut Document) {
     }
 }
 
-/// Resources with an action under way: the plan takes a start for done.
+/// Resources with a pending action. The plan treats a pending start as done.
 fn pending(doc: &Document) -> BTreeSet<String> {
     let status = doc.root().child("status");
     let resources =

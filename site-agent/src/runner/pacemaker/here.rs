@@ -180,7 +180,7 @@ async fn stop_one(executor: &Executor, end: &End, until: Instant) -> Result<(), 
     let demote = record.task == "demote";
     let over = |status: Status| match status {
         Status::NotRunning => true,
-        // It says nothing of what Pacemaker has seen running.
+        // This status proves nothing about a resource that Pacemaker has seen running.
         Status::NotInstalled => !end.active,
         Status::Ok => demote,
         _ => false,

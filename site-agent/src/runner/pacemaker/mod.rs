@@ -158,7 +158,7 @@ async fn revoke(held: &Held, until: Instant) -> Result<(), String> {
         return Ok(()); // the newer one is not meant
     }
     let gently = Instant::now() + (until - Instant::now()) / 2;
-    // One that nobody has granted yet can not be set aside.
+    // A ticket that was never granted cannot be put on standby.
     let aside = ticket(name, &["--force", "-S", "standby", "-v", "true"], until).await;
     if aside.is_ok() && ends_everywhere(name, gently).await.is_ok() {
         return ticket(name, &REVOKE, until).await;

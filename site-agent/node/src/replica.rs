@@ -1,7 +1,7 @@
 //! This node's copy of the CIB.
 //!
-//! It changes by messages alone. A node that comes from another part of the site, or from nowhere,
-//! waits for a copy; what is told meanwhile waits with it, and is applied on top.
+//! Only messages change it. A node that is new, or comes from another partition, waits for a copy.
+//! Messages that arrive meanwhile are held, and applied on top of that copy.
 
 use tierce_cib::patch::apply;
 use tierce_cib::version::{Change as Part, Version};
@@ -31,7 +31,7 @@ pub(crate) struct Held {
     pub(crate) own: Option<u64>,
     /// The ring's number and whether it is quorate.
     pub(crate) ring: (u64, bool),
-    /// Whether all members of that ring have it, and are the site.
+    /// Whether that ring is quorate and all its members have the message.
     pub(crate) sure: bool,
 }
 
@@ -45,7 +45,7 @@ impl Replica {
         replica
     }
 
-    /// Something changes in this ring.
+    /// Notes that the copy changes in this ring.
     pub(crate) fn goes_on_in(&mut self, (ring, quorate): (u64, bool)) {
         if quorate {
             self.stamp.quorate = ring;
@@ -125,7 +125,7 @@ impl Replica {
             return;
         }
         if changes.iter().any(|change| matches!(change, Change::Fencing(_))) {
-            // Several may remember the same one.
+            // Several nodes may remember the same fencing.
             let known = fencings(&self.doc);
             let known = |change: &Change| known.iter().any(|(_, known)| known == change);
             let new: Vec<Change> = changes.iter().filter(|c| !known(c)).cloned().collect();
@@ -139,7 +139,7 @@ impl Replica {
         self.changed(ring);
     }
 
-    /// Makes it say who is a node of the site.
+    /// Corrects the CIB's list of nodes.
     pub(crate) fn fit(&mut self, node_list: &NodeList, ring: (u64, bool)) {
         fit(&mut self.doc, node_list);
         if let Ok(version) = Version::of(self.doc.root()) {
@@ -170,8 +170,9 @@ impl Replica {
         });
     }
 
-    /// Makes the status say who is here. The same on every node, for it hangs on the members and
-    /// the copy alone. `others`: members that come from elsewhere; of them nothing is known.
+    /// Writes the ring's members into the status. The result is the same on every node, because it
+    /// depends only on the members and the copy. `others` are members that come from elsewhere,
+    /// whose state is unknown.
     pub(crate) fn presence(
         &mut self,
         members: &[(u32, String)],
@@ -189,7 +190,7 @@ impl Replica {
         for (id, name) in members {
             let node = name.clone();
             if others.contains(id) {
-                // Whatever it ran under another CIB is looked for anew.
+                // Probe again whatever it ran under another CIB.
                 changes.push(Change::Node { node: node.clone(), presence: Presence::Left });
             }
             if others.contains(id) || !here(name) {
@@ -234,8 +235,8 @@ pub(crate) fn fencings(doc: &Document) -> Vec<(i64, Change)> {
     list.map(said).collect()
 }
 
-/// What of a CIB outlives its nodes: the configuration, and who was switched off for what reason.
-/// All else in the status counts from the start of the site.
+/// The part of a CIB that survives a restart of all nodes: the configuration and the fencing
+/// history. The rest of the status starts afresh with the site.
 pub fn to_keep(doc: &Document) -> Document {
     let mut doc = doc.clone();
     let root = doc.root();

@@ -1,9 +1,9 @@
-//! Keeps a routing daemon at what is wanted of it.
+//! Keeps the routes of a routing daemon in the desired state.
 //!
-//! The runner says how a route shall be and goes on; a task of its own tells the daemon, at once
-//! and on an open connection. A daemon that is away does not keep a service down: it is told when
-//! it is back. One that was restarted has forgotten, so what its neighbours have been told is
-//! looked at again and again.
+//! The runner sets the desired state of a route and does not wait. A separate task tells the daemon
+//! at once, over an open connection. An unreachable daemon does not keep a service down; it is
+//! updated when it returns. A restarted daemon has forgotten its routes, so the task keeps checking
+//! what the daemon's neighbours were told.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,11 @@ use tokio::time::{Instant, sleep_until};
 use crate::config::speakers::Through;
 use crate::limits::{ROUTER_LEFT, ROUTER_LOOK, ROUTER_RETRY, ROUTER_SETTLE, ROUTER_TIMEOUT};
 
-/// How a route shall be.
+/// The desired state of a route.
 #[derive(Clone, Debug, PartialEq)]
 enum Wish {
-    /// Nobody has said. What an earlier agent left stays until this time: it may be wanted again.
+    /// No order yet. A route that an earlier agent left stays until this time, in case it is
+    /// wanted.
     Unsaid(Instant),
     Announced(Route),
     Withdrawn,
@@ -28,7 +29,7 @@ enum Wish {
 /// What a daemon was seen to do.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
-    /// Why it is not as it shall be.
+    /// Why it is not in the desired state.
     pub(super) trouble: Option<String>,
     /// What its neighbours were told of each prefix.
     pub(super) told: BTreeMap<IpNet, Proof>,
@@ -104,7 +105,7 @@ impl Driver {
         loop {
             let wishes = wanted.borrow_and_update().clone();
             let mut result = self.tell(&wishes).await;
-            // A look takes its time on the same connection, so a new wish comes first.
+            // A check occupies the same connection for a while, so a new wish goes first.
             if result.is_ok()
                 && Instant::now() >= self.look_at
                 && !wanted.has_changed().unwrap_or(true)
@@ -144,10 +145,10 @@ impl Driver {
             if self.done.get(prefix) == Some(wish) {
                 continue;
             }
-            // Half done is neither: what is interrupted here is told again, whichever way.
+            // An interrupted update leaves the state unknown, so the next wish is always sent.
             self.done.remove(prefix);
             if !matches!(wish, Wish::Announced(_)) {
-                // One that is down would learn the route again when it starts.
+                // A daemon that is down would otherwise load the route again when it starts.
                 self.through.daemon.forget(*prefix).map_err(|e| e.to_string())?;
             }
             let until = Instant::now() + ROUTER_TIMEOUT;

@@ -91,7 +91,7 @@ impl Admin {
             format!("tenant {name} added as {}; its certificate ends {ends}", info.identity);
         let Some(socket) = daemon else {
             return Ok(format!(
-                "{added}; no daemon runs here: it is served from its next start on"
+                "{added}; no daemon runs here yet; it serves the tenant when it starts"
             ));
         };
         client::ask(&socket, Ask::TenantAdd { tenant: name.to_owned() })?;

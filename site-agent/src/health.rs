@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use tierce_executor::AgentName;
+use tierce_gate::Gate;
 use tierce_gate::vip::Vip;
 use tierce_ticket::entry::Mode;
 use tierce_ticket::ids::{MemberName, Term};
@@ -188,6 +189,15 @@ pub fn missing_here(config: &Config) -> Vec<String> {
     }
     all.dedup();
     all
+}
+
+/// The addresses that the kernel's gate blocks here, although no ticket of this file has them.
+/// A gate outlives its agent on purpose, so it may be left from another configuration.
+pub fn foreign_gates(config: &Config) -> Vec<std::net::IpAddr> {
+    let own: Vec<_> = config.tickets.iter().filter_map(|t| Some(t.address.as_ref()?.ip)).collect();
+    let gated = Gate::look().ok().flatten().into_iter().flat_map(|gate| gate.addresses);
+    let shut = gated.filter(|one| one.remaining.is_none()).map(|one| one.address);
+    shut.filter(|address| !own.contains(address)).collect()
 }
 
 /// Looks for the resource agents and interfaces of all tickets. It blocks on the file system.

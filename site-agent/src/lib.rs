@@ -46,4 +46,4 @@ mod start_report;
 mod view;
 
 pub use cli::{AgentArgs, AgentCommand, Cli, run};
-pub use health::missing_here;
+pub use health::{foreign_gates, missing_here};

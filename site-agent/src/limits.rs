@@ -17,6 +17,8 @@ pub const ANSWER_WAIT: Duration = Duration::from_secs(30);
 pub const MAX_WAIT: Duration = Duration::from_hours(24);
 /// A client that waits hears what for after this long, and again this often.
 pub const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+/// A grant waits this long for a ticket that the file has and the ledger lacks.
+pub const TICKET_APPEARS: Duration = Duration::from_secs(4);
 /// Events of one decision that are logged one by one: the loss of a site is one decision on all of
 /// its tickets, and their resources wait while lines are written. The history has all.
 pub const LOGGED_EVENTS: usize = 64;

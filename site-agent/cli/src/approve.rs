@@ -56,7 +56,9 @@ pub(crate) fn grave(ctx: &Ctx, what: &str, name: &str) -> Result<(), Failure> {
     if !is_attended() {
         return Err(Failure::new(
             codes::UNSAFE,
-            format!("{what}: nobody is there to type the name {name}"),
+            format!(
+                "this needs a confirmation, and nobody is there to type the name {name}: {what}"
+            ),
             "nothing was changed",
             "tierce sites",
             "run it on a terminal; a script that is sure says --yes",

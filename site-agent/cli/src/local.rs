@@ -34,3 +34,15 @@ fn usual_socket() -> PathBuf {
         Err(_) => usual.to_owned(),
     }
 }
+
+/// What to say of gates that this machine's agent will never open, and what to do.
+pub(crate) fn foreign_gates(config: &Config) -> Option<(String, &'static str)> {
+    let all: Vec<_> = tierce_agent::foreign_gates(config).iter().map(ToString::to_string).collect();
+    let what = format!(
+        "the kernel's gate blocks {} here, and no ticket in agent.toml has that address",
+        all.join(", ")
+    );
+    let next = "unless an ocf:tierce resource uses it: nft delete table inet tierce; \
+                nft delete table arp tierce";
+    (!all.is_empty()).then_some((what, next))
+}

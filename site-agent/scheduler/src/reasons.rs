@@ -26,6 +26,8 @@ pub struct Explanation {
     pub active_on: Vec<String>,
     /// What it is now: `Stopped`, `Started`, `Unpromoted`, `Promoted`.
     pub role: &'static str,
+    /// Whether the cluster starts and stops it. In maintenance it does not.
+    pub managed: bool,
     /// Whether it has failed and is not recovered yet.
     pub failed: bool,
     /// What it will be.
@@ -273,6 +275,7 @@ impl Plan<'_> {
             resource: r.id.clone(),
             active_on: c.running_nodes(rsc).iter().map(name).collect(),
             role: c.role_of(rsc).word(),
+            managed: c.status[rsc].managed,
             failed: c.status[rsc].failed,
             next_role: c.view().next_role_of(rsc).word(),
             assigned: assigned.as_ref().map(name),

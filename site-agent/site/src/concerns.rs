@@ -286,7 +286,8 @@ impl Look<'_> {
         let bare: Vec<&str> = bare.map(|(node, _)| *node).collect();
         if !bare.is_empty() {
             let what = format!("no fence device covers {}", bare.join(", "));
-            self.say(what, &edit("add a device"), "pcs stonith create --help");
+            let add = format!("tierce cluster add fence AGENT {}:NAME=VALUE", bare[0]);
+            self.say(what, &add, "pcs stonith create --help");
         }
     }
 
@@ -328,7 +329,7 @@ impl Look<'_> {
             } else if let Some(id) = holder.id() {
                 self.say(
                     what(id),
-                    &format!("{off} --resource {id}"),
+                    &format!("tierce cluster set {id} --maintenance off"),
                     &format!("pcs resource meta {id} maintenance="),
                 );
             }
@@ -372,7 +373,7 @@ mod tests {
             format!("<instance_attributes>{}</instance_attributes>", pair("maintenance", "on"));
         for (old, new, what, next) in [
             ("rsc='web'", "rsc='ping'", "web runs under no ticket", "set web --ticket t"),
-            ("n1 n2", "n1", "no fence device covers n2", "add a device"),
+            ("n1 n2", "n1", "no fence device covers n2", "add fence AGENT n2:"),
             (up, "expected='member'/>", "n2 is lost", "nodes confirm-off n2"),
             (up, "expected='down'/>", "n2 is down", "systemctl start"),
             (up, fenced, "fenced", "power-on n2"),

@@ -106,7 +106,7 @@ impl Agent {
         if peers(&old) != peers(&new) {
             let told = self.shared.member.addresses(peers(&new));
             told.map_err(|_| "the member is busy; ask again".to_owned())?;
-            let next = "to tell the sites whose files have the old ones: tierce sites admit NAME";
+            let next = "only if you cannot change the file of some site: tierce sites admit NAME";
             said.push(format!("this site uses the new addresses; {next}"));
         }
         let changed = old.changed_tickets(&new);

@@ -14,15 +14,19 @@ pub struct InvitedFile {
 }
 
 impl Config {
-    /// The file for another node of this site. `self` is the file as it was read, without defaults.
-    pub fn for_node(mut self, node: &str) -> Result<InvitedFile, toml::ser::Error> {
+    /// The file for another node of this site. `self` is `text` as it was read, without defaults.
+    pub fn for_node(mut self, text: &str, node: &str) -> Result<InvitedFile, toml::ser::Error> {
         (self.node, self.ca) = (Some(node.to_owned()), None);
         self.listen = on_all_addresses(self.listen, self.listen.port());
-        Ok(InvitedFile { text: self.text()?, left_out: Vec::new() })
+        Ok(InvitedFile { text: self.text(text)?, left_out: Vec::new() })
     }
 
-    /// The file for another site, or for its first node. `self` is the file as it was read.
-    pub fn for_site(mut self, site: &MemberConfig) -> Result<InvitedFile, toml::ser::Error> {
+    /// The file for another site, or for its first node. `self` is `text` as it was read.
+    pub fn for_site(
+        mut self,
+        text: &str,
+        site: &MemberConfig,
+    ) -> Result<InvitedFile, toml::ser::Error> {
         let mut left_out = Vec::new();
         let has_nodes = !site.nodes.is_empty();
         // The rules for a quorum fit only a site of the same size.
@@ -54,11 +58,33 @@ impl Config {
         self.listen = on_all_addresses(self.listen, port.unwrap_or(self.listen.port()));
         self.site.clone_from(&site.name);
         (self.node, self.ca) = (site.nodes.first().map(|node| node.name.clone()), None);
-        Ok(InvitedFile { text: self.text()?, left_out })
+        Ok(InvitedFile { text: self.text(text)?, left_out })
+    }
+
+    /// The inviter's own text with this machine's names, if that says the same. An operator then
+    /// finds the same file with the same comments on all machines.
+    fn text(&self, original: &str) -> Result<String, toml::ser::Error> {
+        let own = [
+            ("site", Some(self.site.clone())),
+            ("node", self.node.clone()),
+            ("listen", Some(self.listen.to_string())),
+            ("ca", None),
+        ];
+        let (mut text, mut at_top) = (String::new(), true);
+        for line in original.lines() {
+            at_top &= !line.starts_with('[');
+            let key = line.split_once('=').map(|(key, _)| key.trim()).filter(|_| at_top);
+            match own.iter().find(|(name, _)| key == Some(name)) {
+                Some((name, Some(value))) => text += &(format!("{name} = {value:?}") + "\n"),
+                Some((_, None)) => {}
+                None => text = text + line + "\n",
+            }
+        }
+        if toml::from_str::<Self>(&text).as_ref() == Ok(self) { Ok(text) } else { self.generated() }
     }
 
     /// TOML without the tables and lists that are empty.
-    fn text(&self) -> Result<String, toml::ser::Error> {
+    fn generated(&self) -> Result<String, toml::ser::Error> {
         let all = toml::to_string(self)?;
         let is_empty = |line: &&str| line.ends_with(" = []") || *line == "data = \"\"";
         let tables = all.split("\n\n").map(|table| {
@@ -98,23 +124,26 @@ mod tests {
 
     #[test]
     fn invited_machines_get_the_same_cluster_and_their_own_names() {
-        let (written, ours) = both(&format!("ca = \"/ca\"\n{NODES}"));
-        let p1 = written.clone().for_node("p1").unwrap();
-        let r1 = written.for_site(&ours.members[1]).unwrap();
+        let text = format!("ca = \"/ca\"\n{NODES}");
+        let (written, ours) = both(&text);
+        let p1 = written.clone().for_node(&text, "p1").unwrap();
+        assert_eq!(p1.text, NODES.replacen("p2", "p1", 1));
+        let r1 = written.for_site(&text, &ours.members[1]).unwrap();
         for (file, site, node) in [(p1, "paris", "p1"), (r1, "rome", "r1")] {
             let theirs = both(&file.text).1;
             assert_eq!((theirs.digest(), &*theirs.site, &theirs.ca), (ours.digest(), site, &None));
             let settings = theirs.node_settings().unwrap();
             assert_eq!((&*settings.node, &*settings.guard.last_resort), (node, "sysrq"));
-            assert!(!file.text.contains("[timing]") && !file.text.contains("[]"), "{}", file.text);
         }
     }
 
     #[test]
     fn another_site_gets_the_resources_but_not_the_routes() {
         let route = "[ticket.router]\ndaemon = \"bird\"\nprefix = \"192.0.2.10/32\"\n";
-        let (written, ours) = both(&format!("{SOUND}{route}"));
-        let file = written.for_site(&ours.members[1]).unwrap();
+        let text = format!("{SOUND}{route}");
+        let (written, ours) = both(&text);
+        let file = written.for_site(&text, &ours.members[1]).unwrap();
+        assert!(!file.text.contains("[timing]") && !file.text.contains("[]"), "{}", file.text);
         assert_eq!(file.left_out, ["[ticket.router] of web"]);
         let web = &both(&file.text).1.tickets[0];
         assert_eq!((&web.resources, &web.router), (&ours.tickets[0].resources, &None));

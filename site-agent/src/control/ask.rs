@@ -26,7 +26,7 @@ use crate::config::{Span, TicketConfig};
 use crate::facts::{Eligibility, Facts};
 use crate::format::ms;
 use crate::limits::{LOOK_AROUND, PUBLISH_PAUSE};
-use crate::limits::{MAX_HISTORY, PROGRESS_EVERY};
+use crate::limits::{MAX_HISTORY, PROGRESS_EVERY, TICKET_APPEARS};
 use crate::shared::{LoopRequest, Shared};
 use crate::start_report::{ATTRIBUTE, StartReport};
 use crate::view::Scene;
@@ -54,11 +54,17 @@ impl Client<'_> {
         match ask {
             Ask::Status { linear } => self.status(linear).await,
             Ask::Ticket { name: n } => self.ticket(&n).await,
-            Ask::Plan { name: n, to } => self.plan(&n, to).await,
+            Ask::Plan { name: n, to } => {
+                self.await_ticket(name(&n)?).await?;
+                self.plan(&n, to).await
+            }
             Ask::History { name, limit } => self.history(name, limit).await,
             Ask::SetTicket { name: n, policy } => self.set_ticket(name(&n)?, &policy).await,
             Ask::RemoveTicket { name: n } => self.remove_ticket(name(&n)?).await,
-            Ask::Grant { name: n, to, wait_ms } => self.grant(name(&n)?, name(&to)?, wait_ms).await,
+            Ask::Grant { name: n, to, wait_ms } => {
+                self.await_ticket(name(&n)?).await?;
+                self.grant(name(&n)?, name(&to)?, wait_ms).await
+            }
             Ask::Revoke { name: n, note, wait_ms } => {
                 let n: TicketName = name(&n)?;
                 self.give_up(Command::Revoke { name: n.clone(), note }, n, wait_ms).await
@@ -114,6 +120,34 @@ impl Client<'_> {
 
     async fn look(&self, which: Eligibility) -> Result<Scene, Failure> {
         Scene::look(self.shared, which).await.ok_or_else(answer::ended)
+    }
+
+    /// Gives a ticket of the file a moment to appear in the ledger, as after the founding.
+    async fn await_ticket(&self, n: TicketName) -> Result<(), Failure> {
+        if self.shared.config().ticket(n.as_str()).is_none() {
+            return Ok(());
+        }
+        loop {
+            let wanted = n.clone();
+            let lacks = self.shared.member.read(move |m, _| {
+                m.leader()?;
+                Some(m.registry()?.ticket_named(&wanted).is_none())
+            });
+            if lacks.await.flatten() != Some(true) {
+                return Ok(());
+            }
+            if self.begun.elapsed() >= TICKET_APPEARS {
+                return Err(Failure::from(error(
+                    code::NO_SUCH,
+                    format!("there is no ticket {n} in the ledger, although agent.toml has it"),
+                    "nothing has changed",
+                    "tierce sites",
+                    "the site that is first in the alphabet creates tickets: connect it, and put \
+                     the ticket into its file, too",
+                )));
+            }
+            tokio::time::sleep(PUBLISH_PAUSE).await;
+        }
     }
 
     /// Views of thousands of tickets take a while: not on the thread that renews leases.

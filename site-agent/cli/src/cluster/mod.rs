@@ -143,6 +143,13 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
     };
     let change = |what| edit(socket, what).map_err(|why| refused(&why));
     let sure = |question: String| approve::ordinary(ctx, &plain(&question));
+    if let Command::Start { resource }
+    | Command::Stop { resource }
+    | Command::Restart { resource, .. }
+    | Command::Move { resource, clear: false, .. } = command
+    {
+        waiting::managed(socket, resource)?;
+    }
     let text = match command {
         Command::Add(args) => return add::run(ctx, socket, args),
         Command::Push { file, mode } => return push::push(ctx, socket, file, *mode),
@@ -204,8 +211,11 @@ fn set(ctx: &Ctx, socket: &Path, args: &SetArgs) -> Result<String, Failure> {
                 _ => (Scope::Cluster, "the cluster"),
             };
             let state = state.as_deref().unwrap_or_default();
-            change(Edit::Maintenance(scope, state == "on"))?;
-            Ok(format!("maintenance of {who} is {state}"))
+            Ok(if change(Edit::Maintenance(scope, state == "on"))? {
+                format!("maintenance of {who} is {state}")
+            } else {
+                format!("nothing has changed: maintenance of {who} was {state} already")
+            })
         }
     }
 }

@@ -29,6 +29,23 @@ pub(super) fn relocate(socket: &Path, id: &str, to: &str, wait: u32) -> Result<S
     Err(unfinished(id, &format!("does not run on {to}"), "it moves as soon as it can", &undo))
 }
 
+/// Refuses a resource that the CIB lacks, or that the cluster would neither start nor stop.
+pub(super) fn managed(socket: &Path, id: &str) -> Result<(), Failure> {
+    let refuse = |code, what: String, next| {
+        Err(Failure::new(code, what, "nothing was changed", "tierce cluster", next))
+    };
+    let (parts, _) = look(socket, id)?;
+    if parts.is_empty() {
+        let next = "for the names: tierce cib show --resources";
+        refuse(codes::NO_SUCH, format!("this site has no resource {id}"), next)
+    } else if parts.iter().all(|part| !part.managed) {
+        let what = format!("{id} is in maintenance or unmanaged, or the site has no fence device");
+        refuse(codes::NOT_NOW, what, "the cluster leaves it alone until that is mended")
+    } else {
+        Ok(())
+    }
+}
+
 fn crm_resource(socket: &Path, id: &str, words: &[&str]) -> Result<String, Failure> {
     tool(socket, "crm_resource", &[&["-r", id], words].concat())
 }

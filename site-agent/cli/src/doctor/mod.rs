@@ -103,6 +103,9 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
             all.extend([round_trips(seen, &config), certificate(seen), protection(seen)]);
         }
         all.push(needs(&missing_here(&config)));
+        all.extend(
+            local::foreign_gates(&config).map(|(what, next)| Found::weak("gate", what, next)),
+        );
         all.push(disk(&look::disk(&config.data), &config.data, config.timing().renew_every));
         all.push(ways(&look::ways(&config)));
         all.extend(look::devices(&config)?.into_iter().map(device));

@@ -129,8 +129,12 @@ fn remove(ctx: &Ctx, socket: &Path, node: &str) -> Result<Exit, Failure> {
     }
     let question = format!("Remove {node} with its constraints and fence devices?");
     approve::ordinary(ctx, &plain(&question))?;
-    edit(socket, Edit::Remove(node)).map_err(|why| refused(&why))?;
-    done(ctx, &format!("the CIB has no node {node}; delete it from agent.toml at all sites"))
+    if edit(socket, Edit::Remove(node)).map_err(|why| refused(&why))? {
+        return done(ctx, &format!("{node} is removed, with its constraints and fence devices"));
+    }
+    let what = format!("the CIB has nothing of a node {node}");
+    let next = "check the name; a node without devices and constraints leaves the CIB by itself";
+    Err(Failure::new(codes::NO_SUCH, what, "nothing was changed", "tierce nodes", next))
 }
 
 /// The question before a node goes on standby, and the message afterwards.

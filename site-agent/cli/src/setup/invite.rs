@@ -121,8 +121,8 @@ pub(super) fn by_name(path: &Path, name: &str, ttl: Duration) -> Result<Invited,
         refused(codes::NOT_NOW, format!("this machine has no certificate: {e}"), next)
     })?;
     // Without defaults, and with relative paths as they are.
-    let written = read_text(path).and_then(|text| read_toml::<Config>(&text, path));
-    let written = written.map_err(|e| broken(&e))?;
+    let text = read_text(path).map_err(|e| broken(&e))?;
+    let written = read_toml::<Config>(&text, path).map_err(|e| broken(&e))?;
     let deposit = |machine: &str, who: Identity, file: InvitedFile, credentials| {
         Config::parse(&file.text, path).map_err(|e| broken(&e))?;
         let setup = Setup { file: file.text, left_out: file.left_out, credentials };
@@ -139,7 +139,7 @@ pub(super) fn by_name(path: &Path, name: &str, ttl: Duration) -> Result<Invited,
         let read = |key: PathBuf| secret::read(&key).map_err(|e| format!("{}: {e}", key.display()));
         let ring = keys.map(read).collect::<Result<_, _>>().map_err(|e| broken(&e))?;
         let pki = PKI_FILES.map(|file| std::fs::read(config.pki_dir().join(file)).ok());
-        let file = written.for_node(name).map_err(|e| broken(&e))?;
+        let file = written.for_node(&text, name).map_err(|e| broken(&e))?;
         return deposit(name, inviter.info.identity.clone(), file, Credentials::Node { pki, ring });
     }
     let others = || config.members.iter().filter(|member| member.name != config.site);
@@ -166,7 +166,7 @@ pub(super) fn by_name(path: &Path, name: &str, ttl: Duration) -> Result<Invited,
         let expires = utc(string.expires);
         return Ok(Invited { machine: name.to_owned(), invitation: string.to_string(), expires });
     }
-    let file = written.for_site(member).map_err(|e| broken(&e))?;
+    let file = written.for_site(&text, member).map_err(|e| broken(&e))?;
     let machine = member.nodes.first().map_or(name, |node| &node.name);
     deposit(machine, string.identity.clone(), file, Credentials::Site(string.to_string()))
 }

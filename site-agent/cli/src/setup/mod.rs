@@ -27,7 +27,7 @@ use crate::codes::{self, Exit};
 use crate::config::load;
 use crate::failure::Failure;
 use crate::limits::INVITE_TTL;
-use crate::local::usual_config;
+use crate::local::{foreign_gates, usual_config};
 use crate::pki;
 
 /// What an invitation brings, as JSON.
@@ -105,6 +105,9 @@ fn finish<'a>(
 ) -> Result<Exit, Failure> {
     let invitations = names.map(|name| invite::by_name(path, name, INVITE_TTL));
     let invitations = invitations.collect::<Result<Vec<_>, _>>()?;
+    if let Some((what, next)) = foreign_gates(&load(path)?) {
+        eprintln!("warning: {what}; {next}");
+    }
     let started = if no_start { Ok(false) } else { service::start_agent(path) };
     // They are shown even if the start has failed: they work as soon as the agent runs.
     if !ctx.out.is_json() {

@@ -1,5 +1,6 @@
 //! The changes of a configuration that `tierce cluster` makes.
 
+use std::cell::Cell;
 use std::path::Path;
 
 use tierce_cib::views::ties::TICKET;
@@ -38,18 +39,16 @@ pub enum Edit<'a> {
     Property(&'a str, Option<&'a str>),
 }
 
-/// Makes the change at the node with this socket.
-pub fn edit(socket: &Path, edit: Edit<'_>) -> Result<(), CommandError> {
+/// Makes the change at the node with this socket. Returns false if the CIB was so already.
+pub fn edit(socket: &Path, edit: Edit<'_>) -> Result<bool, CommandError> {
+    let differs = Cell::new(false);
     let made = changed(socket, |world| {
         let mut doc = world.cib.clone();
         apply(&mut doc, edit)?;
-        Ok(if doc.write() == world.cib.write() {
-            Said::default()
-        } else {
-            Said::configuration(doc)
-        })
+        differs.set(doc.write() != world.cib.write());
+        Ok(if differs.get() { Said::configuration(doc) } else { Said::default() })
     });
-    made.map(drop)
+    made.map(|_| differs.get())
 }
 
 fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), CommandError> {

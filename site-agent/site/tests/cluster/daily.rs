@@ -77,8 +77,12 @@ fn every_node_takes_commands_and_each_cure_helps() {
     typed(0, &format!("move web --to {}", Cluster::name(next)));
     assert_eq!(sites.places("web"), [next]);
     typed(0, "maintenance on --resource web");
-    assert!(cluster(&sites, 0, "restart web").unwrap_err().contains("has not stopped"));
-    typed(0, "maintenance off --resource web");
+    for refused in ["restart web", "stop web"] {
+        assert!(cluster(&sites, 0, refused).unwrap_err().contains("in maintenance"));
+    }
+    let status = typed(0, "status");
+    let mut cures = status.lines().filter_map(|line| line.strip_prefix("next: tierce cluster "));
+    typed(0, cures.find(|cure| cure.contains("maintenance")).expect(&status));
     typed(0, "restart web");
     wait(&sites, "it has its third life", || {
         (sites.witness("web").lives().len() == 3).then_some(())

@@ -22,8 +22,18 @@ pub(crate) fn serve_joins(host: &Host, member: &MemberHandle, config: &Config) {
     serve_newcomers(host.link(), config);
 }
 
+/// Deletes the invitations of machines that the file no longer lists. They contain keys.
+pub(crate) fn withdraw_invitations(config: &Config) {
+    let nodes = config.members.iter().flat_map(|member| &member.nodes).map(|node| &*node.name);
+    let listed: Vec<&str> = config.members.iter().map(|m| &*m.name).chain(nodes).collect();
+    if let Err(e) = tierce_link::join::Invitation::keep_only(&config.invitations(), &listed) {
+        tracing::error!("the invitation of a removed machine still works: {e}");
+    }
+}
+
 /// Serves this machine's invitations, and joins and renewals if it has the authority.
 pub(crate) fn serve_newcomers(link: &Link, config: &Config) {
+    withdraw_invitations(config);
     link.serve_invitations(&config.invitations());
     let Some(dir) = &config.ca else { return };
     let closed = secret::check(&dir.join("ca-key.pem")).map_err(|e| e.to_string());

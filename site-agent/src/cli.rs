@@ -8,7 +8,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::agent;
 use crate::config::{Config, ConfigError};
-use crate::node_process::NodeProcess;
+use crate::node_process::{NodeProcess, stop_orphan};
 use crate::runner;
 
 /// Exit codes, as everywhere in Tierce.
@@ -54,6 +54,12 @@ pub enum AgentCommand {
         #[arg(long)]
         ticket: String,
     },
+    /// Stops the node process after its agent has died. A running agent does that when it stops.
+    StopNode {
+        /// The configuration file.
+        #[arg(long, default_value = "/etc/tierce/agent.toml")]
+        config: PathBuf,
+    },
     /// Closes the gate of each service address that has no lease. It runs at boot, before the
     /// network is up.
     Shut {
@@ -68,6 +74,7 @@ pub fn run(args: AgentArgs) -> ExitCode {
     match args.command {
         AgentCommand::Run { config, foreground } => run_agent(&config, foreground),
         AgentCommand::StopTicket { config, ticket } => stop_ticket(&config, &ticket),
+        AgentCommand::StopNode { config } => stop_node(&config),
         AgentCommand::Shut { config } => shut(&config),
     }
 }
@@ -169,6 +176,28 @@ fn stop_ticket(path: &Path, ticket: &str) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(e) => fail(&e.to_string(), "something of it may still run", "tierce status"),
+    }
+}
+
+fn stop_node(path: &Path) -> ExitCode {
+    let config = match Config::load(path) {
+        Ok(config) => config,
+        Err(e) => return bad_config(path, &e),
+    };
+    // A running agent would start the node again.
+    let _lock = match agent::lock(&config.data) {
+        Ok(lock) => lock,
+        Err(e) => {
+            let next = "stop the service tierce-agent";
+            return refuse(&e.to_string(), "nothing was stopped", "tierce status", next);
+        }
+    };
+    match stop_orphan(&config) {
+        Ok(ran) => {
+            eprintln!("{}", if ran { "the node has stopped" } else { "no node process runs" });
+            ExitCode::SUCCESS
+        }
+        Err(e) => fail(&format!("the node got no signal: {e}"), "it still runs", "tierce nodes"),
     }
 }
 

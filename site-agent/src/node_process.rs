@@ -22,6 +22,7 @@ use nix::unistd::Pid;
 use tierce_site::control::{ControlError, Question, question};
 use tierce_site::settings::File;
 
+use crate::authority::withdraw_invitations;
 use crate::config::{Cluster, Config};
 
 const PROGRAM: &str = "tierce-site-node";
@@ -116,6 +117,18 @@ fn watch(state: &Mutex<State>, stop: &Condvar, config: &Config, path: &Path, soc
     }
 }
 
+/// Stops the node that a dead agent has left, and waits for its end. Returns whether one ran.
+pub(crate) fn stop_orphan(config: &Config) -> nix::Result<bool> {
+    let Some(Cluster::Nodes(socket)) = config.cluster() else { return Ok(false) };
+    let Some(node) = listener(&socket) else { return Ok(false) };
+    kill(node, Signal::SIGTERM)?;
+    eprintln!("the node hands its resources over, and then leaves the site");
+    while listener(&socket) == Some(node) {
+        std::thread::sleep(FIRST_PAUSE);
+    }
+    Ok(true)
+}
+
 /// The process that listens at the node's socket.
 fn listener(socket: &Path) -> Option<Pid> {
     let peer = getsockopt(&UnixStream::connect(socket).ok()?, PeerCredentials).ok()?;
@@ -181,5 +194,7 @@ pub(crate) async fn reload_standby(old: &Config, path: &Path) -> Result<Config, 
     if !refused.is_empty() {
         return Err(refused.join("\n"));
     }
-    reload(&new, path).await.map(|()| new)
+    reload(&new, path).await?;
+    withdraw_invitations(&new);
+    Ok(new)
 }

@@ -215,7 +215,7 @@ test_remove() {
 		fail "a removal takes configuration or data"
 	inside dpkg -P tierce >/mnt/said 2>&1 || fail "dpkg -P: $(cat /mnt/said)"
 	# What the administrator had made, and where agents of all clusters keep their state.
-	rm -r "$ROOT/usr/lib/ocf" "$ROOT"/etc/default/tierce-* "$ROOT/run/resource-agents"
+	rm -rf "$ROOT/usr/lib/ocf" "$ROOT"/etc/default/tierce-* "$ROOT/run/resource-agents"
 	files | diff /mnt/before - || fail "> is left by the package"
 }
 

@@ -73,7 +73,7 @@ on() { # on NAME WORD..: runs it there
 }
 
 mkdir -p $lab/home/root
-# The tour has a machine of its own, which belongs to no cluster of the tutorial.
+# The tour has two machines of its own, which belong to no cluster of the tutorial.
 while read -r -u 3 machine address bmc; do
 	make_machine "$machine" "$address"
 	on "$machine" dpkg -i /tmp/tierce.deb >"$lab/said" 2>&1 || {
@@ -87,7 +87,7 @@ while read -r -u 3 machine address bmc; do
 	esac
 done 3< <(
 	awk -F' *[|] *' '$3 ~ /^10[.]/ { print $2, $3, $4 }' "$1"
-	if grep -q 'at spare' "$@"; then echo spare 10.0.0.4; fi
+	if grep -q 'at spare' "$@"; then printf '%s\n' 'spare 10.0.0.4' 'booth 10.0.0.5'; fi
 )
 
 # A machine, or a node of its lab.

@@ -104,10 +104,10 @@ is_node() {
 {
 	case $1 in
 	paris) [ -e /etc/tierce/drills ] || has_drill ;;
-	spare)
+	spare | booth)
 		export CIB_file="$PWD/cib.xml"
 		[ -e cib.xml ] || has_configurations
-		[ -e /etc/tierce/agent.toml ] || is_node
+		[ "$1" = booth ] || [ -e /etc/tierce/agent.toml ] || is_node
 		;;
 	esac
 } >&2

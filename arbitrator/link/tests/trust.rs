@@ -477,3 +477,17 @@ fn a_removal_revokes_later_renewals_but_spares_a_member_that_was_invited_again()
     let all = world.ca.list().unwrap().certificates;
     assert_eq!(all.iter().map(|c| c.revoked).collect::<Vec<_>>(), [true, true, false]);
 }
+
+#[test]
+fn the_open_invitation_of_a_revoked_or_removed_member_ends() {
+    let (world, soon) = (World::new("acme"), SystemTime::now() + Duration::from_mins(1));
+    for member in ["w", "x", "y", "z"].map(name) {
+        world.ca.invite(Role::Site, &member, &["a:1".to_owned()], Duration::from_hours(1)).unwrap();
+    }
+    world.ca.revoke(&Revoke::Member(name("x"))).unwrap();
+    world.ca.revoke_removed(&name("y"), soon).unwrap();
+    world.ca.retire(&[name("z")]).unwrap();
+    let all = world.ca.list().unwrap().invites;
+    let open = all.iter().map(|one| one.state == tierce_link::pki::InviteState::Open);
+    assert_eq!(open.collect::<Vec<_>>(), [true, false, false, false]);
+}

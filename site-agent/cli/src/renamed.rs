@@ -51,7 +51,7 @@ pub(crate) const RENAMED: &[(&str, &str)] = &[
     ("drill schedule", "drill --schedule"),
     ("fence confirm", "sites confirm-off"),
     ("membership", "nodes"),
-    ("pki init", "init"),
+    ("pki init --tenant NAME", "init --tenant NAME"),
     ("pki invite --name NAME", "invite NAME"),
     ("pki issue --name NAME", "invite NAME"),
     ("pki join", "join"),
@@ -82,7 +82,7 @@ pub(crate) const RENAMED: &[(&str, &str)] = &[
 /// The options that take a value and can stand among the words of an old command.
 const WITH_VALUE: &str = "-o --output --socket --timeout --node-socket --ca --dir --kept --name \
     --node --note --observer --resource --role --store --ticket --to --address --ttl --member \
-    --break --break-at --from --until";
+    --break --break-at --from --until --tenant";
 
 /// A word of a command line, or an option with its value.
 #[derive(Clone, Copy)]

@@ -57,7 +57,7 @@ impl Sockets {
         Ok(sockets)
     }
 
-    /// Other addresses; sockets that stay are not disturbed.
+    /// Switches to other addresses, and keeps the sockets that stay. An error changes nothing.
     pub(crate) fn change(&mut self, addresses: &[SocketAddr]) -> Result<(), MembershipError> {
         let mut paths = Vec::new();
         let mut refused = None;
@@ -76,12 +76,11 @@ impl Sockets {
             };
             paths.push(Slot { address: *address, socket });
         }
-        let any = paths.iter().any(|slot| slot.socket.is_some());
-        self.paths = paths;
-        match refused {
-            Some(refused) if !any => Err(refused),
-            _ => Ok(()),
+        if let Some(refused) = refused.filter(|_| paths.iter().all(|slot| slot.socket.is_none())) {
+            return Err(refused);
         }
+        self.paths = paths;
+        Ok(())
     }
 
     /// Tries what is missing.
@@ -187,5 +186,19 @@ impl Socket {
         let socket = UdpSocket::from(socket);
         let state = UdpSocketState::new((&socket).into())?;
         Ok(Self { io: readable(socket)?, state })
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refused_change_keeps_the_old_sockets() {
+        let [own, foreign] = ["127.0.0.1:0", "192.0.2.1:5411"].map(|text| text.parse().unwrap());
+        let mut sockets = Sockets::open(&[own], Time::default()).unwrap();
+        assert!(sockets.change(&[foreign]).is_err());
+        assert!(sockets.paths[0].socket.is_some());
     }
 }

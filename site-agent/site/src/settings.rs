@@ -109,6 +109,13 @@ pub struct One {
     pub votes: u32,
 }
 
+impl One {
+    /// Networks are told apart by their place in the list.
+    fn shares_a_network_with(&self, other: &Self) -> bool {
+        self.addresses.iter().zip(&other.addresses).any(|(ours, theirs)| ours == theirs)
+    }
+}
+
 fn one() -> u32 {
     1
 }
@@ -132,6 +139,21 @@ pub enum SettingsError {
         "`{0}` has changed, which a running node cannot take in; nothing was changed; restart it"
     )]
     Fixed(&'static str),
+    /// Nodes that disagree on it could form two quorate rings, or fence each other.
+    #[error(
+        "{0}, and all nodes must agree on that; nothing was changed; stop tierce-agent on all \
+         nodes of the site, change their files, then start it again"
+    )]
+    Shared(String),
+    /// The node that was removed still takes part.
+    #[error("{0} is still in the ring; nothing was changed; stop tierce-agent on {0} first")]
+    InRing(String),
+    /// The old and the new majority might have no node in common.
+    #[error(
+        "more than one node was added or removed; nothing was changed; add or remove one node, \
+         reload all nodes, then take the next"
+    )]
+    Several,
     /// Strangers could read it.
     #[error(
         "metrics: {0} is not a local address, and metrics have no authentication; nothing was \
@@ -225,9 +247,9 @@ impl File {
         self.nodes.iter().map(|node| (node.id, node.name.clone())).collect()
     }
 
-    /// Whether a running node can switch to the new file. The ring accepts new nodes, keys and
-    /// times.
-    pub fn may_become(&self, new: &Self) -> Result<(), SettingsError> {
+    /// Whether a running node can switch to the new file while the other nodes keep the old one.
+    /// `ring`: the ids of the nodes in its ring.
+    pub fn may_become(&self, new: &Self, ring: &[NodeId]) -> Result<(), SettingsError> {
         let fixed = [
             ("node", self.node == new.node),
             ("folder", self.folder == new.folder),
@@ -240,10 +262,32 @@ impl File {
             ("guard", self.guard == new.guard),
             ("arbitrator", self.arbitrator == new.arbitrator),
         ];
-        fixed
-            .iter()
-            .find(|(_, same)| !same)
-            .map_or(Ok(()), |(key, _)| Err(SettingsError::Fixed(key)))
+        if let Some((key, _)) = fixed.iter().find(|(_, same)| !same) {
+            return Err(SettingsError::Fixed(key));
+        }
+        if self.timing() != new.timing() {
+            return Err(SettingsError::Shared("`token-ms` has changed".to_owned()));
+        }
+        let mut kept = 0;
+        for old in &self.nodes {
+            let (name, in_ring) = (&old.name, ring.contains(&NodeId(old.id)));
+            let what = match new.nodes.iter().find(|new| new.name == *name || new.id == old.id) {
+                None if in_ring => return Err(SettingsError::InRing(name.clone())),
+                None => continue,
+                Some(new) if (&new.name, new.id) != (name, old.id) => "its name or id",
+                Some(new) if new.votes != old.votes => "its votes",
+                Some(new) if in_ring && !old.shares_a_network_with(new) => "all its addresses",
+                Some(_) => {
+                    kept += 1;
+                    continue;
+                }
+            };
+            return Err(SettingsError::Shared(format!("the node {name} has changed {what}")));
+        }
+        if self.nodes.len() + new.nodes.len() > 2 * kept + 1 {
+            return Err(SettingsError::Several);
+        }
+        Ok(())
     }
 
     /// What the membership is told.
@@ -277,6 +321,36 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn a_reload_refuses_what_could_split_the_ring() {
+        let node = |id: u32| One {
+            name: format!("n{id}"),
+            id,
+            addresses: vec![format!("10.0.0.{id}:5411").parse().unwrap()],
+            votes: 1,
+        };
+        let old = File { nodes: [1, 2, 3].map(node).into(), ..File::alone("n1") };
+        let reloaded = |change: &dyn Fn(&mut File)| {
+            let mut new = old.clone();
+            change(&mut new);
+            old.may_become(&new, &[NodeId(1), NodeId(2)]).err().map(|e| e.to_string())
+        };
+        assert_eq!(reloaded(&|new| new.nodes.push(node(4))), None);
+        assert_eq!(reloaded(&|new| new.nodes.truncate(2)), None);
+        assert_eq!(reloaded(&|new| new.nodes[2].addresses = node(9).addresses), None);
+        assert_eq!(reloaded(&|new| new.nodes[1].addresses.extend(node(9).addresses)), None);
+        let refused = |why: &str, change: &dyn Fn(&mut File)| {
+            assert!(reloaded(change).is_some_and(|said| said.contains(why)), "{why}");
+        };
+        refused("token-ms", &|new| new.token_ms = Some(5_000));
+        refused("its votes", &|new| new.nodes[0].votes = 3);
+        refused("name or id", &|new| new.nodes[2].id = 7);
+        refused("all its addresses", &|new| new.nodes[1].addresses = node(9).addresses);
+        refused("n2 is still in the ring", &|new| drop(new.nodes.remove(1)));
+        refused("more than one", &|new| new.nodes.extend([4, 5].map(node)));
+        refused("more than one", &|new| new.nodes[2] = node(4));
+    }
 
     #[test]
     fn a_ring_whose_key_others_may_read_does_not_start() {

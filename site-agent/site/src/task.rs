@@ -198,10 +198,9 @@ impl Task {
     }
 
     async fn reload(&mut self, file: File) -> Result<(), SiteError> {
-        self.file.may_become(&file)?;
+        let ring = self.view.iter().flat_map(|view| &view.members).map(|member| member.node);
+        self.file.may_become(&file, &ring.collect::<Vec<_>>())?;
         let settings = file.membership()?;
-        // The agent's last granted time may be based on the old timing.
-        self.belief = self.belief.max(settings.ring.timing.bound());
         let votes = settings.ring.votes.clone();
         self.membership.change(settings).await?;
         self.node.step(clock(), Input::Nodes(file.node_list(), votes));

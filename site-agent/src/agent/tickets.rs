@@ -100,6 +100,7 @@ impl Agent {
             ));
         }
         node_process::reload(&new, &self.shared.config_path).await?;
+        crate::authority::withdraw_invitations(&new);
         let told = self.shared.member.input(Input::Digest(new.digest()));
         told.map_err(|_| "the member is busy; nothing was changed, ask again".to_owned())?;
         let mut said = Vec::new();

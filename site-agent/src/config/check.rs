@@ -250,6 +250,18 @@ impl Checker {
             let next = "use 127.0.0.1 or [::1], with a port of its own";
             self.error("[cluster] metrics", "the address is not local, or it is the agent's", next);
         }
+        // A dead node is known after 1.5 token timeouts. Only then does another agent renew.
+        let blip = self.timing.blip_budget(self.timing.stop_budget);
+        let unrenewed = cluster.token_ms.map(|ms| std::time::Duration::from_millis(ms) * 3 / 2);
+        if let Some(unrenewed) = unrenewed.filter(|unrenewed| *unrenewed > blip) {
+            let what = format!(
+                "the loss of one node can move the tickets to another site: it is noticed after \
+                 {}, and a lease survives only {} without renewal",
+                show(unrenewed),
+                show(blip)
+            );
+            self.warn("[cluster] token-ms", what, "lower it, or choose a slower profile");
+        }
         // Keys are no part of the file: `check_keys` looks at them.
         let ring = c.node_settings().filter(|_| self.found.iter().all(|f| f.level != Level::Error));
         if let Some(Err(why)) = ring.map(|ring| ring.check_without_keys()) {
@@ -494,6 +506,21 @@ mod tests {
             let warnings = levels(&c, Level::Warning);
             assert!(warnings.iter().any(|e| e.contains(word)), "{to}: {warnings:?}");
             assert_eq!(levels(&c, Level::Error), [] as [&str; 0], "{to}");
+        }
+    }
+
+    #[test]
+    fn a_token_timeout_that_outlasts_the_lease_is_a_warning() {
+        for (ms, warns) in [(600, false), (20_000, true)] {
+            let text = format!(
+                "tenant = 't'\nsite = 's'\nnode = 'n'\nprofile = 'lan'\ncluster.token-ms = {ms}\n\
+                 [[member]]\nname = 's'\nrole = 'site'\n\
+                 nodes = [{{ name = 'n', id = 1, addresses = ['10.0.0.1'] }}]"
+            );
+            let mut config: Config = toml::from_str(&text).unwrap();
+            config.complete();
+            let warnings = levels(&config, Level::Warning);
+            assert_eq!(warnings.iter().any(|w| w.contains("loss of one node")), warns, "{ms}");
         }
     }
 

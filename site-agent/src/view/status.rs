@@ -183,7 +183,8 @@ pub(super) fn next_alone(facts: &crate::facts::Facts) -> String {
             "start the other members; to see which are missing: tierce sites"
         }
         (Standing::Out(Alarm::OlderStore { .. }), _) => {
-            "stop the agent, move the folders store and index away, start it; then: tierce status"
+            "stop the agent, move the folders store and index away, start it; at a site of many \
+             nodes, discard the journal instead, as docs/site.md describes"
         }
         (Standing::Out(_), _) => "at another member: tierce sites",
         (_, Some(members)) if members.is_pair() => {

@@ -7,7 +7,7 @@
 
 use std::fmt;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -34,10 +34,14 @@ pub struct Invitation(pub JoinString);
 impl Invitation {
     /// Encrypts `setup` into `folder`, for the agent that runs as `inviter` at `addresses`.
     ///
-    /// The invitation is the only copy of the secret. Errors: the addresses are unusable, the
+    /// It replaces the open invitations of the same `machine`. The invitation is the only copy of
+    /// the secret.
+    ///
+    /// Errors: the addresses are unusable, the
     /// set-up is too large, or the folder cannot be written.
     pub fn make(
         folder: &Path,
+        machine: &str,
         inviter: &MemberDir,
         invited: Identity,
         addresses: Vec<String>,
@@ -63,10 +67,24 @@ impl Invitation {
         let sealed = key.seal_in_place_append_tag(nonce, Aad::empty(), &mut setup);
         sealed.map_err(PkiError::crypto("encrypting the set-up"))?;
         files::private_dir(folder).map_err(at(folder))?;
+        let folder = folder_of(folder, machine);
+        if folder.exists() {
+            fs::remove_dir_all(&folder).map_err(at(&folder))?;
+        }
+        files::private_dir(&folder).map_err(at(&folder))?;
         let path = folder.join(HEXLOWER.encode(&invitation.id()));
         let stored = [&ends.to_be_bytes()[..], &setup].concat();
         files::write_private(&path, &stored).map_err(at(&path))?;
         Ok(invitation)
+    }
+
+    /// Deletes the invitations in `folder` that are for none of these machines.
+    pub fn keep_only(folder: &Path, machines: &[&str]) -> Result<(), PkiError> {
+        let kept: Vec<PathBuf> = machines.iter().map(|name| folder_of(folder, name)).collect();
+        for gone in folders_in(folder).filter(|found| !kept.contains(found)) {
+            fs::remove_dir_all(&gone).map_err(at(&gone))?;
+        }
+        Ok(())
     }
 
     /// The name under which the set-up is stored and asked for.
@@ -92,8 +110,22 @@ impl Invitation {
     }
 }
 
+/// Each machine has a folder. A node's name may contain any character, so it is encoded.
+fn folder_of(folder: &Path, machine: &str) -> PathBuf {
+    folder.join(format!("for-{}", HEXLOWER.encode(machine.as_bytes())))
+}
+
+fn folders_in(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).filter(|path| path.is_dir())
+}
+
 /// Hands a stored set-up out, once. `None`: this folder has no such invitation.
 pub(super) fn take(folder: &Path, id: &[u8; 32]) -> Option<Result<Vec<u8>, JoinRefusal>> {
+    folders_in(folder).find_map(|of_machine| take_from(&of_machine, id))
+}
+
+fn take_from(folder: &Path, id: &[u8; 32]) -> Option<Result<Vec<u8>, JoinRefusal>> {
     let open = folder.join(HEXLOWER.encode(id));
     let used = open.with_extension("used");
     let Ok(stored) = files::read_small(&open) else {
@@ -137,20 +169,20 @@ mod tests {
 
     const SETUP: &[u8] = b"the key of the ring";
 
-    fn invite(dir: &Path, ttl: Duration) -> Invitation {
+    fn invite(dir: &Path, machine: &str, ttl: Duration) -> Invitation {
         let (ca, pki) = (dir.join("ca"), dir.join("pki"));
         if let Ok(ca) = Ca::init(&ca, &Tenant::new("acme").unwrap()) {
             ca.issue_to(Role::Site, &Name::new("paris").unwrap(), &pki).unwrap();
         }
         let paris = MemberDir::load(&pki).unwrap();
         let (who, at) = (paris.info.identity.clone(), vec!["10.0.0.1:9930".to_owned()]);
-        Invitation::make(dir, &paris, who, at, ttl, SETUP.to_vec()).unwrap()
+        Invitation::make(dir, machine, &paris, who, at, ttl, SETUP.to_vec()).unwrap()
     }
 
     #[test]
     fn a_setup_is_handed_out_once_and_only_its_invitation_opens_it() {
         let dir = tempfile::tempdir().unwrap();
-        let [ours, other] = [(); 2].map(|()| invite(dir.path(), Duration::from_hours(1)));
+        let [ours, other] = ["a", "b"].map(|n| invite(dir.path(), n, Duration::from_hours(1)));
         assert_eq!(ours.to_string().parse(), Ok(ours.clone()));
         assert!(ours.to_string().parse::<JoinString>().is_err());
         let mut sealed = take(dir.path(), &ours.id()).unwrap().unwrap();
@@ -164,9 +196,17 @@ mod tests {
     }
 
     #[test]
+    fn an_invitation_ends_when_it_is_replaced_or_its_machine_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let all = ["a", "a", "../b"].map(|n| invite(dir.path(), n, Duration::from_hours(1)));
+        Invitation::keep_only(dir.path(), &["a"]).unwrap();
+        assert_eq!(all.map(|one| take(dir.path(), &one.id()).is_some()), [false, true, false]);
+    }
+
+    #[test]
     fn an_expired_invitation_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let late = invite(dir.path(), Duration::ZERO);
+        let late = invite(dir.path(), "a", Duration::ZERO);
         assert_eq!(take(dir.path(), &late.id()), Some(Err(JoinRefusal::Expired)));
     }
 }

@@ -402,10 +402,15 @@ fn internal(error: PkiError) -> JoinRefusal {
 
 impl Ca {
     /// Revokes certificates and writes the new list. Returns how many this call revoked. Members
-    /// enforce the list once they have the new `crl.pem` and reload.
+    /// enforce the list once they have the new `crl.pem` and reload. Revoking a member also ends
+    /// its open invitations.
     pub fn revoke(&self, what: &Revoke) -> Result<usize, PkiError> {
         let now = unix_now();
         let mut ledger = self.ledger()?;
+        let ended = match what {
+            Revoke::Member(name) => end_invitations(&mut ledger, name, u64::MAX)?,
+            Revoke::Serial(_) => 0,
+        };
         let hits: Vec<Entry> = ledger
             .entries
             .iter()
@@ -423,7 +428,7 @@ impl Ca {
             .filter(|serial| !ledger.is_revoked(serial))
             .map(|serial| Entry::Revoked { at: now, serial: serial.clone() })
             .collect();
-        if hits.is_empty() {
+        if hits.is_empty() && ended == 0 {
             let text = match what {
                 Revoke::Serial(serial) => serial.to_string(),
                 Revoke::Member(name) => name.to_string(),
@@ -439,6 +444,7 @@ impl Ca {
     /// Certificates that follow a later invitation or revocation of that name stay valid.
     pub fn revoke_removed(&self, name: &crate::Name, when: SystemTime) -> Result<(), PkiError> {
         let (when, mut ledger) = (unix(when), self.ledger()?);
+        end_invitations(&mut ledger, name, when)?;
         let mut serials = Vec::new();
         for entry in &ledger.entries {
             match entry {
@@ -465,6 +471,9 @@ impl Ca {
     /// includes those that a folder restored from a backup knows nothing of.
     pub fn retire(&self, members: &[crate::identity::Name]) -> Result<(), PkiError> {
         let (at, mut ledger) = (unix_now(), self.ledger()?);
+        for name in members {
+            end_invitations(&mut ledger, name, u64::MAX)?;
+        }
         let known = ledger.entries.iter().filter_map(|entry| match entry {
             Entry::Issued { serial, identity, not_after, .. } if *not_after > at => {
                 members.contains(&identity.name).then(|| serial.clone())
@@ -582,6 +591,29 @@ impl Ca {
         }
         Ok(listing)
     }
+}
+
+/// Marks the open invitations of a member as used, if they were made before the Unix time `before`.
+/// Returns their number.
+fn end_invitations(
+    ledger: &mut Ledger,
+    name: &crate::Name,
+    before: u64,
+) -> Result<usize, PkiError> {
+    let now = unix_now();
+    let open = ledger.entries.iter().filter_map(|entry| match entry {
+        Entry::Invited { identity, at, hash, expires, .. }
+            if identity.name == *name && *at < before && now < *expires =>
+        {
+            (!ledger.is_used(hash)).then(|| Entry::Used { at: now, hash: hash.clone() })
+        }
+        _ => None,
+    });
+    let ended: Vec<Entry> = open.collect();
+    if !ended.is_empty() {
+        ledger.append(&ended)?;
+    }
+    Ok(ended.len())
 }
 
 /// A damaged list counts as none: the ledger has what was on it.

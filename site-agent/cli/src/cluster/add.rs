@@ -3,7 +3,7 @@
 //! The new configuration goes the way of `tierce cluster push`, with all its checks.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use clap::{Args, Subcommand};
@@ -92,6 +92,7 @@ pub(super) fn run(ctx: &Ctx, socket: &Path, args: &AddArgs) -> Result<Exit, Fail
                 (_, true) => None,
                 (named, false) => Some(ticket(named.as_deref())?),
             };
+            service.spares_the_machines(Config::load(&usual_config()).ok().as_ref())?;
             service.add_to(&mut new, ticket.as_deref())?;
             let name = &service.name;
             let when = ticket.map_or("here".to_owned(), |t| format!("while this site holds {t}"));
@@ -140,6 +141,23 @@ fn usage(what: &str, next: &str) -> Failure {
 }
 
 impl Service {
+    /// A stop removes the service's address, so that must not be the address of a machine.
+    fn spares_the_machines(&self, config: Option<&Config>) -> Result<(), Failure> {
+        let Some((ip, _)) = self.address else { return Ok(()) };
+        let is_it = |text: &String| {
+            text.parse().or_else(|_| text.parse::<SocketAddr>().map(|at| at.ip())) == Ok(ip)
+        };
+        let members = config.iter().flat_map(|config| &config.members);
+        let nodes = members.clone().flat_map(|m| &m.nodes).map(|n| (&n.name, &n.addresses));
+        let mut machines = nodes.chain(members.map(|m| (&m.name, &m.addresses)));
+        match machines.find(|(_, addresses)| addresses.iter().any(is_it)) {
+            Some((name, _)) => {
+                Err(usage(&format!("{ip} belongs to {name}"), "choose an address that is unused"))
+            }
+            None => Ok(()),
+        }
+    }
+
     fn add_to(&self, doc: &mut Document, ticket: Option<&str>) -> Result<(), Failure> {
         let agent = match self.agent.split(':').collect::<Vec<_>>()[..] {
             ["ocf", provider, kind] => {
@@ -153,6 +171,12 @@ impl Service {
                 return Err(usage(&format!("{} is no resource agent", self.agent), next));
             }
         };
+        if let Some((_, kind)) = self.agent.rsplit_once(':')
+            && (kind.starts_with("tierce-") || self.agent.contains('/'))
+        {
+            let next = "name the service's own unit, script or agent, without a path";
+            return Err(usage(&format!("{} cannot be a resource", self.agent), next));
+        }
         unused(doc, &self.name)?;
         let (mut parent, mut top) = (section(doc, "resources"), self.name.clone());
         if let Some((ip, prefix)) = self.address {
@@ -180,6 +204,33 @@ impl Service {
 /// The parameters of each node's device.
 type Devices<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
 
+const OWN_SWITCH: &str =
+    "give each node its own address or plug, such as n1:ip=10.9.0.1 n2:ip=10.9.0.2";
+
+/// The parameters by which fence agents select a machine. Each row lists synonyms.
+const SELECTORS: [&[&str]; 5] =
+    [&["ip", "ipaddr", "hostname"], &["plug", "port"], &["systems_uri"], &["target"], &["uuid"]];
+
+/// The node of a device in the CIB that switches the same machine as these parameters.
+fn same_switch(doc: &Document, new: &BTreeMap<&str, &str>) -> Option<String> {
+    let selected = |all: &BTreeMap<&str, &str>| {
+        SELECTORS.map(|names| names.iter().find_map(|name| Some(all.get(name)?.to_lowercase())))
+    };
+    let mut devices = doc.root().descendants().filter(|e| e.attr("class") == Some("stonith"));
+    devices.find_map(|device| {
+        let pairs = device.descendants().filter_map(|e| e.attr("name").zip(e.attr("value")));
+        let mut old: BTreeMap<&str, &str> = pairs.collect();
+        let node = old.remove("pcmk_host_list")?;
+        let ports = old.get("ipport").zip(new.get("ipport"));
+        let same = if selected(new).iter().any(Option::is_some) {
+            selected(new) == selected(&old) && ports.is_none_or(|(old, new)| old == new)
+        } else {
+            old == *new
+        };
+        same.then(|| node.to_owned())
+    })
+}
+
 impl Fence {
     fn devices(&self) -> Result<Devices<'_>, Failure> {
         let (mut common, mut devices) = (BTreeMap::new(), Devices::new());
@@ -192,22 +243,19 @@ impl Fence {
                 let next = "leave it out; for other layouts use tierce cluster push";
                 return Err(usage(&format!("{name} is set by this command"), next));
             }
+            if name == "action" || value.is_empty() {
+                let what = format!("{key} is empty, or it overrides what the site orders");
+                return Err(usage(&what, "leave it out"));
+            }
             if set.insert(name, value.as_str()).is_some() {
                 return Err(usage(&format!("{key} appears twice"), "name it once"));
             }
         }
-        let next = "give each node its own address or plug, such as n1:ip=10.9.0.1 n2:ip=10.9.0.2";
         if devices.is_empty() {
-            return Err(usage("no parameter names a node", next));
+            return Err(usage("no parameter names a node", OWN_SWITCH));
         }
-        let mut seen = BTreeMap::new();
-        for (node, own) in &mut devices {
+        for own in devices.values_mut() {
             *own = common.clone().into_iter().chain(std::mem::take(own)).collect();
-            if let Some(other) = seen.insert(own.clone(), *node) {
-                let what =
-                    format!("the devices of {other} and {node} would switch the same machine");
-                return Err(usage(&what, next));
-            }
         }
         Ok(devices)
     }
@@ -216,6 +264,11 @@ impl Fence {
         for (node, parameters) in devices {
             let id = format!("fence-{node}");
             unused(doc, &id)?;
+            if let Some(other) = same_switch(doc, parameters).filter(|other| other != node) {
+                let what =
+                    format!("the devices of {other} and {node} would switch the same machine");
+                return Err(usage(&what, OWN_SWITCH));
+            }
             let parameters = parameters.clone().into_iter().chain([("pcmk_host_list", *node)]);
             let agent = [("class", "stonith"), ("type", self.agent.as_str())];
             let resources = section(doc, "resources");
@@ -328,16 +381,47 @@ mod tests {
                 assert_eq!(doc.write().contains("rsc_ticket"), ticket.is_some());
             }
         }
-        assert!(added("add service w nginx", None).is_err());
+        for agent in ["nginx", "lsb:tierce-agent", "lsb:../../sbin/reboot"] {
+            assert!(added(&format!("add service w {agent}"), None).is_err(), "{agent}");
+        }
+    }
+
+    #[test]
+    fn a_service_cannot_take_the_address_of_a_node() {
+        let file = r#"tenant = "t"
+            site = "s"
+            node = "n"
+            [[member]]
+            name = "s"
+            role = "site"
+            nodes = [{ name = "n", id = 1, addresses = ["10.0.0.1", "10.1.0.1:7"] }]"#;
+        let config = Config::parse(file, Path::new("agent.toml")).unwrap();
+        for (address, free) in [("10.0.0.1/8", false), ("10.1.0.1/8", false), ("10.0.0.2/8", true)]
+        {
+            let line = Line::parse_from(["add", "service", "w", "lsb:x", "--address", address]);
+            let What::Service(service) = line.args.what else { unreachable!() };
+            assert_eq!(service.spares_the_machines(Some(&config)).is_ok(), free, "{address}");
+        }
     }
 
     #[test]
     fn no_two_nodes_get_the_same_power_switch() {
         let text = added("add fence fence_apc ip=a n1:plug=1 n2:plug=2", None).unwrap().write();
         assert_eq!((text.matches("\"a\"").count(), text.matches("<primitive").count()), (2, 2));
-        for parameters in ["ip=a", "n1:ip=a n2:ip=a", "ip=a n1:ip=a n1:x=1 n2:x=1", "n1:a=1 n1:a=2"]
-        {
-            assert!(added(&format!("add fence fence_apc {parameters}"), None).is_err());
+        added("add fence fence_ipmilan ip=a n1:ipport=1 n2:ipport=2", None).unwrap();
+        for parameters in [
+            "ip=a",
+            "n1:ip=a n2:ip=a",
+            "n1:x=1 n2:x=1",
+            "n1:a=1 n1:a=2",
+            "n1:ip=a n2:ipaddr=A",
+            "ip=a n1:delay=1 n2:delay=2",
+            "ip=a n1:ipport=623 n2:delay=2",
+            "n1:ip= n2:ip=b",
+            "action=on n1:ip=a",
+        ] {
+            let line = format!("add fence fence_apc {parameters}");
+            assert!(added(&line, None).is_err(), "{parameters}");
         }
     }
 }

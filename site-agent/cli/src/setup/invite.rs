@@ -25,7 +25,8 @@ use crate::pki;
 
 const HELP: &str = "\
 Invite a site or an arbitrator on the machine that has the authority. Invite a node on any other
-node of its site. The agent of this machine must run until the invitation is used.";
+node of its site. The agent of this machine must run until the invitation is used. A new invitation
+for a site or a node replaces the one that this machine made before.";
 
 /// Who is invited.
 #[derive(Clone, Debug, Args)]
@@ -128,7 +129,7 @@ pub(super) fn by_name(path: &Path, name: &str, ttl: Duration) -> Result<Invited,
         let setup = Setup { file: file.text, left_out: file.left_out, credentials };
         let setup = serde_json::to_vec(&setup).map_err(|e| broken(&e))?;
         let (folder, here) = (config.invitations(), own_addresses(&config));
-        let made = Invitation::make(&folder, &inviter, who, here, ttl, setup);
+        let made = Invitation::make(&folder, machine, &inviter, who, here, ttl, setup);
         let made = made.map_err(|e| pki::failed(&e))?;
         let expires = utc(made.0.expires);
         Ok(Invited { machine: machine.to_owned(), invitation: made.to_string(), expires })

@@ -109,6 +109,9 @@ fn set_up(ctx: &Ctx, invitation: &Invitation, no_start: bool) -> Result<Exit, Fa
     eprintln!("asking {}", plain(&invitation.0.addresses.join(", ")));
     let setup = pki::block_on(join::fetch_setup(invitation))?.map_err(|e| pki::joining(&e))?;
     let spent = |mut failure: Failure| {
+        if has_file != path.exists() {
+            failure.view.effect = format!("{} was written, but no certificate", path.display());
+        }
         failure.view.effect += "; the invitation is used up, so ask for a new one: tierce invite";
         failure
     };

@@ -182,9 +182,17 @@ fn the_agent_keeps_its_node_running_and_stops_it_only_when_told_to() {
         all.run("p1", &["config", "reload"])
     };
     assert!(reload("two-node = true").failed(78).err.contains("two-node"));
-    reload("token-ms = 900").ok();
-    assert!(String::from_utf8(all.read("p1", "data/node.toml")).unwrap().contains("= 900"));
+    reload("wait-for-all = true").ok();
+    assert!(String::from_utf8(all.read("p1", "data/node.toml")).unwrap().contains("all = true"));
 
     all.end("p1", Signal::SIGTERM);
+    assert_eq!(all.node("p1"), None);
+
+    // The node of a dead agent can be stopped, too.
+    let _manager = all.start("p1");
+    until("a node runs", || all.node("p1"));
+    all.end("p1", Signal::SIGKILL);
+    let file = all.path("p1", "agent.toml");
+    all.run("p1", &["agent", "stop-node", "--config", file.to_str().unwrap()]).ok();
     assert_eq!(all.node("p1"), None);
 }

@@ -19,7 +19,8 @@ use crate::error::MembershipError;
 use crate::limits::SECRET;
 use tierce_ring::NodeId;
 
-const SALT: &[u8] = b"tierce nodes 1";
+/// Part of the wire format: nodes with different salts cannot read each other's datagrams.
+const SALT: &[u8] = concat!("tierce", " membership 1").as_bytes();
 
 /// A key's id. It is derived from the secret, so nodes notice at once if their secrets differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -206,6 +207,11 @@ mod tests {
         }
         sealer.take(&[other]);
         assert!(!sealer.seal((ours.id(), Stream::Messages, TO), &mut vec![0; HEADER], 0));
+    }
+
+    #[test]
+    fn a_secret_gives_the_same_key_as_in_earlier_releases() {
+        assert_eq!(SiteKey::new(&[7; 32]).unwrap().id().to_string(), "5960f1ae");
     }
 
     #[test]

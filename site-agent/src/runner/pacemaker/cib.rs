@@ -375,8 +375,8 @@ mod tests {
 <transient_attributes id="1"><instance_attributes id="a">{attributes}</instance_attributes>
 </transient_attributes>
 <lrm id="1"><lrm_resources><lrm_resource id="web" class="ocf" provider="heartbeat" type="Dummy">
-<lrm_rsc_op id="o" operation_key="web_{task}_0" operation="{task}" call-id="1" rc-code="{rc}"
-  op-status="0" interval="0"
+<lrm_rsc_op id="o" operation_key="web_{task}_0" operation="{task}"
+ call-id="1" rc-code="{rc}" op-status="0" interval="0"
  transition-key="1:1:{rc}:x" transition-magic="0:{rc};1:1:{rc}:x"/></lrm_resource></lrm_resources>
 </lrm></node_state>
 <tickets><ticket_state id="t" granted="true"/></tickets>"#

@@ -387,7 +387,6 @@ mod tests {
             ),
             ("<!--o-->", &pair("stonith-enabled", "false"), "fencing is off", "push"),
             ("<!--o-->", &pair("maintenance-mode", "true"), "the cluster is in", "maintenance off"),
-            ("<!--a-->", &pair("tierce-fault-link-2", "n2"), "n1 does not reach n2", "cable"),
             (
                 "<!--a-->",
                 &pair("fail-count-web#start_0", "INFINITY"),
@@ -405,6 +404,10 @@ mod tests {
             let is_ours = ["tierce cluster", "tierce nodes"].map(|own| all[0].1.contains(own));
             assert!(all.len() == 1 && is_ours == [false; 2], "{what}: {all:?}");
         }
+        // Only Tierce's own nodes report their links.
+        let cut = WELL.replace("<!--a-->", &pair("tierce-fault-link-2", "n2"));
+        let all = found(cut, Manager::Tierce);
+        assert!(all.len() == 1 && all[0].0.contains("n1 does not reach n2"), "{all:?}");
     }
 
     #[test]

@@ -69,7 +69,14 @@ impl Disk {
         if !self.folder.exists() {
             drop(Store::create(&self.folder, &self.owner)?);
         }
-        let (store, recovered) = Store::open(&self.folder, &self.owner)?;
+        let (store, recovered) = match Store::open(&self.folder, &self.owner) {
+            // A crash interrupted the creation. `create` refuses a folder with other content.
+            Err(StoreError::Empty { .. }) => {
+                drop(Store::create(&self.folder, &self.owner)?);
+                Store::open(&self.folder, &self.owner)?
+            }
+            opened => opened?,
+        };
         let mut journal = Journal::default();
         for OwnedRecord { kind, payload } in recovered.records {
             // Older versions have not written the ring.
@@ -160,6 +167,15 @@ mod tests {
 
     fn record(byte: u8) -> Record {
         Record { kind: 1, payload: vec![byte] }
+    }
+
+    #[test]
+    fn a_journal_whose_creation_was_interrupted_is_created_again() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("journal")).unwrap();
+        std::fs::write(dir.path().join("journal/creating"), "").unwrap();
+        let (_, journal) = Disk::open(dir.path(), "n1", mpsc::channel(1).0).unwrap();
+        assert_eq!(journal, Journal::default());
     }
 
     #[tokio::test]

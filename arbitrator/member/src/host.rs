@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -426,24 +426,7 @@ fn open_store(options: &MemberOptions) -> Result<(Store, Recovered), HostError> 
     let owner = Owner { tenant: options.tenant.clone(), member: options.name.to_string() };
     let dir = &options.store_dir;
     check_room(dir)?;
-    if is_empty(dir)? {
-        drop(Store::create(dir, &owner)?);
-    }
-    Ok(Store::open(dir, &owner)?)
-}
-
-fn is_empty(dir: &Path) -> Result<bool, HostError> {
-    match std::fs::read_dir(dir) {
-        Ok(mut entries) => Ok(entries.next().is_none()),
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            std::fs::create_dir_all(dir).map_err(|source| HostError::Io {
-                what: format!("making {}", dir.display()),
-                source,
-            })?;
-            Ok(true)
-        }
-        Err(source) => Err(HostError::Io { what: format!("reading {}", dir.display()), source }),
-    }
+    Ok(Store::open_or_create(dir, &owner)?)
 }
 
 fn random() -> Result<[u8; 16], HostError> {

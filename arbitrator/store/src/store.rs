@@ -169,6 +169,16 @@ impl Store {
         Store::open_with(dir, owner, Retention::default())
     }
 
+    /// Opens the store in `dir`. Creates it first if `dir` is missing or empty, or if a crash
+    /// interrupted its creation.
+    pub fn open_or_create(dir: &Path, owner: &Owner) -> Result<(Store, Recovered), StoreError> {
+        match Store::open(dir, owner) {
+            Err(StoreError::Empty { .. }) => drop(Store::create(dir, owner)?),
+            opened => return opened,
+        }
+        Store::open(dir, owner)
+    }
+
     /// [`Store::open`] with another bound on the past.
     pub fn open_with(
         dir: &Path,

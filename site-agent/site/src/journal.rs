@@ -66,17 +66,7 @@ impl Disk {
     }
 
     fn begin(&mut self) -> Result<Journal, StoreError> {
-        if !self.folder.exists() {
-            drop(Store::create(&self.folder, &self.owner)?);
-        }
-        let (store, recovered) = match Store::open(&self.folder, &self.owner) {
-            // A crash interrupted the creation. `create` refuses a folder with other content.
-            Err(StoreError::Empty { .. }) => {
-                drop(Store::create(&self.folder, &self.owner)?);
-                Store::open(&self.folder, &self.owner)?
-            }
-            opened => opened?,
-        };
+        let (store, recovered) = Store::open_or_create(&self.folder, &self.owner)?;
         let mut journal = Journal::default();
         for OwnedRecord { kind, payload } in recovered.records {
             // Older versions have not written the ring.

@@ -1,8 +1,10 @@
 //! The agent's command line, for the thin binary `tierce-agent` and for `tierce agent …`.
 
+use std::fmt::Display;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 
@@ -53,6 +55,12 @@ pub enum AgentCommand {
         /// The ticket.
         #[arg(long)]
         ticket: String,
+        /// Stops only what this node's process has started. FILE has the node's settings.
+        #[arg(long, value_name = "FILE", conflicts_with = "config")]
+        node: Option<PathBuf>,
+        /// How long an action of the node that is under way may go on.
+        #[arg(long, value_name = "MS", default_value_t = 0, requires = "node")]
+        patience_ms: u64,
     },
     /// Stops the node process after its agent has died. A running agent does that when it stops.
     StopNode {
@@ -73,7 +81,17 @@ pub enum AgentCommand {
 pub fn run(args: AgentArgs) -> ExitCode {
     match args.command {
         AgentCommand::Run { config, foreground } => run_agent(&config, foreground),
-        AgentCommand::StopTicket { config, ticket } => stop_ticket(&config, &ticket),
+        AgentCommand::StopTicket { node: Some(file), ticket, patience_ms, .. } => {
+            stop_ticket(&ticket, async {
+                let patience = Duration::from_millis(patience_ms);
+                let file = tierce_site::settings::File::read(&file)?;
+                tierce_site::stop_ticket(&file, &ticket, patience).await
+            })
+        }
+        AgentCommand::StopTicket { config: path, ticket, .. } => match Config::load(&path) {
+            Ok(config) => stop_ticket(&ticket, runner::stop_ticket(&config, &ticket)),
+            Err(e) => bad_config(&path, &e),
+        },
         AgentCommand::StopNode { config } => stop_node(&config),
         AgentCommand::Shut { config } => shut(&config),
     }
@@ -130,7 +148,7 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
         }
     };
     // Blocking work that still waits for a disk does not keep the process.
-    runtime.shutdown_timeout(std::time::Duration::from_secs(1));
+    runtime.shutdown_timeout(Duration::from_secs(1));
     // After a failure the node keeps its resources, and the next agent adopts it.
     if let Some(node) = node.filter(|_| after == agent::After::Exit(ExitCode::SUCCESS)) {
         node.stop();
@@ -161,18 +179,15 @@ fn start_trace(options: tierce_trace::Options) -> tierce_trace::Result<tierce_tr
     })
 }
 
-fn stop_ticket(path: &Path, ticket: &str) -> ExitCode {
-    let config = match Config::load(path) {
-        Ok(config) => config,
-        Err(e) => return bad_config(path, &e),
-    };
+fn stop_ticket(ticket: &str, stop: impl Future<Output = Result<(), impl Display>>) -> ExitCode {
+    let begun = Instant::now();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => return fail(&format!("no runtime: {e}"), "nothing was stopped", "ulimit -n"),
     };
-    match runtime.block_on(runner::stop_ticket(&config, ticket)) {
-        Ok(took) => {
-            eprintln!("{ticket} is stopped, it took {} ms", took.as_millis());
+    match runtime.block_on(stop) {
+        Ok(()) => {
+            eprintln!("{ticket} is stopped, it took {} ms", begun.elapsed().as_millis());
             ExitCode::SUCCESS
         }
         Err(e) => fail(&e.to_string(), "something of it may still run", "tierce status"),

@@ -1,7 +1,7 @@
 //! Tells this node's guard (`tierce-guard`) which tickets are in use here, and until when.
 //!
 //! The node stops its resources before their lease ends. If it is killed, frozen or starved, the
-//! guard runs `tierce-site-node stop-ticket` instead. If that does not help in time, the guard
+//! guard runs `tierce-agent stop-ticket` instead. If that does not help in time, the guard
 //! takes its last resort. So nothing starts under a ticket until the guard has armed it.
 //!
 //! The node begins its stop a little earlier than the guard (`HEAD_START` of `tierce-node`).
@@ -31,6 +31,8 @@ use crate::ticket_resources;
 pub(crate) enum Unguarded {
     #[error("the guard is stopping what ran under the ticket before")]
     Stopping,
+    #[error("a stop has ended the ticket's use on this node")]
+    Disarmed,
     #[error("the guard refuses: {0:?}")]
     Refused(Code),
     #[error("{0}")]
@@ -73,6 +75,7 @@ impl Guard {
     ) -> io::Result<Self> {
         let (requests, receiver) = mpsc::channel(GUARD_REQUESTS);
         let program = std::env::current_exe()?;
+        let agent = program.with_file_name("tierce-agent").display().to_string();
         let link = Settings {
             socket: file.folder.join("guard.sock"),
             last_resort: settings.last_resort.clone(),
@@ -86,8 +89,9 @@ impl Guard {
             settings,
             // A guard keeps this command across an upgrade, so its form must not change.
             stop: vec![
-                program.display().to_string(),
+                agent,
                 "stop-ticket".to_owned(),
+                "--node".to_owned(),
                 std::path::absolute(path)?.display().to_string(),
             ],
             held: BTreeMap::new(),
@@ -221,8 +225,7 @@ impl Thread {
     /// Whether the operation may start. `None`: it waits on.
     fn outcome(&self, one: &Waiting, now: BootTime) -> Option<Result<(), Unguarded>> {
         match self.link.arming(one.ticket) {
-            // A stop has ended the ticket's use since. `task::adopt` arms it again after the start.
-            None => Some(Ok(())),
+            None => Some(Err(Unguarded::Disarmed)),
             // Until the link is quiet, the answer may be the one to an earlier request.
             Some(Arming::Armed) if self.link.is_quiet() => Some(Ok(())),
             Some(Arming::Refused(Code::Stopping)) => {
@@ -275,10 +278,11 @@ impl Thread {
     }
 
     fn want(&mut self, held: Held) {
-        let patience = (held.rest / 3).as_millis().to_string();
+        let ticket = format!("--ticket={}", held.ticket);
+        let patience = format!("--patience-ms={}", (held.rest / 3).as_millis());
         let watch = Watch {
             term: Term(held.term),
-            stop: [&self.stop[..], &[held.ticket.clone(), patience]].concat(),
+            stop: [&self.stop[..], &[ticket, patience]].concat(),
             budget: held.rest,
             deadline: Some(deadline(&held)),
         };
@@ -312,5 +316,33 @@ impl Thread {
         for (tag, processes) in tag::find(|pid| Tag::of(pid).filter(|tag| tags.contains_key(tag))) {
             self.link.groups(tags[&tag], tag::groups(&processes, MAX_GROUPS));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_does_not_go_on_when_its_ticket_is_disarmed_while_it_waits() {
+        let none = Duration::ZERO;
+        let link = Settings { socket: "/none".into(), last_resort: "kill".into(), program: None };
+        let times = Times { margin: none, stretched: none, budget: none, answer: ANSWER };
+        let mut thread = Thread {
+            link: GuardLink::new(link, times),
+            settings: toml::from_str("last-resort = \"kill\"").unwrap(),
+            stop: Vec::new(),
+            held: BTreeMap::new(),
+            waiting: Vec::new(),
+            executor: tierce_executor::Settings::new("test"),
+            searches: 0,
+        };
+        let rest = Duration::from_secs(9);
+        let held = Held { ticket: "web".to_owned(), term: 1, until: rest, rest };
+        let (tell, mut told) = oneshot::channel();
+        thread.request(Request::Begin(held, tell));
+        thread.request(Request::Over("web".to_owned()));
+        thread.step(boot_now());
+        assert!(matches!(told.try_recv(), Ok(Err(Unguarded::Disarmed))));
     }
 }

@@ -8,8 +8,6 @@
 //!   time, and `release` gives it back when nothing runs under it any more.
 //! - `ask FILE forget-journal` discards the journal of the site's agent. Use it when the ledger's
 //!   other members have found that journal to be an older copy.
-//! - `stop-ticket FILE TICKET` stops the ticket's resources on this machine, without the node's
-//!   process.
 //!
 //! Under the name of one of Pacemaker's commands, it acts as that command for resource agents.
 
@@ -42,9 +40,8 @@ tierce-site-node: the node process of a site with many nodes
 
 tierce-agent starts and watches this program. Operators use `tierce nodes` and `tierce cluster`.
 
-usage: tierce-site-node run FILE                 runs until SIGTERM, then hands its resources over
-       tierce-site-node stop-ticket FILE TICKET  stops a ticket's resources without the node
-       tierce-site-node ask FILE QUESTION        asks the running node
+usage: tierce-site-node run FILE           runs until SIGTERM, then hands its resources over
+       tierce-site-node ask FILE QUESTION  asks the running node
 
   FILE has the node's settings. The agent writes them to /var/lib/tierce/node.toml. Questions:
 
@@ -69,7 +66,6 @@ fn main() -> ExitCode {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let done = match words[..] {
         ["run", file] => run(Path::new(file)),
-        ["stop-ticket", file, ticket] => stop(Path::new(file), ticket, "0"),
         ["stop-ticket", file, ticket, patience] => stop(Path::new(file), ticket, patience),
         ["ask", file, "cib"] => question(file, &Question::Cib),
         ["ask", file, "state"] => question(file, &Question::State),
@@ -190,7 +186,8 @@ async fn reload(site: &Site, path: &Path) -> Result<(), SiteError> {
     site.answer(|tell| Ask::Reload(file, tell)).await?
 }
 
-/// For the node's guard, when the node's own process does not do it.
+/// The old name of `tierce-agent stop-ticket --node`. A guard that the previous release has armed
+/// still calls it.
 fn stop(path: &Path, ticket: &str, patience: &str) -> Result<(), Failure> {
     let (file, patience) = (File::read(path)?, Duration::from_millis(patience.parse()?));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -19,7 +19,6 @@ use nix::unistd::Pid;
 use tierce_executor::{Action, Context, Executor, Outcome, ResourceSpec, Status, turn};
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
-use tokio::time::Instant;
 
 use super::endpoints::Endpoints;
 use super::limits::LOCK_WAIT;
@@ -54,9 +53,8 @@ pub enum StopTicketError {
     },
 }
 
-/// Stops everything of a ticket at this site, without the agent. Returns the time it took.
-pub async fn stop_ticket(config: &Config, name: &str) -> Result<Duration, StopTicketError> {
-    let begun = Instant::now();
+/// Stops everything of a ticket at this site, without the agent.
+pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketError> {
     let executor = Executor::new(executor_settings(config))?;
     let timing = config.timing();
     let setting = match config.ticket(name) {
@@ -136,8 +134,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<Duration, StopTi
             return Err(still(&spec.id, why));
         }
     }
-    shut.map_err(|why| still("the service address", why))?;
-    Ok(begun.elapsed())
+    shut.map_err(|why| still("the service address", why))
 }
 
 /// Whether a probe shows that the resource cannot be running: its agent lacks a program or a

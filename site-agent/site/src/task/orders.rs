@@ -64,21 +64,27 @@ impl Task {
             let not_begun = |why: String| actions::ending(1, None, why, Duration::ZERO);
             let is_over = || until.is_some_and(|until| until <= clock().since);
             place.comes().await;
+            let (was_noted, mut disarmed) = (!guarded.is_empty(), false);
             for guarded in guarded {
                 let guarded = tokio::select! {
                     () = place.voided() => return Done::Answered { call, ok: false },
                     guarded = guarded => guarded,
                 };
                 let ended = |_| Err(Unguarded::Missing("it has ended".to_owned()));
-                if let Err(why) = guarded.unwrap_or_else(ended)
-                    && !is_over()
-                {
-                    let why = format!("it would run without the node's guard: {why}");
-                    return Done::Ended { call, ending: not_begun(why) };
+                match guarded.unwrap_or_else(ended) {
+                    Err(Unguarded::Disarmed) => disarmed = true,
+                    Err(why) if !is_over() => {
+                        let why = format!("it would run without the node's guard: {why}");
+                        return Done::Ended { call, ending: not_begun(why) };
+                    }
+                    _ => {}
                 }
             }
-            if is_over() {
-                let why = "its ticket's time was over before it had begun".to_owned();
+            // A stop that has ended since the order has taken the note with it. Without the note,
+            // the guard would not find the resource. The coordinator orders the start again.
+            disarmed |= was_noted && !ticket_resources::noted(&folder, &operation.record.rsc);
+            if is_over() || disarmed {
+                let why = "its ticket's use here had ended before it began".to_owned();
                 let ending = Ending { blameless: true, ..not_begun(why) };
                 return Done::Ended { call, ending };
             }

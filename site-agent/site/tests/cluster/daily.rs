@@ -97,7 +97,8 @@ fn every_node_takes_commands_and_each_cure_helps() {
     let mark = "/run/resource-agents/Dummy-quiet.state";
     let quiet = || machines(0).find(|n| sites.node(*n).machine().file(mark).unwrap().exists());
     let n = quiet().unwrap();
-    sites.run(n, "tierce-site-node", &["stop-ticket", &sites.node_file(n), "web"]).unwrap();
+    let stop = ["stop-ticket", "--node", &sites.node_file(n), "--ticket", "web"];
+    sites.run(n, "tierce-agent", &stop).unwrap();
     wait(&sites, "the cluster has started it again", quiet);
     assert!(typed(n, "status").contains("the guard has stopped quiet"));
 

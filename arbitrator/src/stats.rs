@@ -168,6 +168,9 @@ fn outside(name: &str, entry: &TenantState, connected: u32, now: SystemTime) -> 
             "serving",
             entry.over_quota.clone().map_or(String::new(), |o| format!("over quota: {o}")),
         ),
+        Condition::Stopped { why, held: true, .. } => {
+            ("stopped", format!("{why}; {}", crate::tenant::STILL_HELD))
+        }
         Condition::Stopped { why, .. } => ("stopped", why.clone()),
     };
     let alarm = |n: &Noted| AlarmView { at: times::utc(n.at), text: n.text.clone() };

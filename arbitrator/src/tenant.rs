@@ -53,8 +53,8 @@ pub(crate) enum Cause {
 pub(crate) enum Condition {
     /// Its member runs.
     Serving,
-    /// It does not, for this reason.
-    Stopped { cause: Cause, why: String },
+    /// It does not, for this reason. `held`: this process still has the store open.
+    Stopped { cause: Cause, why: String, held: bool },
 }
 
 /// One tenant.
@@ -89,7 +89,11 @@ impl TenantState {
     pub(crate) fn new() -> Self {
         Self {
             generation: 0,
-            condition: Condition::Stopped { cause: Cause::Other, why: "starting".to_owned() },
+            condition: Condition::Stopped {
+                cause: Cause::Other,
+                why: "starting".to_owned(),
+                held: false,
+            },
             member: None,
             certificate: None,
             quota: Quota::default(),
@@ -142,7 +146,7 @@ impl TenantState {
         } else {
             self.retry_at = None;
         }
-        self.condition = Condition::Stopped { cause, why: short(why) };
+        self.condition = Condition::Stopped { cause, why: short(why), held: false };
     }
 
     fn try_later(&mut self) {
@@ -153,10 +157,8 @@ impl TenantState {
     /// Notes that this process still has the store of a failed member open, and keeps the original
     /// reason first. A slow disk releases the store after a while.
     pub(crate) fn still_held(&mut self) {
-        if let Condition::Stopped { why, .. } = &mut self.condition
-            && !why.ends_with(STILL_HELD)
-        {
-            *why = short(&format!("{why}; {STILL_HELD}"));
+        if let Condition::Stopped { held, .. } = &mut self.condition {
+            *held = true;
         }
         self.try_later();
     }
@@ -241,8 +243,9 @@ mod tests {
             entry.still_held();
             assert!(entry.retry_at.is_some());
         }
-        let why = format!("full; {STILL_HELD}");
-        assert!(matches!(entry.condition, Condition::Stopped { why: w, .. } if w == why));
+        assert!(
+            matches!(entry.condition, Condition::Stopped { why, held: true, .. } if why == "full")
+        );
     }
 
     #[test]

@@ -5,14 +5,6 @@ use std::time::Duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Separates the reason why a service does not run from the command that helps.
-pub(crate) const CURE: &str = "; next: ";
-
-/// Splits a reason from its cure, if it has one.
-pub(crate) fn cure(why: &str) -> (&str, Option<&str>) {
-    why.split_once(CURE).map_or((why, None), |(why, next)| (why, Some(next)))
-}
-
 /// RFC 3339 in UTC, whole milliseconds, from milliseconds since 1970; empty for 0 (never).
 pub(crate) fn utc(wall_ms: u64) -> String {
     if wall_ms == 0 {

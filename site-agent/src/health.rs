@@ -19,7 +19,6 @@ use tierce_wire::finding::Cause;
 use crate::abilities::nothing_to_run;
 use crate::attributes::attribute;
 use crate::config::Config;
-use crate::format::{CURE, cure};
 use crate::runner::{Concern, RunPhase, TicketRun, executor_settings};
 use crate::start_report::StartReport;
 
@@ -29,6 +28,8 @@ pub(crate) const FAULT: &str = "tierce.fault";
 pub(crate) const CONCERN: &str = "tierce.concern.";
 /// Separates the two parts of a concern.
 const NEXT: &str = " => ";
+/// Separates the reason of a fault from its command. It is part of the attribute's format.
+const CURE: &str = "; next: ";
 /// The term of a fault at a site that does not hold the ticket.
 pub(crate) const STANDBY: Term = Term(0);
 
@@ -39,12 +40,23 @@ pub(crate) struct Fault {
     pub(crate) term: Term,
     pub(crate) cause: Cause,
     pub(crate) why: String,
+    /// The command that helps, if the site knows one.
+    pub(crate) next: Option<String>,
 }
 
 impl Fault {
+    pub(crate) fn new(term: Term, cause: Cause, why: String) -> Self {
+        Self { term, cause, why, next: None }
+    }
+
+    /// Nothing runs although the site holds the ticket.
+    pub(crate) fn idle(term: Term, Concern { what, next }: Concern) -> Self {
+        Self { term, cause: Cause::NotRunning, why: what, next: Some(next) }
+    }
+
     /// The fault of a ticket on this machine, if it has one.
     pub(crate) fn of(run: &TicketRun, missing: Option<&Missing>) -> Option<Self> {
-        let fault = |term, (cause, why)| Self { term, cause, why };
+        let fault = |term, (cause, why)| Self::new(term, cause, why);
         let link = missing.and_then(|m| m.link.clone());
         let unreachable = link.or_else(|| run.routes.iter().find_map(no_router));
         let down = || run.resources.iter().filter(|r| r.state != ResourceState::Running);
@@ -60,10 +72,13 @@ impl Fault {
             RunPhase::Stopping => (Cause::NotRunning, "the site is stopping it".to_owned()),
             RunPhase::Starting => (Cause::Starting, down().next()?.id.clone()),
             RunPhase::Running => {
+                if let Some(idle) = &run.idle {
+                    return Some(Self::idle(run.term, idle.clone()));
+                }
                 let failed = down().next().map(|r| format!("{} has failed", r.id));
                 let (name, moves) = (run.name_error.clone(), run.name_moves);
                 let worst_first = [
-                    (Cause::NotRunning, run.idle.clone().or(failed)),
+                    (Cause::NotRunning, failed),
                     (Cause::Unreachable, unreachable),
                     (Cause::NameNotWritten, name.clone().filter(|_| moves)),
                     (Cause::PathLost, name.map(|why| format!("its name was not written: {why}"))),
@@ -88,10 +103,9 @@ impl Fault {
 
     /// As the value of an attribute. A long reason is cut, so that the command fits.
     pub(crate) fn write(&self) -> String {
-        let (why, next) = cure(&self.why);
-        let next = next.map(|next| format!("{CURE}{next}")).unwrap_or_default();
+        let next = self.next.as_ref().map(|next| format!("{CURE}{next}")).unwrap_or_default();
         let next = shortened(&next, ATTRIBUTE_VALUE_BYTES * 2 / 3);
-        let text = format!("{} {} {why}", self.term, self.cause.word());
+        let text = format!("{} {} {}", self.term, self.cause.word(), self.why);
         format!("{}{next}", shortened(&text, ATTRIBUTE_VALUE_BYTES - next.len()))
     }
 
@@ -99,7 +113,9 @@ impl Fault {
         let mut words = value.splitn(3, ' ');
         let (term, word) = (Term(words.next()?.parse().ok()?), words.next()?);
         let cause = word.parse().ok()?;
-        Some(Self { term, cause, why: words.next()?.to_owned() })
+        let rest = words.next()?;
+        let (why, next) = rest.split_once(CURE).map_or((rest, None), |(a, b)| (a, Some(b)));
+        Some(Self { term, cause, why: why.to_owned(), next: next.map(str::to_owned) })
     }
 }
 
@@ -231,11 +247,11 @@ mod tests {
     #[test]
     fn faults_and_concerns_fit_an_attribute_and_are_read_back() {
         for cause in Cause::ALL.iter().copied() {
-            let fault = Fault { term: Term(7), cause, why: String::new() };
+            let fault = Fault::new(Term(7), cause, String::new());
             assert_eq!(Fault::read(&fault.write()), Some(fault.clone()));
-            let long = Fault { why: "ü".repeat(300) + CURE + "mend it", ..fault }.write();
-            assert_eq!(cure(&long).1, Some("mend it"));
-            assert!(long.len() <= ATTRIBUTE_VALUE_BYTES && Fault::read(&long).is_some());
+            let long = Fault { why: "ü".repeat(300), next: Some("mend it".into()), ..fault };
+            assert!(long.write().len() <= ATTRIBUTE_VALUE_BYTES);
+            assert_eq!(Fault::read(&long.write()).unwrap().next, long.next);
         }
         let written = Concern { what: "ü".repeat(300), next: "tierce doctor".to_owned() }.write();
         assert!(written.len() <= ATTRIBUTE_VALUE_BYTES);

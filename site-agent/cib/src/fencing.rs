@@ -5,13 +5,13 @@
 
 use crate::ids::Ids;
 use crate::rules::Situation;
-use crate::schema::Problem;
+use crate::schema::{Problem, ProblemKind};
 use crate::values;
 use crate::views::options::Options;
 use crate::xml::{Document, Element};
 
 /// What is said of it.
-pub const MISSING: &str =
+const MISSING: &str =
     "fencing is enabled and there is no fence device: nothing is started, moved or stopped";
 
 /// The error, if fencing is enabled and there is neither a device nor a watchdog.
@@ -29,7 +29,7 @@ pub fn missing(doc: &Document) -> Option<Problem> {
     }
     let way_out =
         "add a device of class stonith; only where nothing is shared set stonith-enabled=false";
-    Some(Problem::new(section, MISSING, way_out))
+    Some(Problem { kind: ProblemKind::NoFenceDevice, ..Problem::new(section, MISSING, way_out) })
 }
 
 fn class_of<'a>(primitive: Element<'a>, ids: &Ids<'a>) -> Option<&'a str> {

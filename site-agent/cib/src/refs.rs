@@ -7,7 +7,7 @@
 
 use crate::format;
 use crate::ids::Ids;
-use crate::schema::{Problem, Severity};
+use crate::schema::{Problem, ProblemKind, Severity};
 use crate::xml::{Document, Element};
 use std::collections::BTreeMap;
 
@@ -175,7 +175,8 @@ impl<'a> Check<'_, 'a> {
             None => format!("{attribute}={value:?} names no {}", target.noun()),
         };
         let allowed = self.near(value, target);
-        self.problem(element, what, allowed);
+        let kind = ProblemKind::Reference(attribute.to_owned());
+        self.problems.push(Problem { kind, ..Problem::new(element, what, allowed) });
     }
 
     fn near(&self, value: &str, target: Target) -> String {

@@ -5,7 +5,7 @@ use crate::ids::Ids;
 use crate::lint;
 use crate::refs;
 use crate::rings;
-use crate::schema::{Problem, Schema, SchemaError, Severity};
+use crate::schema::{Problem, ProblemKind, Schema, SchemaError, Severity};
 use crate::upgrade::{Upgraded, upgrade};
 use crate::xml::Document;
 
@@ -25,7 +25,7 @@ impl Report {
     /// them, because the next change may add it.
     pub fn refused(&self) -> impl Iterator<Item = &Problem> {
         let errors = self.problems.iter().filter(|problem| problem.severity == Severity::Error);
-        errors.filter(|problem| problem.what != fencing::MISSING)
+        errors.filter(|problem| problem.kind != ProblemKind::NoFenceDevice)
     }
 
     /// Whether a site takes the configuration.
@@ -45,13 +45,12 @@ pub fn verify(doc: &Document) -> Result<Report, SchemaError> {
     let mut problems = refs::check(doc, &ids);
     // Both checks find a missing id, but the check of references gives more detail.
     let told = |problem: &Problem| {
-        let reference = |other: &Problem| {
-            let (what, _) = other.what.split_once(" names ")?;
-            let (own, _) = problem.what.split_once(" names nothing")?;
-            (other.line == problem.line && other.element == problem.element && what == own)
-                .then_some(())
+        let same = |other: &Problem| {
+            other.line == problem.line
+                && other.element == problem.element
+                && other.kind == problem.kind
         };
-        problems.iter().any(|other| reference(other).is_some())
+        matches!(problem.kind, ProblemKind::Reference(_)) && problems.iter().any(same)
     };
     let more: Vec<Problem> =
         schema.check(doc).into_iter().filter(|problem| !told(problem)).collect();

@@ -49,8 +49,12 @@ pub fn utc(t: SystemTime) -> String {
 
 /// RFC 3339 with what it is from here: "2026-11-22 14:53:07Z (3 min ago)".
 pub fn when(text: &str, now: SystemTime) -> String {
-    let Ok(t) = OffsetDateTime::parse(text, &Rfc3339) else { return plain(text) };
-    let t = t.to_offset(time::UtcOffset::UTC);
+    stamp_and_age(text, now).map_or_else(|| plain(text), |(stamp, age)| format!("{stamp} ({age})"))
+}
+
+/// The two parts of [`when`]. `None` if the text is not RFC 3339.
+pub fn stamp_and_age(text: &str, now: SystemTime) -> Option<(String, String)> {
+    let t = OffsetDateTime::parse(text, &Rfc3339).ok()?.to_offset(time::UtcOffset::UTC);
     let now = OffsetDateTime::from(now);
     let apart = (now - t).unsigned_abs();
     let relative = match apart {
@@ -58,7 +62,7 @@ pub fn when(text: &str, now: SystemTime) -> String {
         a if t <= now => format!("{} ago", span(a)),
         a => format!("in {}", span(a)),
     };
-    format!("{} ({relative})", stamp(t))
+    Some((stamp(t), relative))
 }
 
 /// A moment with what it is from here.

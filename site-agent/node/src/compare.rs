@@ -18,7 +18,7 @@ use tierce_cib::version::Version;
 use tierce_cib::views::options::Options;
 use tierce_cib::views::ties::{Tied, ties};
 use tierce_cib::xml::{Document, Element};
-use tierce_scheduler::simulate::monitor;
+use tierce_scheduler::simulate::{Verb, monitor};
 use tierce_scheduler::{Error, schedule};
 
 use crate::node_list::{NodeList, fit, members, nodes};
@@ -490,16 +490,15 @@ fn next(mut doc: Document, now: Moment) -> Result<Next, Error> {
     let plan = schedule(&mut doc, now)?;
     let mut next = Next::default();
     for change in plan.changes() {
-        match change.verb.as_str() {
-            "Fence (on)" => {}
-            verb if verb.starts_with("Fence") => {
+        match change.verb {
+            Verb::Fence(_) => {
                 next.fences.insert(change.what, change.why);
             }
-            "Stop" => {
-                let place = change.to.rsplit(' ').next().unwrap_or_default().to_owned();
+            Verb::Stop => {
+                let place = change.node.unwrap_or_default();
                 next.stops.entry(base(&change.what)).or_default().push(place);
             }
-            "Move" | "Restart" | "Recover" | "Demote" | "Re-promote" => {
+            Verb::Move | Verb::Restart | Verb::Recover | Verb::Demote | Verb::Repromote => {
                 next.interrupts.insert(base(&change.what));
             }
             _ => {}

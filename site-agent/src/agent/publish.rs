@@ -94,7 +94,7 @@ fn wanted(scene: &Scene, known: &Redactor) -> Wanted {
     });
     let mut wanted = Wanted::default();
     for (name, fault) in &scene.local.faults {
-        let fault = Fault { why: secrets.text(&fault.why), ..*fault };
+        let fault = Fault { why: secrets.text(&fault.why), ..fault.clone() };
         wanted.faults.insert(name.clone(), fault.write());
     }
     let mut concerns = scene.own_concerns().into_iter();

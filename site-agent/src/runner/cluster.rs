@@ -22,10 +22,9 @@ use super::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK};
 use super::machine::{Action, Verdict};
 use super::pacemaker::{self, Look, PacemakerPlace, Seen};
 use crate::config::Cluster;
-use crate::format::cure;
 
 /// Where to look if no cure is known.
-const NODE_LOG: &str = "journalctl -u tierce-agent -n 50";
+pub(super) const NODE_LOG: &str = "journalctl -u tierce-agent -n 50";
 
 /// The lease for the cluster: it begins to stop at `until`, and the lease ends `rest` later.
 pub(super) fn held(ticket: &str, term: Term, until: HolderTime, rest: Duration) -> Held {
@@ -88,7 +87,8 @@ async fn start(socket: &Path, held: Held, time: Duration) -> Verdict {
             Ok(Seen { failed: Some(why), .. }) => return Verdict::Failed { why, fatal: true },
             Ok(Seen { granted: true, changing: false, idle: None, .. }) => return Verdict::Ok,
             // For a moment nothing may run anywhere: a node was lost, and the others regroup.
-            Ok(Seen { granted: true, changing: false, idle: Some(why), .. }) => {
+            Ok(Seen { granted: true, changing: false, idle: Some(idle), .. }) => {
+                let why = idle.to_string();
                 if idle_since.get_or_insert_with(Instant::now).elapsed() >= CLUSTER_IDLE {
                     return Verdict::Failed { why, fatal: true };
                 }
@@ -140,10 +140,8 @@ pub fn cluster_faults(doc: &Document) -> Vec<(Severity, Concern)> {
         Err(what) => return vec![(Severity::Unknown, Concern { what, next: NODE_LOG.to_owned() })],
     };
     let down = look.tickets.iter().filter(|(_, seen)| seen.granted).filter_map(|(name, seen)| {
-        let (why, next) = cure(seen.idle.as_ref().or(seen.missing.as_ref())?);
-        let (what, next) =
-            (format!("{name} does not run: {why}"), next.unwrap_or(NODE_LOG).to_owned());
-        Some((Severity::Critical, Concern { what, next }))
+        let Concern { what, next } = seen.idle.clone().or_else(|| seen.missing.clone())?;
+        Some((Severity::Critical, Concern { what: format!("{name} does not run: {what}"), next }))
     });
     let rest =
         look.concerns.into_iter().map(|(what, next)| (Severity::Degraded, Concern { what, next }));
@@ -167,9 +165,8 @@ fn could_not_start(
     let seen = pacemaker::runs(doc, tickets, pacemaker::moment()?)?.into_iter();
     // A grant clears old failures.
     let idle = seen.filter(|(_, seen)| seen.failed.is_none()).filter_map(|(ticket, seen)| {
-        let (why, next) = cure(seen.idle.as_ref()?);
-        let what = format!("a takeover of {ticket} would start nothing: {why}");
-        Some((what, next.unwrap_or(NODE_LOG).to_owned()))
+        let Concern { what, next } = seen.idle?;
+        Some((format!("a takeover of {ticket} would start nothing: {what}"), next))
     });
     Ok(idle.collect())
 }

@@ -213,7 +213,7 @@ pub struct RunnerView {
     pub unused: Vec<String>,
 }
 
-/// A fault of a site that does not stop a service now. Status shows it at every site.
+/// A fault of a site, with its cure. Status shows it at every site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Concern {
     /// One short sentence. It must not change while the fault lasts:
@@ -221,6 +221,12 @@ pub struct Concern {
     pub what: String,
     /// The command that helps, typed at that site.
     pub next: String,
+}
+
+impl std::fmt::Display for Concern {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}; next: {}", self.what, self.next)
+    }
 }
 
 tierce_ticket::keywords! {
@@ -253,7 +259,7 @@ pub struct TicketRun {
     /// Why it is so, where there is something to say.
     pub why: Option<String>,
     /// Why nothing runs although it may: the site's cluster does not start it.
-    pub idle: Option<String>,
+    pub idle: Option<Concern>,
     /// Newest term seen.
     pub term: Term,
     /// Its resources, in order of start.

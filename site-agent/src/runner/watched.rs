@@ -15,7 +15,6 @@ use super::service::{Done, Service};
 use super::settings::Setting;
 use super::{Concern, clock, cluster};
 use crate::config::{Cluster, Config};
-use crate::format::CURE;
 
 /// What is known of the cluster of the site's nodes.
 pub(super) struct Watched {
@@ -65,16 +64,18 @@ impl Watched {
 
     /// Why nothing runs under a ticket that this site holds, if its cluster does not intend to
     /// start it. `since` is when this agent last acted on the ticket.
-    pub(super) fn idle(&self, setting: &Setting, since: HolderTime) -> Option<String> {
+    pub(super) fn idle(&self, setting: &Setting, since: HolderTime) -> Option<Concern> {
         let seen = self.look.tickets.get(&setting.name).filter(|_| self.begun > since)?;
         if self.is_own() && !seen.used && !setting.plan.endpoints {
             let name = &setting.name;
             let next = format!("tierce cluster set RESOURCE --ticket {name}");
-            return Some(format!("no resource depends on it{CURE}{next}"));
+            return Some(Concern { what: "no resource depends on it".to_owned(), next });
         }
         let revoked = || {
-            (seen.used && !seen.granted)
-                .then(|| "the site's nodes do not have the ticket".to_owned())
+            (seen.used && !seen.granted).then(|| Concern {
+                what: "the site's nodes do not have the ticket".to_owned(),
+                next: cluster::NODE_LOG.to_owned(),
+            })
         };
         seen.idle.clone().or_else(|| seen.missing.clone()).or_else(revoked)
     }

@@ -266,7 +266,7 @@ impl Service {
                 id: work.id().to_owned(),
                 agent: work.agent(),
                 state: if idle.is_some() { ResourceState::Stopped } else { part.shown() },
-                last: idle.unwrap_or(&part.last).clone(),
+                last: idle.map_or_else(|| part.last.clone(), ToString::to_string),
                 failures: part.failures,
             }
         };

@@ -15,7 +15,6 @@ use tierce_wire::finding::{Cause, Finding, Severity};
 use super::Scene;
 use super::status::next_alone;
 use crate::abilities;
-use crate::format::{CURE, cure};
 use crate::health::{FAULT, Fault, STANDBY, is_fit};
 use crate::limits::{CERTIFICATE_ENDS, MAX_CONCERNS};
 use crate::runner::{Concern, RunPhase};
@@ -183,16 +182,16 @@ impl Scene {
         {
             Some(Ok(_)) if starting && elsewhere => None,
             Some(Err(why)) if starting || (elsewhere && fault.is_none()) => {
-                Some(Fault { term, cause: Cause::StartFailed, why })
+                Some(Fault::new(term, Cause::StartFailed, why))
             }
             _ if !elsewhere && self.run_of(t).is_some_and(|run| run.phase == RunPhase::Stopped) => {
-                Some(Fault { term, cause: Cause::Starting, why: "its lease".to_owned() })
+                Some(Fault::new(term, Cause::Starting, "its lease".to_owned()))
             }
             _ => fault,
         };
         let empty = || {
-            let why = format!("{}{CURE}{}", self.nothing_to_run(t, site)?, ADD_RESOURCES);
-            Some(Fault { term, cause: Cause::NotRunning, why })
+            let what = self.nothing_to_run(t, site)?;
+            Some(Fault::idle(term, Concern { what, next: ADD_RESOURCES.to_owned() }))
         };
         Some(self.explain(t, site, &fault.or_else(empty)?))
     }
@@ -233,9 +232,8 @@ impl Scene {
                 (Critical, format!("{name} does not start at {site}: {why}"), next)
             }
             Cause::NotRunning => {
-                let (why, next) = cure(why);
-                let next =
-                    format!("at {site}: {}", next.unwrap_or("journalctl -u 'tierce*' -n 50"));
+                let next = fault.next.as_deref().unwrap_or("journalctl -u 'tierce*' -n 50");
+                let next = format!("at {site}: {next}");
                 (Critical, format!("{name} does not run at {site}: {why}"), next)
             }
             Cause::Unreachable => {

@@ -288,7 +288,7 @@ fn a_fault_at_the_holder_reads_the_same_at_every_site() {
     let cases: [(Change, _, _); 8] = [
         (|r| r.phase = RunPhase::Failed, Critical, Cause::StartFailed),
         (|r| r.phase = RunPhase::StopFailed, Critical, Cause::StopFailed),
-        (|r| r.idle = Some("stopped by hand".into()), Critical, Cause::NotRunning),
+        (|r| r.idle = Some(crate::runner::Concern::default()), Critical, Cause::NotRunning),
         (|r| r.resources.push(ResourceView::default()), Critical, Cause::NotRunning),
         (|r| routers(r, [false, false]), Critical, Cause::Unreachable),
         (|r| routers(r, [true, false]), Degraded, Cause::PathLost),

@@ -77,6 +77,19 @@ pub struct Problem {
     pub allowed: String,
     /// How bad it is.
     pub severity: Severity,
+    /// What kind of problem it is.
+    pub kind: ProblemKind,
+}
+
+/// The kinds of problem that code tells apart.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemKind {
+    /// The attribute of this name refers to an element that is missing or of the wrong kind.
+    Reference(String),
+    /// Fencing is enabled, and there is no fence device.
+    NoFenceDevice,
+    /// Any other.
+    Other,
 }
 
 impl fmt::Display for Problem {
@@ -102,6 +115,7 @@ impl Problem {
             what: what.into(),
             allowed: allowed.into(),
             severity: Severity::Error,
+            kind: ProblemKind::Other,
         }
     }
 }
@@ -329,7 +343,8 @@ impl<'a> Check<'a> {
             );
             let name = self.grammar.arena.text(number);
             let what = format!("{name}={value:?} names nothing in the configuration");
-            self.problem(element, what, allowed);
+            let kind = ProblemKind::Reference(name.to_owned());
+            self.problems.push(Problem { kind, ..Problem::new(element, what, allowed) });
         }
     }
 

@@ -19,8 +19,7 @@ fn sentence(outcome: &Outcome) -> String {
     }
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for change in &outcome.changes {
-        let verb = change.verb.split(' ').next().unwrap_or_default();
-        *counts.entry(verb).or_default() += 1;
+        *counts.entry(change.verb.word()).or_default() += 1;
     }
     let mut parts: Vec<String> =
         counts.iter().map(|(verb, n)| format!("{} {n}", verb.to_lowercase())).collect();
@@ -139,7 +138,10 @@ pub(super) fn plan_view(outcome: &Outcome) -> Value {
     let changes: Vec<Value> = outcome
         .changes
         .iter()
-        .map(|c| json!({"verb": c.verb, "what": c.what, "from": c.from, "to": c.to, "why": c.why}))
+        .map(|c| {
+            let verb = c.verb.to_string();
+            json!({"verb": verb, "what": c.what, "from": c.from, "to": c.to, "why": c.why})
+        })
         .collect();
     let steps: Vec<Value> = outcome
         .steps

@@ -12,7 +12,7 @@ use tierce_wire::control::Role;
 use super::ask::{PAGE, View};
 use super::{details, lanes, more};
 use crate::board::{Board, Order, SiteRow, TicketRow};
-use crate::format::{ms, plain, utc, when};
+use crate::format::{ms, plain, stamp_and_age, utc};
 use crate::table::Paint;
 
 /// Within the document: the first paint waits for nothing else.
@@ -50,11 +50,10 @@ pub(super) fn next(words: &str) -> String {
 
 /// How long ago it was; the moment itself for who points at it.
 pub(super) fn time(at: &str, now: SystemTime) -> String {
-    let whole = when(at, now);
-    match whole.strip_suffix(')').and_then(|whole| whole.split_once(" (")) {
+    match stamp_and_age(at, now) {
         Some((moment, ago)) => format!("<time title=\"{moment}\">{ago}</time> "),
-        None if whole.is_empty() => whole,
-        None => format!("<time>{}</time> ", text(&whole)),
+        None if at.is_empty() => String::new(),
+        None => format!("<time>{}</time> ", text(at)),
     }
 }
 
@@ -235,7 +234,7 @@ fn row(out: &mut String, t: &TicketRow, view: &View, now: SystemTime) {
     let address = text(&view.about(Some(&v.name)).address());
     let site = v.site.as_deref().map_or("–".to_owned(), text);
     let term = v.term.map_or(String::new(), |term| format!(" <small>term {term}</small>"));
-    let idle = if t.next() == "nothing to do" { " class=\"dim\"" } else { "" };
+    let idle = if t.grade == Paint::Good { " class=\"dim\"" } else { "" };
     let _ = write!(
         out,
         "<tr class=\"{}\"><th scope=\"row\"><a class=\"t\" id=\"t-{name}\" \

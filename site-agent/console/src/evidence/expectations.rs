@@ -50,8 +50,11 @@ impl Expectations {
             .collect();
         r.validation.extend(found);
         if !missed.is_empty() {
-            let said = r.summary.split_once(": ").map_or("", |(_, rest)| rest);
-            r.summary = format!("{}: {}; {said}", Verdict::Failed.word(), missed.join("; "));
+            let missed = missed.join("; ");
+            r.summary = match r.verdict {
+                Verdict::Passed => format!("{}: {missed}; all else passed", Verdict::Failed.word()),
+                _ => format!("{}; {missed}", r.summary),
+            };
             r.verdict = Verdict::Failed;
         }
     }
@@ -84,7 +87,9 @@ mod tests {
         let r = judged(&aim(119), Verdict::Passed);
         assert_eq!(r.verdict, Verdict::Failed);
         assert!(r.summary.starts_with("failed: expected outage 120 ms"), "{}", r.summary);
-        assert!(r.summary.ends_with("all is well"), "{}", r.summary);
+        assert!(r.summary.ends_with("all else passed"), "{}", r.summary);
+        let r = judged(&aim(119), Verdict::Failed);
+        assert!(r.summary.starts_with("failed: all is well; expected outage"), "{}", r.summary);
     }
 
     #[test]

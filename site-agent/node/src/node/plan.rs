@@ -10,6 +10,7 @@ use tierce_controller as controller;
 use tierce_controller::{Limits, Planned};
 use tierce_ring::{Guarantee, VoteRules};
 use tierce_scheduler::history::Change;
+use tierce_scheduler::simulate::Verb;
 use tierce_scheduler::{Work, schedule};
 
 /// Attribute of a node whose fencing somebody has requested.
@@ -72,7 +73,7 @@ fn think(
     let fenced: BTreeSet<String> = fenced.collect();
     let changes = if fenced.is_empty() { Vec::new() } else { plan.changes() };
     let reason = |node: String| {
-        let row = changes.iter().find(|c| c.verb.starts_with("Fence") && c.what == node);
+        let row = changes.iter().find(|c| matches!(c.verb, Verb::Fence(_)) && c.what == node);
         let why = row.map_or_else(|| "nobody knows what it does".to_owned(), |c| c.why.clone());
         (node, why)
     };

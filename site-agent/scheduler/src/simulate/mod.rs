@@ -25,7 +25,7 @@ use crate::steps::Step;
 pub use monitor::monitor;
 pub use options::{Request, Usage};
 pub use situation::{Located, Situation};
-pub use summary::Change;
+pub use summary::{Change, Verb};
 
 /// What a simulation gives: texts to print and to write.
 #[derive(Debug, Default, Clone)]

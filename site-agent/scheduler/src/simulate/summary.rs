@@ -1,6 +1,6 @@
 //! The transition in a few lines: fencing first, then what happens to each resource and why.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 
 use tierce_cib::values;
 
@@ -10,17 +10,67 @@ use crate::arena::{ActIx, NodeIx, RscIx};
 use crate::model::{Kind, Role};
 use crate::plan::Plan;
 
+/// The kind of a change. It is displayed as `crm_simulate` prints it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs)] // the names are Pacemaker's
+pub enum Verb {
+    /// With the action of the device, such as `reboot` or `off`.
+    Fence(String),
+    Unfence,
+    Start,
+    Stop,
+    Move,
+    Migrate,
+    Recover,
+    Restart,
+    Reload,
+    Promote,
+    Repromote,
+    Demote,
+}
+
+impl Verb {
+    /// The verb alone, without the action of a fence device.
+    pub fn word(&self) -> &'static str {
+        match self {
+            Self::Fence(_) | Self::Unfence => "Fence",
+            Self::Start => "Start",
+            Self::Stop => "Stop",
+            Self::Move => "Move",
+            Self::Migrate => "Migrate",
+            Self::Recover => "Recover",
+            Self::Restart => "Restart",
+            Self::Reload => "Reload",
+            Self::Promote => "Promote",
+            Self::Repromote => "Re-promote",
+            Self::Demote => "Demote",
+        }
+    }
+}
+
+impl fmt::Display for Verb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Fence(action) => f.pad(&format!("Fence ({action})")),
+            Self::Unfence => f.pad("Fence (on)"),
+            other => f.pad(other.word()),
+        }
+    }
+}
+
 /// What happens to one resource or node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// `Fence (reboot)`, `Start`, `Stop`, `Move`, `Recover`, …
-    pub verb: String,
+    /// What happens.
+    pub verb: Verb,
     /// The resource, or the node that is fenced.
     pub what: String,
     /// From where, with a role where there is one; empty where there is nothing to say.
     pub from: String,
     /// To where, or where.
     pub to: String,
+    /// The node on which the resource runs now, if any.
+    pub node: Option<String>,
     /// Why; empty where there is nothing to say.
     pub why: String,
 }
@@ -39,7 +89,8 @@ fn fences(plan: &Plan<'_>) -> Vec<Change> {
         let op = a.meta.iter().find(|(k, _)| k == "stonith_action").map_or("reboot", |(_, v)| v);
         let container = c.nodes[node].connection.and_then(|x| c.rscs[x].container);
         found.push(Change {
-            verb: format!("Fence ({op})"),
+            verb: if op == "on" { Verb::Unfence } else { Verb::Fence(op.to_owned()) },
+            node: None,
             what: c.nodes[node].name.to_string(),
             from: container.map_or(String::new(), |x| format!("resource: {}", c.rscs[x].id)),
             to: String::new(),
@@ -49,27 +100,28 @@ fn fences(plan: &Plan<'_>) -> Vec<Change> {
     found
 }
 
+/// How the reason reads if no node can run a resource.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wording {
+    /// "node availability", as in `crm_simulate`.
+    Pacemaker,
+    /// The ticket that is missing, if that is the cause.
+    Ours,
+}
+
 /// What happens to resources.
-fn moves(plan: &Plan<'_>) -> Vec<(RscIx, Change)> {
+fn moves(plan: &Plan<'_>, wording: Wording) -> Vec<Change> {
     let mut rows = Vec::new();
     for rsc in &plan.transition.placement.order {
-        collect(&plan.transition, *rsc, &mut rows);
+        collect(&plan.transition, *rsc, wording, &mut rows);
     }
     rows
 }
 
-/// All that happens: fencing first. Where crm_simulate says that no node is available, a ticket
-/// that is missing is named.
+/// All that happens: fencing first.
 pub(crate) fn changes(plan: &Plan<'_>) -> Vec<Change> {
     let mut all = fences(plan);
-    for (rsc, mut row) in moves(plan) {
-        if row.why.contains(NOWHERE)
-            && let Some(ticket) = plan.transition.lacks_ticket(rsc)
-        {
-            row.why = row.why.replace(NOWHERE, &ticket.to_string());
-        }
-        all.push(row);
-    }
+    all.extend(moves(plan, Wording::Ours));
     all
 }
 
@@ -83,7 +135,7 @@ pub(crate) fn render(plan: &Plan<'_>) -> String {
         }
         let _ = writeln!(out, " '{}'", fence.why);
     }
-    let rows: Vec<Row> = moves(plan).into_iter().map(|(_, row)| row).collect();
+    let rows = moves(plan, Wording::Pacemaker);
     let name_width = rows.iter().map(|r| r.what.len()).max().unwrap_or(0).max(5);
     let width = rows.iter().map(|r| r.to.len() + r.from.len()).max().unwrap_or(0);
     for row in rows {
@@ -97,23 +149,21 @@ pub(crate) fn render(plan: &Plan<'_>) -> String {
     out
 }
 
-fn collect(c: &Transition<'_>, rsc: RscIx, rows: &mut Vec<(RscIx, Row)>) {
+fn collect(c: &Transition<'_>, rsc: RscIx, wording: Wording, rows: &mut Vec<Row>) {
     let r = &c.rscs[rsc];
     if r.kind == Kind::Primitive {
-        if let Some(row) = row(c, rsc) {
-            rows.push((rsc, row));
-        }
+        rows.extend(row(c, rsc, wording));
         return;
     }
     for replica in &r.replicas {
         let parts = [replica.ip, Some(replica.container), replica.remote, replica.child];
         for part in parts.into_iter().flatten() {
-            collect(c, part, rows);
+            collect(c, part, wording, rows);
         }
     }
     if r.kind != Kind::Bundle {
         for child in &r.children {
-            collect(c, *child, rows);
+            collect(c, *child, wording, rows);
         }
     }
 }
@@ -122,19 +172,7 @@ fn wanted(c: &Transition<'_>, rsc: RscIx, task: Task) -> Option<ActIx> {
     c.find_actions(rsc, task, 0).into_iter().find(|a| !c.actions[*a].optional)
 }
 
-fn reason_of(c: &Transition<'_>, ix: Option<ActIx>) -> String {
-    let Some(ix) = ix else { return String::new() };
-    let a = &c.actions[ix];
-    let blocked = !a.runnable;
-    match (&a.reason, blocked) {
-        (Some(reason), true) => format!("due to {reason} (blocked)"),
-        (Some(reason), false) => format!("due to {reason}"),
-        (None, true) => "blocked".to_owned(),
-        (None, false) => String::new(),
-    }
-}
-
-fn row(c: &Transition<'_>, rsc: RscIx) -> Option<Row> {
+fn row(c: &Transition<'_>, rsc: RscIx, wording: Wording) -> Option<Row> {
     let r = &c.rscs[rsc];
     if !c.status[rsc].managed && c.placement[rsc].next_role == r.role {
         return None;
@@ -156,8 +194,24 @@ fn row(c: &Transition<'_>, rsc: RscIx) -> Option<Row> {
             String::new()
         }
     };
-    let make = |verb: &str, from: String, to: String, why: String| {
-        Some(Row { verb: verb.to_owned(), what: r.id.clone(), from, to, why })
+    let make = |verb: Verb, from: String, to: String, why: String| {
+        let node = current.map(|n| c.nodes[n].name.to_string());
+        Some(Row { verb, what: r.id.clone(), from, to, node, why })
+    };
+    let due_to = |reason: &str| {
+        let named = wording == Wording::Ours && reason == NOWHERE;
+        match named.then(|| c.lacks_ticket(rsc)).flatten() {
+            Some(ticket) => format!("due to {ticket}"),
+            None => format!("due to {reason}"),
+        }
+    };
+    let cause = |ix: Option<ActIx>| c.actions[ix?].reason.as_deref();
+    let blocked = |ix: Option<ActIx>| ix.is_some_and(|ix| !c.actions[ix].runnable);
+    let reason_of = |ix: Option<ActIx>| match (cause(ix), blocked(ix)) {
+        (Some(reason), true) => format!("{} (blocked)", due_to(reason)),
+        (Some(reason), false) => due_to(reason),
+        (None, true) => "blocked".to_owned(),
+        (None, false) => String::new(),
     };
     let (now, then) = (r.role, c.placement[rsc].next_role);
     let stop_reason =
@@ -166,24 +220,24 @@ fn row(c: &Transition<'_>, rsc: RscIx) -> Option<Row> {
         start?;
         if then == Role::Promoted {
             return make(
-                "Promote",
+                Verb::Promote,
                 "Stopped -> ".into(),
                 format!("Promoted {}", name(next)),
-                reason_of(c, start),
+                reason_of(start),
             );
         }
-        return make("Start", String::new(), name(next), reason_of(c, start));
+        return make(Verb::Start, String::new(), name(next), reason_of(start));
     }
     if now.active() && next.is_none() {
         if stop.is_none() && c.status[rsc].managed {
             return None;
         }
         let stop_ix = stop?;
-        let mut tail = reason_of(c, Some(stop_ix));
+        let mut tail = reason_of(Some(stop_ix));
         if tail.is_empty() {
-            tail = format!("due to {NOWHERE}");
+            tail = due_to(NOWHERE);
         }
-        return make("Stop", String::new(), format!("{}{}", role(now), name(current)), tail);
+        return make(Verb::Stop, String::new(), format!("{}{}", role(now), name(current)), tail);
     }
     if let (Some(from), Some(to)) = (current, next)
         && from != to
@@ -191,18 +245,18 @@ fn row(c: &Transition<'_>, rsc: RscIx) -> Option<Row> {
         let start_reason = start.filter(|s| !c.actions[*s].runnable);
         if let Some(s) = start_reason {
             return make(
-                "Stop",
+                Verb::Stop,
                 String::new(),
                 format!("{}{}", role(now), name(current)),
-                reason_of(c, Some(s)).replace(" (blocked)", ""),
+                cause(Some(s)).map_or_else(|| "blocked".to_owned(), due_to),
             );
         }
         let verb = if migrate.is_some() {
-            "Migrate"
+            Verb::Migrate
         } else if c.status[rsc].failed {
-            "Recover"
+            Verb::Recover
         } else {
-            "Move"
+            Verb::Move
         };
         let (a, b) = if now == then || !c.promotable(rsc) {
             (format!("{} -> ", name(current)), format!("{}{}", name(next), ""))
@@ -210,16 +264,16 @@ fn row(c: &Transition<'_>, rsc: RscIx) -> Option<Row> {
             (format!("{}{} -> ", role(now), name(current)), format!("{}{}", role(then), name(next)))
         };
         let a = if c.promotable(rsc) && now == then { format!("{}{a}", role(now)) } else { a };
-        return make(verb, a, b, reason_of(c, start.filter(|s| c.actions[*s].reason.is_some())));
+        return make(verb, a, b, reason_of(start.filter(|s| c.actions[*s].reason.is_some())));
     }
     if let Some(reload) = wanted(c, rsc, Task::Reload).filter(|x| c.actions[*x].runnable)
         && stop.is_none()
     {
         return make(
-            "Reload",
+            Verb::Reload,
             String::new(),
             format!("{}{}", role(now), name(next)),
-            reason_of(c, Some(reload)),
+            reason_of(Some(reload)),
         );
     }
     if let Some(ix) = stop.or(stop_reason) {
@@ -228,16 +282,18 @@ fn row(c: &Transition<'_>, rsc: RscIx) -> Option<Row> {
             let why = start.or_else(|| {
                 c.find_actions(rsc, Task::Start, 0).into_iter().find(|s| !c.actions[*s].runnable)
             });
-            let mut tail = reason_of(c, why).replace(" (blocked)", "");
-            if tail == "blocked" {
-                tail = String::new();
-            }
+            let mut tail = cause(why).map(due_to).unwrap_or_default();
             if !c.actions[ix].runnable {
                 tail.push_str(" (blocked)");
             }
-            return make("Stop", String::new(), format!("{}{}", role(now), name(current)), tail);
+            return make(
+                Verb::Stop,
+                String::new(),
+                format!("{}{}", role(now), name(current)),
+                tail,
+            );
         }
-        let verb = if c.status[rsc].failed { "Recover" } else { "Restart" };
+        let verb = if c.status[rsc].failed { Verb::Recover } else { Verb::Restart };
         let place = if now == then || !c.promotable(rsc) {
             (String::new(), format!("{}{}", role(then), name(next)))
         } else {
@@ -246,15 +302,15 @@ fn row(c: &Transition<'_>, rsc: RscIx) -> Option<Row> {
         let tail = if c.status[rsc].failed {
             String::new()
         } else if let Some(why) = c.changes[rsc].restart {
-            if why.is_empty() { String::new() } else { format!("due to {why}") }
+            if why.is_empty() { String::new() } else { due_to(why) }
         } else {
-            reason_of(c, start.or(Some(ix)))
+            reason_of(start.or(Some(ix)))
         };
         return make(verb, place.0, place.1, tail);
     }
     if demote.is_some() && promote.is_some() && now == Role::Promoted {
         return make(
-            "Re-promote",
+            Verb::Repromote,
             String::new(),
             format!("{}{}", role(then), name(next)),
             String::new(),
@@ -262,18 +318,22 @@ fn row(c: &Transition<'_>, rsc: RscIx) -> Option<Row> {
     }
     if demote.is_some() && now == Role::Promoted && then != Role::Promoted {
         return make(
-            "Demote",
+            Verb::Demote,
             format!("{}-> ", role(now)),
             format!("{}{}", role(then), name(next)),
-            reason_of(c, demote).replace(&format!("due to {NOWHERE}"), ""),
+            match (cause(demote), blocked(demote)) {
+                (Some(NOWHERE), true) => " (blocked)".to_owned(),
+                (Some(NOWHERE), false) => String::new(),
+                _ => reason_of(demote),
+            },
         );
     }
     if promote.is_some() && then == Role::Promoted {
         return make(
-            "Promote",
+            Verb::Promote,
             format!("{}-> ", role(now)),
             format!("{}{}", role(then), name(next)),
-            reason_of(c, promote),
+            reason_of(promote),
         );
     }
     None

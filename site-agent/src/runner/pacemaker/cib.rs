@@ -20,6 +20,7 @@ use down::Down;
 
 /// Begins the id of every constraint that is Tierce's.
 const OURS: &str = "tierce-guard-";
+use crate::runner::Concern;
 
 /// The state of a ticket in this cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,9 +42,9 @@ pub(in crate::runner) struct Seen {
     /// Resources that are down because they have failed.
     pub(in crate::runner) blamed: BTreeSet<String>,
     /// Nothing of it runs, and the cluster does not mean to change that.
-    pub(in crate::runner) idle: Option<String>,
+    pub(in crate::runner) idle: Option<Concern>,
     /// A part that clients need does not run at this moment.
-    pub(in crate::runner) missing: Option<String>,
+    pub(in crate::runner) missing: Option<Concern>,
 }
 
 /// A resource that depends on a ticket; with a role, only in that role.
@@ -430,13 +431,10 @@ mod tests {
         let off = r#"<rsc_location id="l" rsc="web" node="n1" score="-INFINITY"/>"#;
         let off = state(&mut cib(&format!("{WEB}{off}"), &node("", 7)));
         assert_eq!(off.failed, None);
-        assert_eq!(
-            crate::format::cure(&off.idle.unwrap()).0,
-            "web is stopped: location constraint l"
-        );
+        assert_eq!(off.idle.unwrap().what, "web is stopped: location constraint l");
         let standby =
             state(&mut cib(WEB, &node(r#"<nvpair id="y" name="standby" value="on"/>"#, 7)));
-        assert_eq!(crate::format::cure(&standby.idle.unwrap()).1, Some("tierce nodes online n1"));
+        assert_eq!(standby.idle.unwrap().next, "tierce nodes online n1");
         assert_eq!(state(&mut cib(WEB, &node("", 0))).idle, None, "it runs");
     }
 
@@ -450,7 +448,7 @@ mod tests {
         let text = text.replacen(r#"type="Dummy"/></resources>"#, disabled, 1);
         let seen = state(&mut Document::parse(text).unwrap());
         assert_eq!(seen.failed, None);
-        let idle = seen.idle.unwrap();
+        let idle = seen.idle.unwrap().next;
         assert!(idle.contains("tierce cluster start web"), "{idle}");
     }
 
@@ -475,7 +473,7 @@ mod tests {
         let failed = with("", count);
         assert!(failed.failed.is_some() && failed.blamed.contains("app"), "{failed:?}");
         let off = with(r#"<nvpair id="r" name="target-role" value="Stopped"/>"#, count);
-        assert!(off.failed.is_none() && off.missing.unwrap().contains("cluster start app"));
+        assert!(off.failed.is_none() && off.missing.unwrap().next.contains("cluster start app"));
         let minor = with(r#"<nvpair id="r" name="critical" value="false"/>"#, count);
         assert_eq!((minor.failed, minor.missing), (None, None));
         let pending = node("", 0).replace(r#"op-status="0""#, r#"op-status="-1""#);
@@ -501,7 +499,7 @@ mod tests {
         let device = r#"<resources><primitive id="power" class="stonith" type="fence_dummy"/>"#;
         let text = cib(WEB, &lost).write().replacen("<resources>", device, 1);
         let text = text.replacen(r#"value="false""#, r#"value="true""#, 1);
-        let idle = state(&mut Document::parse(text).unwrap()).idle.unwrap();
+        let idle = state(&mut Document::parse(text).unwrap()).idle.unwrap().what;
         assert!(idle.contains("web was on n1, which is lost"), "{idle}");
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tierce_cib::values::INFINITY;
 use tierce_scheduler::{Explanation, Fate, NodeReason, Unusable};
 
-use crate::format::CURE;
+use crate::runner::Concern;
 
 /// Causes sort before their effects, and only the first reason is reported.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +61,7 @@ impl Down {
     }
 
     /// The reason with its cure.
-    pub(super) fn told(&self, name: &str) -> String {
+    pub(super) fn told(&self, name: &str) -> Concern {
         let next = match self {
             Self::Lost { node } => {
                 format!(
@@ -81,6 +81,6 @@ impl Down {
                 format!("tierce cib show > cib.xml; tierce plan --explain {name} cib.xml")
             }
         };
-        format!("{}{CURE}{next}", self.why(name))
+        Concern { what: self.why(name), next }
     }
 }

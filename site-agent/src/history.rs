@@ -15,6 +15,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use tierce_store::{AppliedMark, HistoryKey, Index, IndexBatch};
+use tierce_ticket::data::{ANY_LOSS, Bytes, DataEvent};
 use tierce_ticket::ids::LogIndex;
 use tierce_ticket::registry::{Change, Event, Registry};
 use tierce_wire::control::{DecisionView, HolderChange};
@@ -322,7 +323,34 @@ fn words(
         Event::SignaturesEnforced => (None, "signatures are enforced from here on".to_owned()),
         Event::KeyAdded { member } => (None, format!("{member} has a signing key")),
         Event::Forged { what, .. } => (None, format!("refused as forged: {what}")),
+        Event::Data { ticket, what } => (of(ticket), data_words(what)?),
         Event::AttributeSet { .. } | Event::Skipped { .. } => return None,
+    })
+}
+
+fn data_words(what: &DataEvent) -> Option<String> {
+    Some(match what {
+        DataEvent::Reported => return None,
+        DataEvent::Configured { max_loss: Some(bytes) } => format!("max-loss is {}", Bytes(*bytes)),
+        DataEvent::Configured { max_loss: None } => "it has no data any more".to_owned(),
+        DataEvent::Diverged { site, own: Some(own) } => {
+            format!("the copy at {site} has diverged: the primary lacks {}", Bytes(*own))
+        }
+        DataEvent::Diverged { site, own: None } => format!("the copy at {site} has diverged"),
+        DataEvent::Rejoined { site, note } => format!("the copy at {site} was {note}"),
+        DataEvent::Promoted { fork, loss } => {
+            let loss = loss.map_or("an unknown amount".to_owned(), |loss| loss.to_string());
+            format!(
+                "{} promotes its copy to timeline {}, and loses {loss}",
+                fork.site, fork.timeline
+            )
+        }
+        DataEvent::LossAccepted { site, bytes: ANY_LOSS } => {
+            format!("an operator accepts any loss at {site}")
+        }
+        DataEvent::LossAccepted { site, bytes } => {
+            format!("an operator accepts a loss of {} at {site}", Bytes(*bytes))
+        }
     })
 }
 

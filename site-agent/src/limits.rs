@@ -134,3 +134,28 @@ pub const ROUTER_LOOK: Duration = Duration::from_secs(10);
 /// An unclaimed route that an earlier agent left in a routing daemon is withdrawn after this long.
 /// A restarted agent has its tickets back before then.
 pub const ROUTER_LEFT: Duration = Duration::from_mins(1);
+
+/// How often a copy is observed. Each change costs one entry in the ledger.
+pub const COPY_POLL: Duration = Duration::from_secs(1);
+/// The same right after the ticket or a site has changed.
+pub const COPY_POLL_SOON: Duration = Duration::from_millis(40);
+/// How long an ordinary action of a data driver may take.
+pub const COPY_ACTION: Duration = Duration::from_secs(10);
+/// How long a copy's task waits for the ledger before it observes the store again.
+pub const COPY_COMMIT: Duration = Duration::from_secs(2);
+/// Steps in one round of a copy's task: each kind of action, with a report after it.
+pub const COPY_STEPS: usize = 12;
+/// How often a refused promotion is asked for again. The pauses add up to 2.5 s.
+pub const PROMOTE_TRIES: u32 = 6;
+/// The polls over which the write rate is taken for an estimated ceiling.
+pub const RATE_SAMPLES: usize = 10;
+/// The room below the ceiling of an idle primary with `max-loss = "0"`, in bytes.
+pub const LEAST_RESERVE: u64 = 64 * 1024;
+/// How long a planned move waits for the successor's copy before it is called off (D4).
+pub const CATCH_UP: Duration = Duration::from_secs(10);
+/// How long any other release waits for a standby. It must fit into [`LEAVE_GRACE`].
+pub const LAST_REPORT: Duration = Duration::from_secs(3);
+/// The pause after a rewind or a seed has failed.
+pub const REJOIN_AGAIN: Duration = Duration::from_secs(30);
+/// How long a rewind or a seed may take.
+pub const REJOIN_LONGEST: Duration = Duration::from_hours(72);

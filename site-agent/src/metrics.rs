@@ -15,7 +15,7 @@ use tierce_metrics::http::{self, Answer, Request};
 use tierce_metrics::{CONTENT_TYPE, Page, agent as list};
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::{Registry, Ticket};
-use tierce_wire::control::{DRILLED, Health, ResourceState, TicketState, TicketView};
+use tierce_wire::control::{CopyState, DRILLED, Health, ResourceState, TicketState, TicketView};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
@@ -202,6 +202,12 @@ fn ticket(page: &mut Page, scene: &Scene, t: &Ticket, view: &TicketView) {
     for (phase, took) in [("start", measured.start), ("stop", measured.stop)] {
         if let Some(took) = took {
             page.add(&list::PHASE, &[name, phase], took.as_secs_f64());
+        }
+    }
+    for copy in &view.copies {
+        page.one_of(&list::COPY_STATE, &[name, &copy.site], CopyState::WORDS, copy.state.word());
+        if let Some(bytes) = copy.loss_bytes {
+            page.add(&list::COPY_LOSS, &[name, &copy.site], bytes as f64);
         }
     }
     let Some(run) = scene.local.runner.tickets.get(name) else { return };

@@ -88,7 +88,7 @@ async fn neighbouring_versions_talk_and_distant_ones_are_told() {
     assert_eq!(arb.until("Up", seen).await, "tierce/2");
     let mut new = world.site("new");
     new.dial(&arb.id, &[arb.addr()]);
-    assert_eq!(new.until("Up", seen).await, "tierce/3");
+    assert_eq!(new.until("Up", seen).await, "tierce/4");
     arb.until_up(&new.id).await;
     let mut stray = Node::start(&world.member(Role::Site, "stray"), with(b"tierce/9"));
     stray.dial(&arb.id, &[arb.addr()]);

@@ -55,6 +55,10 @@ pub mod agent {
             "1 for the state that the ticket is in, as this site sees it";
         TICKET_LEASE = Gauge "tierce_ticket_lease_remaining_seconds" ["tenant", "site", "ticket"]
             "Time left until the deadline of a ticket that this site holds";
+        COPY_STATE = Gauge "tierce_copy_state" ["tenant", "site", "ticket", "copy", "state"]
+            "1 for the state of a site's copy of the ticket's data";
+        COPY_LOSS = Gauge "tierce_copy_loss_bytes" ["tenant", "site", "ticket", "copy"]
+            "Bytes of the log that a failover to this copy would lose now";
         TICKET_DRILLED = Gauge "tierce_drill_last_success_timestamp_seconds"
             ["tenant", "site", "ticket"]
             "Unix time of the last successful drill that moved the ticket; 0 if there was none";

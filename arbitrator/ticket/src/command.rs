@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::Role;
+use crate::data::DataOp;
 use crate::entry::{Note, Policy, Proof, Scope, SiteState};
 use crate::ids::{
     AttributeName, Incarnation, LogIndex, MemberName, SessionId, StoreId, Term, TicketId,
@@ -76,6 +77,8 @@ pub enum Command {
     /// This site stops a ticket's services now, and revokes it when it can. Never sent.
     #[serde(rename = "ForceRevoke")]
     LocalRevoke { name: TicketName },
+    /// A decision on the ticket's data (D1 to D8).
+    Data { name: TicketName, op: Box<DataOp> },
 }
 
 /// Scope of an attribute, by names.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::Configuration;
+use crate::data::DataOp;
 use crate::ids::{
     AttributeName, Incarnation, LogIndex, MemberId, MemberName, RaftTerm, SessionId, Term,
     TicketId, TicketName,
@@ -242,6 +243,8 @@ pub enum Op {
     AddKey(MemberKey),
     /// A statement that other operations of this entry rest on. It decides nothing itself.
     Signed(Box<Signed>),
+    /// A decision on the ticket's data (D1 to D8).
+    Data { ticket: TicketId, op: Box<DataOp> },
 }
 
 impl Op {
@@ -251,6 +254,10 @@ impl Op {
     }
 
     fn weight(&self) -> usize {
-        self.signed().map_or(1, Signed::weight)
+        match self {
+            Self::Signed(signed) => signed.weight(),
+            Self::Data { .. } => limits::DATA_OP_WEIGHT,
+            _ => 1,
+        }
     }
 }

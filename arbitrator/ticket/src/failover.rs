@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::data::Unfit;
 use crate::entry::{Entry, FenceTarget, FenceVote, Mode, Note, Op, Payload, Proof, SiteState};
 use crate::ids::{AttributeName, LogIndex, MemberId, MemberName, RaftTerm, SessionId, TicketId};
 use crate::limits;
@@ -79,6 +80,8 @@ pub enum NotEligible {
     LagUnknown,
     #[error("replication lag {} is over {}", show(*lag), show(*max))]
     Lag { lag: Duration, max: Duration },
+    #[error(transparent)]
+    Data(Unfit),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -422,6 +425,9 @@ impl FailoverController {
             if !matches!(t.hold, Some(Hold::Operator(_))) {
                 candidates.extend(t.ranked_sites(&sites));
             }
+            // The least loss comes before any preference.
+            let loss = |site| t.loss_at(site, &sites).ok().flatten().map(|loss| loss.bytes);
+            candidates.sort_by_key(|site| loss(site).unwrap_or(u64::MAX));
             let best = candidates
                 .into_iter()
                 .find_map(|s| self.eligible(scene, registry, t, s).ok().map(|id| (s, id)));
@@ -469,6 +475,9 @@ impl FailoverController {
             }
         }
         self.ready(ticket, site, session)?;
+        if ticket.data.is_some() {
+            ticket.check_copy(site, session, &registry.site_names()).map_err(NotEligible::Data)?;
+        }
         Ok(session)
     }
 

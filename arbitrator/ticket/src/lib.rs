@@ -15,6 +15,7 @@
 //! | [`promise`] | a voter's leases to sessions, and its fence votes (R1 to R4) |
 //! | [`failover`] | the leader's duties: expire, grant, revoke by force |
 //! | [`holder`] | a site's session: deadline, run and stop (R12 to R18) |
+//! | [`data`] | the copies of a database, and what a takeover would lose (D1 to D8) |
 //! | [`signature`] | what members sign, so that a leader cannot forge it (R21) |
 //! | [`audit`] | checks that this node's clock runs at the same rate as the others |
 //! | [`delegation`] | how the other nodes of a site count the time left (R16) |
@@ -26,6 +27,7 @@ pub mod audit;
 mod bounded;
 pub mod command;
 pub mod configuration;
+pub mod data;
 pub mod delegation;
 pub mod durable;
 pub mod entry;

@@ -87,3 +87,9 @@ pub const MAX_STATEMENTS: usize = 32;
 pub const RELEASE_WINDOW: Duration = Duration::from_millis(10);
 /// A leader checks each signature twice, in about 0.1 ms together: 4 % of its time.
 pub const SIGNATURES_PER_WINDOW: usize = 4;
+/// Promotions that the ledger remembers for each ticket. An older copy has to be seeded again.
+pub const MAX_FORKS: usize = 64;
+/// The identity of a database, in bytes.
+pub const SYSTEM_BYTES: usize = 64;
+/// An operation on data takes as much memory as this many others.
+pub const DATA_OP_WEIGHT: usize = 8;

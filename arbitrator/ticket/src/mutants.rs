@@ -155,6 +155,26 @@ bugs! {
     WrongKeyIgnored = "wrong-key-ignored" breaks "R21";
     /// A snapshot switches signatures off.
     SnapshotDropsKeys = "snapshot-drops-keys" breaks "R21";
+    /// The store's limit grows before the ledger has the new ceiling.
+    LimitBeforeCeiling = "limit-before-ceiling" breaks "D1";
+    /// A copy is promoted however far it is behind.
+    LossUnchecked = "loss-unchecked" breaks "D2";
+    /// A store that was promoted by hand stays a primary.
+    StrayPrimaryStays = "stray-primary-stays" breaks "D3";
+    /// A planned move does not wait for the old primary's final position.
+    MoveBeforeEnd = "move-before-end" breaks "D4";
+    /// A copy's writes beyond a fork count as part of the primary's history.
+    ForkIgnored = "fork-ignored" breaks "D5";
+    /// The primary stops waiting for a copy that the ledger still calls synchronous.
+    WaitEndsFirst = "wait-ends-first" breaks "D6";
+    /// A copy counts as synchronous before it has caught up.
+    JoinsWhileBehind = "joins-while-behind" breaks "D6";
+    /// A late report replaces a newer one.
+    LateReportCounts = "late-report-counts" breaks "D6";
+    /// A diverged copy follows the primary, and is overwritten.
+    DivergedFollows = "diverged-follows" breaks "D7";
+    /// A diverged copy is promoted without an operator.
+    DivergedPromoted = "diverged-promoted" breaks "D8";
     /// Answers do not name tickets that are being revoked by force.
     ForcedRevokeNotNamed = "forced-revoke-not-named" breaks "forced revoke";
     /// A ticket being revoked by force is fenced without waiting T from when it was named.

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::data::{Certainty, CopyStep, Loss};
 use crate::entry::{Op, Proof, Regrant};
 use crate::holder::Order;
 use crate::ids::{ConfigIndex, LogIndex, MemberId, MemberName, RaftTerm, StoreId, Term, TicketId};
@@ -390,6 +391,59 @@ pub(crate) fn i3_losses_fit(losses: Duration, budget: Duration) -> bool {
 /// An election and two round trips take less than T.
 pub(crate) fn i5_election_fits(timing: &Timing) -> bool {
     timing.election + 2 * timing.rtt_max < timing.promise || is_active(Bug::ElectionDoesNotFit)
+}
+
+// ----- data ----------------------------------------------------------------------------------
+
+/// The ledger has a ceiling before the store may write up to it.
+pub(crate) fn d1_commit_first(commit: Option<CopyStep>, raises_limit: bool) -> Option<CopyStep> {
+    commit.filter(|_| !(raises_limit && is_active(Bug::LimitBeforeCeiling)))
+}
+
+/// A copy is promoted only if it loses no more than is allowed. An estimate never counts as zero.
+pub(crate) fn d2_loss_is_allowed(loss: Loss, allowed: u64) -> bool {
+    loss.bytes <= allowed && (allowed > 0 || loss.certainty == Certainty::Bound)
+        || is_active(Bug::LossUnchecked)
+}
+
+/// A primary that the ledger has not allowed is demoted, unless the agent may still adopt it.
+pub(crate) fn d3_must_demote(decided: bool) -> bool {
+    decided && !is_active(Bug::StrayPrimaryStays)
+}
+
+/// A planned move waits until the old primary has ended and the successor has reached that end.
+pub(crate) fn d4_has_all(ended: bool, offset: u64, end: u64) -> bool {
+    (ended || is_active(Bug::MoveBeforeEnd)) && offset >= end
+}
+
+/// A copy shares the primary's history only up to the fork.
+pub(crate) fn d5_shared(copy: u64, fork: u64) -> u64 {
+    if is_active(Bug::ForkIgnored) { copy } else { copy.min(fork) }
+}
+
+/// A copy leaves the ledger's synchronous set before the primary stops waiting for it.
+pub(crate) fn d6_commit_first(commit: Option<CopyStep>, changes_wait: bool) -> Option<CopyStep> {
+    commit.filter(|_| !(changes_wait && is_active(Bug::WaitEndsFirst)))
+}
+
+/// A copy joins that set only when it has all that was written before the wait began.
+pub(crate) fn d6_may_join(offset: u64, barrier: u64) -> bool {
+    offset >= barrier || is_active(Bug::JoinsWhileBehind)
+}
+
+/// A site's operation counts only if it follows the site's last one.
+pub(crate) fn d6_is_newest(after: u64, revision: u64) -> bool {
+    after == revision || is_active(Bug::LateReportCounts)
+}
+
+/// A diverged copy follows nobody. Some stores would overwrite it without a word.
+pub(crate) fn d7_may_follow(diverged: bool) -> bool {
+    !diverged || is_active(Bug::DivergedFollows)
+}
+
+/// Only an operator promotes a diverged copy.
+pub(crate) fn d8_refuses_diverged() -> bool {
+    !is_active(Bug::DivergedPromoted)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! A message consists of the version (1 byte), a hybrid logical time (8 bytes, little endian) and
 //! the envelope in postcard. ALPN agrees on the version when a connection opens. Each message
 //! repeats it, so a recording can be read without its connection. A member speaks this version and
-//! the previous one, so a rolling upgrade never splits a cluster.
+//! the two before it, so a rolling upgrade never splits a cluster.
 //!
 //! Any bytes decode to a message within its bounds or to an error. Decoding never panics, and never
 //! uses more memory than a small multiple of the input.
@@ -19,6 +19,8 @@ use tierce_ticket::message::{Envelope, Message, Verdict};
 pub const ALPN_V2: &[u8] = b"tierce/2";
 /// ALPN of version 3.
 pub const ALPN_V3: &[u8] = b"tierce/3";
+/// ALPN of version 4.
+pub const ALPN_V4: &[u8] = b"tierce/4";
 /// Largest encoded message: the link's largest frame.
 pub const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
 const HEADER_BYTES: usize = 9;
@@ -28,23 +30,33 @@ const HEADER_BYTES: usize = 9;
 pub enum Version {
     /// Has no keys and no signatures. All other messages are the same as in version 3.
     V2 = 2,
-    /// This one.
+    /// Has no operations on data. All other messages are the same as in version 4.
     V3 = 3,
+    /// This one.
+    V4 = 4,
 }
 
 impl Version {
     /// Whether a peer of this version can read the message. Drivers do not send the others.
     pub fn carries(self, message: &Message) -> bool {
-        let new = |op: &Op| matches!(op, Op::EnforceSignatures(_) | Op::AddKey(_) | Op::Signed(_));
-        let signed = |e: &Entry| matches!(&e.payload, Payload::Batch(ops) if ops.iter().any(new));
-        self == Self::V3
-            || match message {
-                Message::Key(_)
-                | Message::Signed(_)
-                | Message::Command { command: Command::Signed { .. }, .. } => false,
-                Message::Ledger(LedgerMessage::Append(a)) => !a.entries.iter().any(signed),
-                _ => true,
-            }
+        let since = |op: &Op| match op {
+            Op::Data { .. } => Self::V4,
+            Op::EnforceSignatures(_) | Op::AddKey(_) | Op::Signed(_) => Self::V3,
+            _ => Self::V2,
+        };
+        let readable = |e: &Entry| match &e.payload {
+            Payload::Batch(ops) => ops.iter().all(|op| self >= since(op)),
+            Payload::Noop | Payload::Configuration(_) => true,
+        };
+        match message {
+            _ if self == Self::V4 => true,
+            Message::Command { command: Command::Data { .. }, .. } => false,
+            Message::Key(_)
+            | Message::Signed(_)
+            | Message::Command { command: Command::Signed { .. }, .. } => self >= Self::V3,
+            Message::Ledger(LedgerMessage::Append(a)) => a.entries.iter().all(readable),
+            _ => true,
+        }
     }
 
     /// The version behind an agreed ALPN.
@@ -52,6 +64,7 @@ impl Version {
         match alpn {
             ALPN_V2 => Some(Self::V2),
             ALPN_V3 => Some(Self::V3),
+            ALPN_V4 => Some(Self::V4),
             _ => None,
         }
     }
@@ -67,7 +80,7 @@ pub enum WireError {
     #[error("a message of {0} bytes is larger than {MAX_MESSAGE_BYTES}; it is dropped")]
     Large(usize),
     /// A version that this member does not speak.
-    #[error("version {0} is not spoken here (2 and 3 are); upgrade the older member first")]
+    #[error("version {0} is not spoken here (2 to 4 are); upgrade the older member first")]
     Version(u8),
     /// Not a message.
     #[error("the bytes are no message; it is dropped")]
@@ -113,6 +126,7 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, WireError> {
     let version = match header[0] {
         2 => Version::V2,
         3 => Version::V3,
+        4 => Version::V4,
         other => return Err(WireError::Version(other)),
     };
     let (envelope, rest) = postcard::take_from_bytes(body).map_err(|_| WireError::Malformed)?;
@@ -176,6 +190,7 @@ fn op_within_bounds(op: &Op) -> bool {
         Op::SetAttribute { value, .. } => {
             value.as_ref().is_none_or(|v| v.len() <= limits::ATTRIBUTE_VALUE_BYTES)
         }
+        Op::Data { op, .. } => op.is_within_bounds(),
         Op::SetTicket { policy, .. } => {
             policy.require.values().all(|v| v.len() <= limits::ATTRIBUTE_VALUE_BYTES)
         }
@@ -191,6 +206,7 @@ fn command_within_bounds(command: &Command) -> bool {
         Command::SetAttribute { value, .. } => {
             value.as_ref().is_none_or(|v| v.len() <= limits::ATTRIBUTE_VALUE_BYTES)
         }
+        Command::Data { op, .. } => op.is_within_bounds(),
         Command::Admit { addresses, .. } => {
             addresses.iter().all(|a| a.len() <= limits::ADDRESS_BYTES)
         }

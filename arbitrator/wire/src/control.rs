@@ -12,11 +12,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use tierce_ticket::configuration::Role;
+pub use tierce_ticket::data::{Certainty, Rejoin};
 pub use tierce_ticket::entry::{LossPolicy, Mode, Proof, Regrant, SiteState};
 
 use crate::finding::Finding;
 pub use crate::states::{
-    Health, HolderChange, Participation, ResourceState, RouteGrade, StepKind, Suffrage, TicketState,
+    CopyState, Health, HolderChange, Participation, ResourceState, RouteGrade, StepKind, Suffrage,
+    TicketState,
 };
 
 /// The format's name.
@@ -63,6 +65,10 @@ pub enum Ask {
     CancelMove { name: String, note: String },
     /// Holds in place.
     Hold { name: String, note: String },
+    /// Lets a site take the ticket over although that loses so many bytes of its data.
+    AcceptLoss { name: String, to: String, bytes: u64 },
+    /// Rewinds or reseeds this site's copy; ends when it follows the primary.
+    Rejoin { name: String, how: Rejoin },
     /// Ends a hold.
     Resume { name: String },
     /// A [`PlanView`] of a move, grant or revoke; changes nothing.
@@ -300,6 +306,28 @@ pub struct TicketView {
     /// Routes that follow it at the member that answers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<RouteView>,
+    /// The copies of its data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copies: Vec<CopyView>,
+}
+
+/// One site's copy of a ticket's data. Sizes are bytes of the store's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyView {
+    /// Whose.
+    pub site: String,
+    /// Its state.
+    pub state: CopyState,
+    /// How far it is behind the primary, by their last reports.
+    pub behind_bytes: Option<u64>,
+    /// What a diverged copy has that the primary lacks.
+    pub own_bytes: Option<u64>,
+    /// What a failover to it would lose now.
+    pub loss_bytes: Option<u64>,
+    /// How sure that loss is.
+    pub certainty: Option<Certainty>,
+    /// The state in words.
+    pub detail: String,
 }
 
 /// A route that follows a ticket.

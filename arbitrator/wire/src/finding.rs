@@ -43,7 +43,7 @@ tierce_ticket::keywords! {
         Moving = "moving",
         /// The ticket was revoked, or never granted.
         NotGranted = "not-granted",
-        /// Both sites of a pair have had the ticket during a cut.
+        /// A copy has writes that the primary lacks, or both sites of a pair have had the ticket.
         Diverged = "diverged",
         /// A member does not answer.
         MemberLost = "member-lost",

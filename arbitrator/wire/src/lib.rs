@@ -10,4 +10,6 @@ pub mod finding;
 mod states;
 pub mod units;
 
-pub use codec::{ALPN_V2, ALPN_V3, Decoded, MAX_MESSAGE_BYTES, Version, WireError, decode, encode};
+pub use codec::{
+    ALPN_V2, ALPN_V3, ALPN_V4, Decoded, MAX_MESSAGE_BYTES, Version, WireError, decode, encode,
+};

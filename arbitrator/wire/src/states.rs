@@ -171,3 +171,32 @@ impl From<&Standing> for Participation {
         }
     }
 }
+
+tierce_ticket::keywords! {
+    /// What a site's copy of a ticket's data is.
+    #[derive(Default)]
+    pub enum CopyState {
+        /// It accepts writes.
+        Primary = "primary",
+        /// It has every acknowledged write.
+        Synchronous = "synchronous",
+        /// It may take over within `max-loss`.
+        Standby = "standby",
+        /// It is too far behind to take over.
+        Lagging = "lagging",
+        /// It has writes that the primary lacks.
+        Diverged = "diverged",
+        /// It is being rewound or copied.
+        Seeding = "seeding",
+        /// Its store is replaying its log.
+        Starting = "starting",
+        /// Its store does not run.
+        Stopped = "stopped",
+        /// It has no data.
+        Empty = "empty",
+        /// Its site or its driver does not answer.
+        #[default]
+        #[serde(other)]
+        Unknown = "unknown",
+    }
+}

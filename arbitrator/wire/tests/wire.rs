@@ -81,3 +81,17 @@ fn a_promise_longer_than_any_configuration_allows_is_refused() {
     let bytes = encode(Version::V3, 1, &envelope(message)).expect("encodes");
     assert_eq!(decode(&bytes), Err(WireError::Bounds("a promise")));
 }
+
+#[test]
+fn only_version_4_carries_data_and_its_bytes_are_fixed() {
+    use tierce_ticket::command::Command;
+    use tierce_ticket::data::DataOp;
+    let op = Box::new(DataOp::AcceptLoss { site: "rome".parse().expect("a name"), bytes: 5 });
+    let command = Command::Data { name: "db".parse().expect("a name"), op };
+    let message = Message::Command { request: tierce_ticket::ids::RequestId(1), command };
+    let carried = [Version::V2, Version::V3, Version::V4].map(|v| v.carries(&message));
+    assert_eq!(carried, [false, false, true]);
+    let bytes = encode(Version::V4, 1, &envelope(message.clone())).expect("encodes");
+    assert!(bytes.ends_with(b"\x17\x02db\x03\x04rome\x05"), "{bytes:?}");
+    assert_eq!(decode(&bytes).map(|d| d.envelope.message), Ok(message));
+}

@@ -6,7 +6,8 @@ use std::io::IsTerminal as _;
 use std::time::SystemTime;
 
 use clap::Args;
-use tierce_wire::control::{Health, MemberView, Role, StatusView, TicketView};
+use tierce_ticket::data::Loss;
+use tierce_wire::control::{CopyState, Health, MemberView, Role, StatusView, TicketView};
 use tierce_wire::finding::Finding;
 
 use crate::Ctx;
@@ -96,6 +97,7 @@ fn text(s: &StatusView, ctx: &Ctx, now: SystemTime) -> String {
     section("ALSO WRONG", &findings(s.findings.get(1..).unwrap_or_default(), colour));
     section("MEMBERS", &members(&s.members, wide).text(colour));
     section("TICKETS", &tickets(&s.tickets, wide, now).text(colour));
+    section("COPIES", &copies(&s.tickets).text(colour));
     section("PROTECTION HERE", &protection(&s.tickets));
     let mut alarms = Table::new(&["AT", "WHAT"]);
     for a in &s.alarms {
@@ -205,6 +207,27 @@ pub(crate) fn tickets(tickets: &[TicketView], wide: bool, now: SystemTime) -> Ta
             (&t.until).into(),
             (&t.because).into(),
             (&t.next).into(),
+        ]);
+    }
+    table
+}
+
+/// The copies of the tickets' data.
+pub(crate) fn copies(tickets: &[TicketView]) -> Table {
+    let mut table = Table::new(&["TICKET", "COPY AT", "STATE", "A FAILOVER LOSES", "DETAIL"]);
+    for (t, copy) in tickets.iter().flat_map(|t| t.copies.iter().map(move |copy| (t, copy))) {
+        let paint = match copy.state {
+            CopyState::Primary | CopyState::Synchronous | CopyState::Standby => Paint::Good,
+            CopyState::Diverged => Paint::Bad,
+            _ => Paint::Warn,
+        };
+        let loss = copy.loss_bytes.zip(copy.certainty);
+        table.row(vec![
+            (&t.name).into(),
+            (&copy.site).into(),
+            Cell::painted(copy.state.word(), paint),
+            loss.map(|(bytes, certainty)| Loss { bytes, certainty }).into(),
+            (&copy.detail).into(),
         ]);
     }
     table

@@ -6,6 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use tierce_agent::limits::REJOIN_LONGEST;
+use tierce_ticket::data::{ANY_LOSS, Bytes};
 use tierce_wire::control::ResourceState;
 use tierce_wire::control::{
     Ask, LossPolicy, Mode, PolicyView, Proof, Regrant, Reply, Role, TicketView,
@@ -81,6 +83,11 @@ enum TicketsCommand {
         /// arbitrator. Make sure first that the other site does not run the service.
         #[arg(long, conflicts_with = "plan")]
         force: bool,
+        /// Grant the ticket although the site's copy lacks up to this much of the data, such as
+        /// 12MiB. `any` also accepts a loss that nobody can count.
+        #[arg(long, value_name = "SIZE", value_parser = loss)]
+        #[arg(conflicts_with_all = ["plan", "force"])]
+        accept_loss: Option<u64>,
     },
     /// Takes a ticket from its holder, and waits until its resources have stopped.
     Revoke {
@@ -133,6 +140,10 @@ enum TicketsCommand {
     Resume {
         /// The ticket.
         ticket: String,
+        /// Instead, make this site's copy of the data follow the primary again. rewind undoes its
+        /// own writes, and reseed copies everything. Both save what they replace.
+        #[arg(long, value_name = "HOW", value_parser = ["rewind", "reseed"])]
+        rejoin: Option<String>,
     },
     /// Creates a ticket, changes its policy, or removes it. Other settings stay as they are.
     Set(SetArgs),
@@ -200,6 +211,10 @@ impl SetArgs {
     }
 }
 
+fn loss(text: &str) -> Result<u64, String> {
+    if text == "any" { Ok(ANY_LOSS) } else { text.parse().map(|Bytes(bytes)| bytes) }
+}
+
 /// Does what was asked.
 pub(crate) fn run(ctx: &Ctx, args: TicketsArgs) -> Result<Exit, Failure> {
     use TicketsCommand as T;
@@ -228,6 +243,12 @@ pub(crate) fn run(ctx: &Ctx, args: TicketsArgs) -> Result<Exit, Failure> {
                 Ask::LocalRevoke { name: ticket, wait_ms: wait.ms() },
                 wait.limit(),
             )
+        }
+        T::Grant { ticket, to, wait, accept_loss: Some(bytes), .. } => {
+            let what = format!("{to} takes {ticket} over, and loses the writes that it lacks");
+            approve::grave(ctx, &what, &to)?;
+            client.look(Ask::AcceptLoss { name: ticket.clone(), to: to.clone(), bytes })?;
+            change(ctx, &client, Ask::Grant { name: ticket, to, wait_ms: wait.ms() }, wait.limit())
         }
         T::Grant { ticket, to, wait, .. } => {
             approve::planned(ctx, &client, &ticket, Some(&to))?;
@@ -262,7 +283,13 @@ pub(crate) fn run(ctx: &Ctx, args: TicketsArgs) -> Result<Exit, Failure> {
             let what = format!("{ticket} does not move by itself any more, until resumed. Go on?");
             small(ctx, &client, &what, Ask::Hold { name: ticket, note })
         }
-        T::Resume { ticket } => {
+        T::Resume { ticket, rejoin: Some(how) } => {
+            let what = format!("This site's copy of {ticket} is saved and replaced. Go on?");
+            approve::ordinary(ctx, &what)?;
+            let how = how.parse().unwrap_or_default();
+            change(ctx, &client, Ask::Rejoin { name: ticket, how }, REJOIN_LONGEST)
+        }
+        T::Resume { ticket, .. } => {
             let what =
                 format!("This clears the hold, failed starts and warnings of {ticket}. Go on?");
             small(ctx, &client, &what, Ask::Resume { name: ticket })
@@ -447,7 +474,7 @@ pub(crate) fn ticket_text(t: &TicketView, colour: bool, now: SystemTime) -> Stri
             (&r.last).into(),
         ]);
     }
-    for table in [sites, resources] {
+    for table in [sites, status::copies(std::slice::from_ref(t)), resources] {
         let text = table.text(colour);
         if !text.is_empty() {
             let _ = write!(out, "\n{text}");

@@ -12,6 +12,7 @@
 //! - `tickets`: the tickets in the file.
 //! - `standby`, `uplink`, `report_listener` and `follow`: a site of many nodes.
 //! - `power`: switches off other sites' machines.
+//! - `copies`: this site's copies of the tickets' data.
 //! - `failed`: failed starts.
 //! - `publish`: tells the other sites about faults.
 //! - `trouble`: alarms and dumps.
@@ -19,6 +20,7 @@
 //! - `leave`: how the agent ends.
 
 mod certificate;
+mod copies;
 mod decided;
 mod failed;
 mod follow;

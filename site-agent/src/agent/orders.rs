@@ -8,7 +8,7 @@ use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
 
-use super::Agent;
+use super::{Agent, copies};
 use crate::config::TicketConfig;
 use crate::limits::GATHER;
 use crate::runner::{RunnerEvent, RunnerOrder, now};
@@ -161,7 +161,12 @@ impl Agent {
             RunnerEvent::StartFailed { ticket, term, why } => self.start_failed(ticket, term, &why),
             RunnerEvent::Stopped { ticket, term, took } => {
                 self.shared.state().measured.entry(ticket).or_default().stop = Some(took);
-                self.give(Input::Stopped { ticket, term });
+                let name = self.shared.ticket_name(ticket);
+                if self.shared.runner.copies().has(&name) {
+                    tokio::spawn(copies::drain(self.shared.clone(), ticket, term));
+                } else {
+                    self.give(Input::Stopped { ticket, term });
+                }
                 self.forget_failed_stop(ticket);
             }
             RunnerEvent::StopRecovered { ticket } => self.forget_failed_stop(ticket),

@@ -246,6 +246,7 @@ pub(super) async fn start(
     let shared = Arc::new(Shared::new(config, path, name, host, member, runner, history, requests));
     tokio::spawn(control::serve(listener, shared.clone()));
     tokio::spawn(super::publish::publish(shared.clone()));
+    tokio::spawn(super::copies::supervise(shared.clone()));
     tokio::spawn(crate::heap::trim());
     tokio::spawn(super::publish::inspect(shared.clone()));
     let known = Arc::downgrade(&shared);

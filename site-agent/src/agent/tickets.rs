@@ -99,6 +99,14 @@ impl Agent {
                  tierce tickets revoke {name}"
             ));
         }
+        let store = |c, name| Config::ticket(c, name)?.data.as_ref().map(|data| data.store());
+        let mut active = runs.iter().filter(|(_, run)| run.is_active()).map(|(name, _)| name);
+        if let Some(name) = active.find(|name| store(&old, name) != store(&new, name)) {
+            return Err(format!(
+                "{name} runs here, and the file changes its data's driver or params; stop it \
+                 first: tierce tickets revoke {name}"
+            ));
+        }
         node_process::reload(&new, &self.shared.config_path).await?;
         crate::authority::withdraw_invitations(&new);
         let told = self.shared.member.input(Input::Digest(new.digest()));
@@ -171,7 +179,7 @@ async fn differences(shared: &Arc<Shared>) -> Option<Differences> {
 }
 
 /// Whether all sites are there, with files that say the same.
-fn equal_files(member: &Member, registry: &Registry) -> bool {
+pub(super) fn equal_files(member: &Member, registry: &Registry) -> bool {
     let Settings { name, digest, .. } = member.settings();
     let same = |site: &MemberName| member.peer_hello(site).is_some_and(|h| h.digest == *digest);
     registry.site_names().iter().all(|site| site == name || same(site))

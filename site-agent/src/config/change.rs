@@ -51,7 +51,8 @@ impl Config {
         let local = |c: &Config, name: &str| {
             c.ticket(name).map(|t| {
                 let t = t.clone();
-                (t.resources, t.gates, t.lag_command, t.address, t.dns, t.bgp, t.ospf, t.router)
+                let endpoints = (t.address, t.dns, t.bgp, t.ospf, t.router);
+                (t.data, t.resources, t.gates, t.lag_command, endpoints)
             })
         };
         let mut names: Vec<String> =

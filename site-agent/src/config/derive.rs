@@ -197,6 +197,10 @@ impl Config {
         for (name, p) in &policies {
             c.text(name.as_str()).policy(p);
         }
+        let data = self.tickets.iter().filter_map(|t| Some((&t.name, t.data.as_ref()?.max_loss())));
+        for (name, max_loss) in data.collect::<BTreeMap<_, _>>() {
+            c.text(name).number(max_loss);
+        }
         c.finish()
     }
 }

@@ -12,6 +12,7 @@
 
 mod change;
 mod check;
+mod data;
 mod derive;
 mod explain;
 mod faults;
@@ -37,7 +38,7 @@ pub use place::nearest;
 use serde::de::DeserializeOwned;
 pub use tierce_wire::units::{Span, SpanError};
 pub use types::{
-    AddressConfig, BgpConfig, BgpPeerConfig, Cluster, ClusterConfig, Config, DnsConfig,
+    AddressConfig, BgpConfig, BgpPeerConfig, Cluster, ClusterConfig, Config, DataConfig, DnsConfig,
     FenceConfig, FenceDeviceConfig, GateConfig, GuardConfig, MemberConfig, NodeConfig, OspfConfig,
     ResourceConfig, RouteConfig, RouterConfig, TicketConfig, TimingConfig,
 };

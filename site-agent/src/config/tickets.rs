@@ -64,6 +64,9 @@ impl Checker {
                 self.in_cluster(c, t, &place);
             }
             self.side(t, &c.site, &place);
+            for (key, what, next) in t.data.iter().flat_map(|data| data.errors(c, t)) {
+                self.error(&format!("{place}, data, {key}"), what, next);
+            }
         }
     }
 

@@ -192,11 +192,13 @@ pub struct TicketConfig {
     #[serde(default)]
     pub require: BTreeMap<String, String>,
     /// A site gets the ticket only if its replication lag is at most this long. It needs
-    /// `lag-command`. Default: no limit.
+    /// `lag-command`. Default: no limit. For a database, use `[ticket.data]` instead.
     pub max_lag: Option<Span>,
     /// The time within which the ticket's resources must stop. Default and maximum: `stop-budget`
     /// of `[timing]`.
     pub stop_budget: Option<Span>,
+    /// The database that follows the ticket. It is promoted before the resources start.
+    pub data: Option<Box<DataConfig>>,
     /// The resources, in the order in which they start.
     #[serde(default, rename = "resource")]
     pub resources: Vec<ResourceConfig>,
@@ -215,6 +217,31 @@ pub struct TicketConfig {
     pub ospf: Option<Box<OspfConfig>>,
     /// A route that a routing daemon announces.
     pub router: Option<Box<RouterConfig>>,
+}
+
+/// A database that has a copy at each site. Only the holder's copy accepts writes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct DataConfig {
+    /// "postgresql", or the absolute path of your own driver.
+    pub driver: String,
+    /// How much of the log a failover may lose without an operator, such as "16MiB". With "0",
+    /// commits wait for the standbys. It must be the same at all sites.
+    pub max_loss: String,
+    /// What a primary with `max-loss = "0"` does without a standby. "go-on" (default): it
+    /// acknowledges writes alone, and has no automatic failover meanwhile. "wait": commits wait.
+    pub when_alone: Option<String>,
+    /// What happens to a copy that has diverged. "ask" (default): nothing. "rewind": its own writes
+    /// are saved and undone. "reseed": it is saved, and copied from the primary again.
+    pub rejoin: Option<String>,
+    /// How long the replay of the log and the promotion may take. Default: 1m.
+    pub start_timeout: Option<Span>,
+    /// The parameters of the driver.
+    #[serde(default)]
+    pub params: BTreeMap<String, String>,
+    /// For each other site, how the driver reaches its copy. PostgreSQL takes a connection string.
+    #[serde(default)]
+    pub sites: BTreeMap<String, String>,
 }
 
 /// A resource that runs while this site holds the ticket. Resources start in the order of the file.

@@ -2,6 +2,7 @@
 
 mod alone;
 mod authority;
+mod data;
 mod remove;
 
 use std::collections::BTreeMap;
@@ -85,6 +86,10 @@ impl Client<'_> {
                 self.simple(command, Some(&n), format!("{n} does not move by itself any more"))
                     .await
             }
+            Ask::AcceptLoss { name: n, to, bytes } => {
+                self.accept_loss(name(&n)?, name(&to)?, bytes).await
+            }
+            Ask::Rejoin { name: n, how } => self.rejoin(name(&n)?, how).await,
             Ask::Resume { name: n } => self.resume(name(&n)?).await,
             Ask::SetAttribute { site, ticket, name: attribute, value } => {
                 self.set_attribute(&site, ticket.as_deref(), &attribute, value).await
@@ -572,6 +577,7 @@ fn bare_ticket(name: &str) -> TicketConfig {
         require: BTreeMap::new(),
         max_lag: None,
         stop_budget: None,
+        data: None,
         resources: Vec::new(),
         gates: Vec::new(),
         lag_command: None,

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use tierce_ticket::ids::{LogIndex, MemberName, Term, TicketName};
-use tierce_ticket::registry::{Holding, Ticket};
+use tierce_ticket::registry::{Change, Holding, Ticket};
 use tierce_wire::control::Reply;
 use tierce_wire::finding::Cause;
 use tokio::sync::mpsc;
@@ -244,7 +244,12 @@ fn step_runs(
         ),
         Holding::Held { site, term, handover: None, .. } => over(
             code::NOT_NOW,
-            format!("the handover of {name} was called off"),
+            match t.history.back().map(|decision| &decision.what) {
+                Some(Change::HandoverCancelled(note)) if !note.is_empty() => {
+                    format!("the handover of {name} was called off: {note}")
+                }
+                _ => format!("the handover of {name} was called off"),
+            },
             format!("{site} keeps it under term {term}"),
         ),
         Holding::Free { wanted: true, .. } => {
@@ -315,6 +320,7 @@ mod tests {
             stop_budget: Duration::from_millis(300),
         };
         let ticket = Ticket {
+            data: None,
             id: TicketId(1),
             name: "web".parse().unwrap(),
             policy,

@@ -37,6 +37,7 @@ const PLAIN: &[&str] = &[
     "control",
     "daemon",
     "data",
+    "driver",
     "fence-agents",
     "folder",
     "gate",
@@ -46,6 +47,7 @@ const PLAIN: &[&str] = &[
     "listen",
     "loss-policy",
     "manager",
+    "max-loss",
     "metrics",
     "mode",
     "network",
@@ -57,6 +59,7 @@ const PLAIN: &[&str] = &[
     "protocols",
     "recorder",
     "regrant",
+    "rejoin",
     "require",
     "role",
     "route-map",
@@ -66,6 +69,7 @@ const PLAIN: &[&str] = &[
     "speaks",
     "verify",
     "when",
+    "when-alone",
     "when-shut",
 ];
 /// Keys whose values are words of a command.

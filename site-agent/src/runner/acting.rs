@@ -20,7 +20,7 @@ use super::processes::Owner;
 use super::service::{DnsTrouble, Done, Full, Service};
 use super::settings::{Work, lock_path};
 use super::stop_ticket::is_unusable;
-use super::{RunnerEvent, clock, cluster, guard};
+use super::{CopyRequest, Driver, RunPhase, RunnerEvent, clock, cluster, guard};
 
 impl Service {
     /// Effects of every machine that was touched, and of those that these touch.
@@ -104,6 +104,11 @@ impl Service {
         let lock_path = lock_path(&self.data, &name);
         let held = cluster::held(&name, term, self.stop_at(index), self.rest(index));
         let place = self.place.clone();
+        let (copies, phase) = (self.mailbox.copies.clone(), self.full[index].machine.phase());
+        let driver = match &work {
+            Work::Data(data) => Some(Driver::new(&self.options.config, &name, data)),
+            _ => None,
+        };
         self.tasks.spawn(async move {
             let done = async {
                 let _permit = match action {
@@ -115,9 +120,15 @@ impl Service {
                     Action::Start | Action::Stop => turn(&lock_path, LOCK_WAIT).await,
                     Action::Probe | Action::Monitor => None,
                 };
-                let spec = match work {
-                    Work::Resource(spec) => spec,
-                    Work::Cluster(cluster) => {
+                let spec = match (work, driver) {
+                    (Work::Resource(spec), _) => spec,
+                    // The copy's task watches a standby. It also tells the ledger what it finds.
+                    (Work::Data(_), Some(driver)) if !probe || phase != RunPhase::Stopped => {
+                        let permit = copies.ask(&name, CopyRequest::Promote);
+                        return driver.act(action, context.env, permit, timeout).await;
+                    }
+                    (Work::Data(_), _) => return Verdict::NotRunning,
+                    (Work::Cluster(cluster), _) => {
                         return cluster::act(&cluster, &place, action, held, timeout).await;
                     }
                 };

@@ -72,7 +72,8 @@ fn programs(path: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(found)
 }
 
-async fn one(
+/// Runs one program without a time limit. Dropping the future kills it.
+pub(super) async fn one(
     program: &Path,
     arguments: &[String],
     env: &BTreeMap<String, String>,

@@ -79,3 +79,11 @@ pub const LOCK_WAIT: Duration = Duration::from_millis(500);
 /// The delay after a start before its daemons are looked up again, as they leave their parent's
 /// process group.
 pub const SETTLED: Duration = Duration::from_millis(200);
+/// The default time for replaying a copy's log and promoting it.
+pub const PROMOTE_TIMEOUT: Duration = Duration::from_mins(1);
+/// How often the runner checks that the holder's copy is still the primary.
+pub const PRIMARY_MONITOR: Duration = Duration::from_secs(2);
+/// Requests that wait for a copy's task.
+pub const COPY_REQUESTS: usize = 4;
+/// How often a request looks whether the copy's task has started.
+pub const COPY_TASK_LOOK: Duration = Duration::from_millis(50);

@@ -18,6 +18,7 @@
 //! | `cluster`, `pacemaker` | what the cluster of a site of many nodes is told |
 //! | `nodes` | answers the nodes of a Pacemaker cluster that follow this one |
 //! | `watched` | detects manual changes to a Pacemaker cluster |
+//! | `driver` | runs the driver of a ticket's data |
 //! | `handler` | runs a handler |
 //! | `stop_ticket` | what the guard runs when this process cannot |
 //! | `settings` | a ticket's settings with defaults filled in |
@@ -28,6 +29,7 @@
 mod acting;
 mod clock;
 mod cluster;
+mod driver;
 mod endpoints;
 mod guard;
 mod handler;
@@ -60,6 +62,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 pub(crate) use clock::now;
 pub use cluster::cluster_faults;
+pub(crate) use driver::{CopyRequest, Driver, Permit};
 pub(crate) use endpoints::shut;
 pub use settings::executor_settings;
 pub use stop_ticket::{StopTicketError, stop_ticket};
@@ -390,6 +393,7 @@ pub(crate) struct Inbox {
 pub(crate) struct Mailbox {
     inbox: Mutex<Inbox>,
     pub(crate) bell: Notify,
+    pub(crate) copies: driver::Copies,
 }
 
 impl Mailbox {
@@ -431,6 +435,11 @@ impl RunnerHandle {
     /// Answers the other nodes of a Pacemaker cluster, which follow this one.
     pub(crate) fn nodes(&self) -> nodes::Nodes {
         self.nodes.clone()
+    }
+
+    /// The queues of the copies' tasks.
+    pub(crate) fn copies(&self) -> &driver::Copies {
+        &self.mailbox.copies
     }
 
     /// What runs here now; empty when the runner has ended.

@@ -9,8 +9,8 @@ use tierce_ticket::timing::Timing;
 use super::limits;
 use super::machine::{PartPlan, Plan};
 use crate::config::{
-    AddressConfig, Cluster, Config, DnsConfig, GateConfig, ResourceConfig, RouteConfig, Span,
-    TicketConfig,
+    AddressConfig, Cluster, Config, DataConfig, DnsConfig, GateConfig, ResourceConfig, RouteConfig,
+    Span, TicketConfig,
 };
 
 /// What happens with the dependents when the lease ends.
@@ -25,6 +25,8 @@ pub(crate) enum Loss {
 /// What a part of a ticket is.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Work {
+    /// This site's copy of the ticket's data, in the role of the primary.
+    Data(Box<DataConfig>),
     /// A resource on this node.
     Resource(ResourceSpec),
     /// All that the cluster of the site's nodes runs under the ticket.
@@ -34,6 +36,7 @@ pub(crate) enum Work {
 impl Work {
     pub(crate) fn id(&self) -> &str {
         match self {
+            Self::Data(_) => "data",
             Self::Resource(spec) => &spec.id,
             Self::Cluster(_) => "cluster",
         }
@@ -42,6 +45,7 @@ impl Work {
     /// The agent, as an operator writes it.
     pub(crate) fn agent(&self) -> String {
         match self {
+            Self::Data(data) => data.driver.clone(),
             Self::Resource(spec) => spec.agent.to_string(),
             Self::Cluster(Cluster::Nodes(socket)) => socket.display().to_string(),
             Self::Cluster(Cluster::Pacemaker { .. }) => "pacemaker".to_owned(),
@@ -67,6 +71,7 @@ impl Setting {
     /// Whether the runner has anything to do for it; most of many tickets have not.
     pub(crate) fn has_work(ticket: &TicketConfig) -> bool {
         !ticket.resources.is_empty()
+            || ticket.data.is_some()
             || !ticket.gates.is_empty()
             || ticket.lag_command.is_some()
             || ticket.address.is_some()
@@ -135,11 +140,23 @@ impl Setting {
         }
         let routes = ticket.routes();
         let endpoints = ticket.has_endpoint();
-        let dependents = !specs.is_empty() || ticket.address.is_some();
+        let dependents = !specs.is_empty() || ticket.data.is_some() || ticket.address.is_some();
         // Tierce's own nodes have guards of their own; Pacemaker would go on for ever.
         let unwatched = matches!(cluster, Some(Cluster::Pacemaker { .. }));
         let parts = if specs.is_empty() { &[][..] } else { &ticket.resources[..] };
         let mut parts: Vec<PartPlan> = parts.iter().map(|r| part(r, stop_budget)).collect();
+        if let Some(data) = &ticket.data {
+            specs.insert(0, Work::Data(data.clone()));
+            let plan = PartPlan {
+                name: "data".to_owned(),
+                start_timeout: data.start_timeout.map_or(limits::PROMOTE_TIMEOUT, Duration::from),
+                stop_timeout: stop_budget,
+                monitor_timeout: limits::MONITOR_TIMEOUT,
+                monitor_interval: Some(limits::PRIMARY_MONITOR),
+                restarts: limits::RESTARTS,
+            };
+            parts.insert(0, plan);
+        }
         if let Some(cluster) = cluster {
             specs.push(Work::Cluster(cluster.clone()));
             parts.push(PartPlan {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_executor::{Action, Context, Executor, Outcome, ResourceSpec, Status, turn};
+use tierce_ticket::data::CopyStep;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
@@ -26,7 +27,7 @@ use super::machine::Action::Stop;
 use super::machine::Verdict;
 use super::processes::{self, Owner};
 use super::settings::{Setting, Work, executor_settings, lock_path};
-use super::{cluster, pacemaker};
+use super::{Driver, cluster, pacemaker};
 use crate::config::{Cluster, Config};
 
 /// Why a ticket is not known to be stopped. The guard tries again until the last resort is due.
@@ -83,10 +84,16 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
 
     let mut env = Owner::of(config).marks(name);
     env.extend(std::env::var("TIERCE_TERM").ok().map(|term| ("TIERCE_TERM".to_owned(), term)));
-    let mut failures = BTreeMap::new();
+    let (mut failures, mut not_demoted) = (BTreeMap::new(), None);
     for (work, plan) in setting.specs.iter().zip(&setting.plan.parts).rev() {
         let spec = match work {
             Work::Resource(spec) => spec,
+            Work::Data(data) => {
+                let driver = Driver::new(config, name, data);
+                let demoted = driver.run(&CopyStep::Demote, setting.plan.stop_budget).await;
+                not_demoted = demoted.err().map(|why| still(work.id(), why));
+                continue;
+            }
             Work::Cluster(cluster) => {
                 let time = setting.plan.stop_budget;
                 let done = match cluster {
@@ -134,6 +141,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
             return Err(still(&spec.id, why));
         }
     }
+    not_demoted.map_or(Ok(()), Err)?;
     shut.map_err(|why| still("the service address", why))
 }
 

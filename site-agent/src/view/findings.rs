@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use tierce_ticket::data::Unfit;
 use tierce_ticket::entry::{LossPolicy, Mode, Proof};
+use tierce_ticket::failover::NotEligible;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::registry::{FreeBecause, Hold, Holding, Ticket};
 use tierce_wire::control::{Role, Suffrage};
@@ -46,6 +48,7 @@ pub(crate) fn needs_a_look(t: &Ticket) -> bool {
     !matches!(t.holding, Holding::Held { handover: None, .. })
         || matches!(t.hold, Some(Hold::Operator(_)))
         || t.diverged().is_some()
+        || t.data.is_some()
         || t.attributes.iter().any(|((_, name), value)| name.as_str() == FAULT || failed(value))
 }
 
@@ -60,6 +63,7 @@ impl Scene {
             for t in tickets {
                 all.extend(self.of_service(t));
                 all.extend(of_data(t));
+                all.extend(self.of_copies(t));
                 all.extend(sites.iter().filter_map(|site| self.of_standby(t, site)));
                 all.extend(self.of_failover(t, &sites));
             }
@@ -313,8 +317,12 @@ impl Scene {
         let others = others.filter(|(site, _)| *site != holder && may_hold(t, site));
         let reasons = others.map(|(site, e)| Some((site, e.as_ref().err()?)));
         let reasons: Vec<_> = reasons.collect::<Option<_>>()?;
-        // A failed start has a finding of its own.
-        let (first, _) = reasons.iter().find(|(site, _)| self.of_standby(t, site).is_none())?;
+        // A failed start and a reported copy have findings of their own.
+        let told = |site, why: &NotEligible| {
+            matches!(why, NotEligible::Data(why) if *why != Unfit::NoReport)
+                || self.of_standby(t, site).is_some()
+        };
+        let (first, _) = reasons.iter().find(|(site, why)| !told(site, why))?;
         let next = format!("tierce tickets move --plan {name} --to {first}");
         let reasons: Vec<_> = reasons.iter().map(|(site, why)| format!("{site}: {why}")).collect();
         finding(format!("no other site can take {name} over ({})", reasons.join("; ")), next)

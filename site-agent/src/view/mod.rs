@@ -3,6 +3,7 @@
 //!
 //! Invariant: a member without a majority says `unknown`, never `free`: it cannot know.
 
+mod copies;
 pub(crate) mod findings;
 pub(crate) mod plan;
 pub(crate) mod status;

@@ -62,7 +62,9 @@ impl Scene {
             refused: self.refusal(t, from.as_ref(), to),
             steps,
             outage_ms: ms(outage),
-            loss_window: loss_window(t, from.as_ref(), to, readiness),
+            loss_window: to
+                .and_then(|to| self.data_loss(t, to))
+                .unwrap_or_else(|| loss_window(t, from.as_ref(), to, readiness)),
             undo: undo(t, from.as_ref(), to),
             from: from.map(|f| f.to_string()),
             to: to.map(ToString::to_string),
@@ -109,8 +111,8 @@ impl Scene {
         if let Some(Ok(d)) = told.and_then(|(_, v)| StartReport::read(v)).map(|t| t.result) {
             return (d, format!("the last start that {to} told of"), StepKind::KnownStart);
         }
-        let resources = self.config.ticket(t.name.as_str()).map_or(0, |c| c.resources.len());
-        if resources == 0 && here {
+        let in_file = self.config.ticket(t.name.as_str());
+        if here && in_file.is_none_or(|c| c.resources.is_empty() && c.data.is_none()) {
             return (Duration::ZERO, "nothing runs under it here".to_owned(), StepKind::KnownStart);
         }
         (

@@ -80,6 +80,7 @@ impl Scene {
             held_in_place: matches!(t.hold, Some(Hold::Operator(_))),
             starts: starts(t),
             routes: run.map(|r| r.routes.clone()).unwrap_or_default(),
+            copies: self.copies(t),
         }
     }
 
@@ -281,7 +282,9 @@ impl Scene {
         let to = last.filter(|site| eligible.contains(site)).cloned().or_else(|| self.fit_site(t));
         let grant = match to.as_ref().or(eligible.first()) {
             Some(to) => format!("tierce tickets grant {name} --to {to}"),
-            None => format!("see which site can take it: tierce tickets show {name}"),
+            None => self
+                .way_with_loss(t)
+                .unwrap_or(format!("see which site can take it: tierce tickets show {name}")),
         };
         if let Some(Hold::Operator(note)) = &t.hold {
             return line(TicketState::Hold, "", format!("{why}; held in place: {note}"), grant);
@@ -297,8 +300,9 @@ impl Scene {
                     .iter()
                     .filter_map(|(s, e)| Some(format!("{s}: {}", e.as_ref().err()?)))
                     .collect();
-                let next =
-                    format!("repair a site, and it starts there: tierce tickets show {name}");
+                let next = self.way_with_loss(t).unwrap_or(format!(
+                    "repair a site, and it starts there: tierce tickets show {name}"
+                ));
                 line(TicketState::Blocked, "", format!("{why}; {}", reasons.join("; ")), next)
             }
             (Mode::Auto, ..) => line(TicketState::Free, "", why, "the best site is granted it now"),

@@ -27,6 +27,7 @@
 pub mod action;
 pub mod check;
 pub mod clock;
+pub mod copies;
 pub mod decisions;
 pub mod digest;
 pub mod heal;

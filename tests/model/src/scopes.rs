@@ -3,22 +3,24 @@
 use tierce_ticket::entry::Regrant;
 
 use crate::check::{self, Effort, Report};
-use crate::ledger;
 use crate::mutant::Mutant;
 use crate::scope::{FIRST_ENTRIES, Fault, Rates, Scope, ScopeStep};
 use crate::world::Sign;
+use crate::{copies, ledger};
 
-/// A scope of either half.
+/// A scope of any of the models.
 #[derive(Clone, Debug)]
 pub enum AnyScope {
     /// Promises, holders and registries over decisions that are final at once.
     Tickets(Scope),
     /// The ledger.
     Ledger(ledger::scope::Scope),
+    /// The copies of a ticket's data.
+    Copies(copies::Copies),
 }
 
 impl AnyScope {
-    /// All of both halves.
+    /// All of them.
     pub fn all(large: bool) -> Vec<Self> {
         let (tickets, ledgers) = if large {
             (self::large(), ledger::scope::large())
@@ -26,7 +28,8 @@ impl AnyScope {
             (small(), ledger::scope::small())
         };
         let tickets = tickets.into_iter().map(AnyScope::Tickets);
-        tickets.chain(ledgers.into_iter().map(AnyScope::Ledger)).collect()
+        let copies = copies::scopes(large).into_iter().map(AnyScope::Copies);
+        tickets.chain(ledgers.into_iter().map(AnyScope::Ledger)).chain(copies).collect()
     }
     /// The scope of this name, in its small size.
     pub fn named(name: &str) -> Option<Self> {
@@ -37,6 +40,7 @@ impl AnyScope {
         match self {
             AnyScope::Tickets(s) => s.name,
             AnyScope::Ledger(s) => s.name,
+            AnyScope::Copies(s) => s.name,
         }
     }
     /// Explores it completely, or until it is broken.
@@ -44,6 +48,7 @@ impl AnyScope {
         match self {
             AnyScope::Tickets(s) => check::run(s, mutant, effort),
             AnyScope::Ledger(s) => ledger::check::run(s, mutant, effort),
+            AnyScope::Copies(s) => check::explore(s.name, s.clone(), effort, copies::tell),
         }
     }
 }

@@ -22,9 +22,10 @@ use tierce_ticket::mutants::Bug;
 
 /// The rules and inequalities that must each have a mutant: those of docs/protocol.md but I4,
 /// which is the link's (its own tests are `tierce-link`'s).
-const RULES: [&str; 28] = [
+const RULES: [&str; 36] = [
     "R1", "R2", "R3", "R4", "R5a", "R5b", "R5c", "R5d", "R6", "R7", "R8", "R9", "R10", "R11",
     "R12", "R13", "R14", "R15", "R16", "R17", "R18", "R19", "R20", "R21", "I1", "I2", "I3", "I5",
+    "D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8",
 ];
 /// One for each finder; if they are not found within their bound, the finders are broken.
 const CANARIES: [&str; 3] =

@@ -17,6 +17,14 @@ pub(crate) fn finder(bug: Bug) -> Finder {
         | Bug::RunsOn
         | Bug::GuardToldLate
         | Bug::HolderTimeUnscaled => Scope("lapse"),
+        Bug::LimitBeforeCeiling
+        | Bug::LossUnchecked
+        | Bug::MoveBeforeEnd
+        | Bug::ForkIgnored
+        | Bug::DivergedFollows
+        | Bug::DivergedPromoted => Scope("data-async"),
+        Bug::WaitEndsFirst | Bug::JoinsWhileBehind | Bug::LateReportCounts => Scope("data-sync"),
+        Bug::StrayPrimaryStays => Scope("data-by-hand"),
         Bug::PromisedBeforeDurable => Duty("a larger T is durable before it is promised"),
         Bug::VoteHeardFirst => Duty("a vote that was heard outlives its voter"),
         Bug::VoteWithoutRegistry => Duty("a restarted voter knows the registry of its vote"),

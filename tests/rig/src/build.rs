@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tierce_wire::{ALPN_V2, ALPN_V3};
+use tierce_wire::{ALPN_V2, ALPN_V3, ALPN_V4};
 
 use crate::error::{Result, RigError};
 
@@ -63,9 +63,9 @@ impl Programs {
         Self::of(dir)
     }
 
-    /// Copies whose daemons offer only the previous version of the wire format: the words of the
-    /// release before this one, spoken by this one's code. They stand in for that release's own
-    /// programs until there is one. The name of the newest version is replaced where the program
+    /// Copies whose daemons offer only the oldest version of the wire format: the words of an
+    /// earlier release, spoken by this one's code. They stand in for that release's own
+    /// programs until there is one. Names of newer versions are replaced where the program
     /// lists what it offers; what daemons then agree on is in their logs.
     pub fn held_back(&self, dir: PathBuf) -> Result<Self> {
         let held = self.copy_to(dir)?;
@@ -73,7 +73,7 @@ impl Programs {
             let what = || RigError::system(format!("holding {name} back"));
             let path = held.path(name)?;
             let mut bytes = std::fs::read(&path).map_err(what())?;
-            if replace(&mut bytes, ALPN_V3, ALPN_V2) == 0 {
+            if [ALPN_V3, ALPN_V4].iter().any(|newer| replace(&mut bytes, newer, ALPN_V2) == 0) {
                 let said = "it does not say what it offers".to_owned();
                 return Err(RigError::Answer { what: format!("holding {name} back"), said });
             }

@@ -133,6 +133,9 @@ impl Formed {
             Command::Released { session, .. } => {
                 ("release another site's ticket", self.owns(from, *session))
             }
+            Command::Data { op, .. } => {
+                ("report another site's copy", Some(op.speaker().is_none_or(|site| site == from)))
+            }
             _ => return Ok(()),
         };
         match own {

@@ -7,6 +7,7 @@ use super::Member;
 use super::commands::refuse;
 use crate::command::{Command, Refusal, RefusalCode};
 use crate::entry::{LossPolicy, Mode, Op, Policy, Proof};
+use crate::failover::NotEligible;
 use crate::ids::{MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
 use crate::registry::{FreeBecause, Holding, Registry, Ticket};
@@ -66,6 +67,7 @@ impl Member {
                 ops.extend(self.successor(now, ticket, term));
                 Ok(ops)
             }
+            Command::Data { name, op } => Ok(vec![Op::Data { ticket: self.ticket(&name)?.id, op }]),
             Command::Signed { statements, note } => self.signed_ops(now, statements, &note),
             Command::GoAlone | Command::ForceGrant { .. } | Command::LocalRevoke { .. } => {
                 let next = "ask the agent of the site that is left";
@@ -235,7 +237,11 @@ impl Member {
         to: &MemberName,
     ) -> Result<SessionId, Refusal> {
         self.eligibility(now, t.id, to).map_err(|why| {
-            let next = format!("tierce tickets move --plan {} --to {to} shows every gate", t.name);
+            let price = if let NotEligible::Data(why) = &why { why.price() } else { None };
+            let next = match price.filter(|_| t.holder().is_none()) {
+                Some(bytes) => t.accept_loss_command(to, bytes),
+                None => format!("tierce tickets move --plan {} --to {to} shows every gate", t.name),
+            };
             refuse(RefusalCode::NotNow, format!("{to} may not hold {} now: {why}", t.name), next)
         })
     }
@@ -267,6 +273,9 @@ impl Member {
 }
 
 fn check_notes(command: &Command) -> Result<(), Refusal> {
+    if matches!(command, Command::Data { op, .. } if !op.is_within_bounds()) {
+        return Err(refuse(RefusalCode::Invalid, "a text of the report is too long", "shorten it"));
+    }
     let (Command::Revoke { note, .. }
     | Command::ForcedRevoke { note, .. }
     | Command::Move { note, .. }

@@ -71,6 +71,7 @@ impl Registry {
             Op::EnforceSignatures(keys) => self.enforce_signatures(keys),
             Op::AddKey(key) => self.add_key(key),
             Op::Signed(_) => Err(Skip::OnlyAStatement),
+            Op::Data { ticket, op } => self.apply_to_data(*ticket, op),
         }
     }
 
@@ -400,6 +401,7 @@ impl Registry {
             attributes: BTreeMap::new(),
             since_ms: entry.wall_ms,
             history: VecDeque::new(),
+            data: None,
         };
         t.remember(entry, Change::Created);
         self.tickets.insert(id, t);

@@ -159,6 +159,7 @@ impl Registry {
             | Op::Propose { .. }
             | Op::SetAttribute { .. }
             | Op::DeclareSite { .. }
+            | Op::Data { .. }
             | Op::Signed(_) => Ok(()),
         }
     }

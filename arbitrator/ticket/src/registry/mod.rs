@@ -13,6 +13,7 @@
 
 mod alone;
 mod apply;
+mod data;
 mod history;
 mod keys;
 mod rejected;
@@ -33,6 +34,7 @@ pub use state::{
 };
 
 use crate::configuration::{Configuration, Role};
+use crate::data::Data;
 use crate::entry::{Entry, Op, Payload};
 use crate::ids::{ConfigIndex, LogIndex, MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
@@ -41,6 +43,8 @@ use crate::signature::{Scheme, Signed};
 /// Begins a snapshot that has keys. A release without signatures reads it as an impossible index
 /// and refuses the snapshot. Otherwise it would drop the keys.
 const WITH_KEYS: u64 = u64::MAX;
+/// The same for a snapshot in which a ticket has data.
+const WITH_DATA: u64 = u64::MAX - 1;
 
 /// The registry; see the module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,7 +161,11 @@ impl Registry {
 
     /// Bytes for a snapshot.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let bytes = if self.enforces_signatures() {
+        let data = self.tickets().filter_map(|t| Some((t.id, t.data.as_deref()?)));
+        let data: BTreeMap<TicketId, &Data> = data.collect();
+        let bytes = if !data.is_empty() {
+            postcard::to_stdvec(&(WITH_DATA, self, &self.keyring, data))
+        } else if self.enforces_signatures() {
             postcard::to_stdvec(&(WITH_KEYS, self, &self.keyring))
         } else {
             postcard::to_stdvec(self)
@@ -166,11 +174,16 @@ impl Registry {
     }
     /// A registry from a snapshot's bytes. One that breaks an invariant is refused.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, postcard::Error> {
-        let registry = if let (WITH_KEYS, rest) = postcard::take_from_bytes(bytes)? {
-            let (registry, keyring): (Self, _) = postcard::from_bytes(rest)?;
-            Self { keyring, ..registry }
-        } else {
-            postcard::from_bytes(bytes)?
+        let registry = match postcard::take_from_bytes(bytes)? {
+            (format @ (WITH_KEYS | WITH_DATA), rest) => {
+                let ((registry, keyring), rest): ((Self, _), _) = postcard::take_from_bytes(rest)?;
+                let mut registry = Self { keyring, ..registry };
+                if format == WITH_DATA {
+                    registry.read_data(rest)?;
+                }
+                registry
+            }
+            _ => postcard::from_bytes(bytes)?,
         };
         registry.check().map_err(|_| postcard::Error::DeserializeBadEncoding)?;
         Ok(registry)

@@ -1,5 +1,6 @@
 //! Why an operation in a committed entry had no effect. Every member finds the same reason.
 
+use crate::data::DataSkip;
 use crate::entry::{Proof, Regrant};
 use crate::ids::{MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
@@ -56,6 +57,9 @@ pub enum Skip {
     NoForcedRevoke,
     #[error("nothing holds it in place")]
     NoHold,
+
+    #[error(transparent)]
+    Data(#[from] DataSkip),
 
     #[error("one session has too many forced revokes")]
     TooManyForcedRevokes,

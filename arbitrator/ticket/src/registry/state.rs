@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::{Change, Decision, Forgery, Skip};
+use crate::data::{Data, DataEvent};
 use crate::entry::{Entry, Mode, Note, Policy, Proof, Regrant, Scope, SiteState};
 use crate::ids::{
     AttributeName, ConfigIndex, Incarnation, LogIndex, MemberName, SessionId, Term, TicketId,
@@ -141,6 +142,9 @@ pub struct Ticket {
     pub since_ms: u64,
     /// The last few decisions.
     pub history: VecDeque<Decision>,
+    /// Its data, if it has any. A snapshot has it apart from the tickets.
+    #[serde(skip)]
+    pub data: Option<Box<Data>>,
 }
 
 impl Ticket {
@@ -321,6 +325,10 @@ pub enum Event {
         op: usize,
         what: Forgery,
     },
+    Data {
+        ticket: TicketId,
+        what: DataEvent,
+    },
     /// An operator has removed a member for good.
     MemberRemoved {
         /// Its name.
@@ -376,6 +384,7 @@ impl Touched {
             | Event::AttributeSet { scope: Scope::Site(_), .. }
             | Event::SiteDeclared { .. }
             | Event::MemberRemoved { .. }
+            | Event::Data { .. }
             | Event::SignaturesEnforced
             | Event::KeyAdded { .. }
             | Event::Forged { .. }

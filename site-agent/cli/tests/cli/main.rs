@@ -6,6 +6,7 @@ mod asking;
 mod browser;
 mod cib;
 mod cluster;
+mod data;
 mod dns;
 mod drill;
 mod files;

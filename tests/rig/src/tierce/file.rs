@@ -24,6 +24,13 @@ impl Lease {
     /// T = 1 s.
     pub const METRO_FAST: Self =
         Self { promise: Duration::from_secs(1), profile: "metro-fast", timing: "" };
+    /// T = 3 s, which leaves a database a second to stop.
+    pub const THREE_SECONDS: Self = Self {
+        promise: Duration::from_secs(3),
+        profile: "metro-fast",
+        timing: "promise = \"3s\", watchdog = \"400ms\", stop-budget = \"1s\", \
+                 renew-every = \"200ms\"",
+    };
     /// T = 10 s, for comparison with a lease of ten seconds; shares as in the profiles.
     pub const TEN_SECONDS: Self = Self {
         promise: Duration::from_secs(10),
@@ -66,6 +73,8 @@ pub struct Options {
     pub builds: Vec<Programs>,
     /// Whether the network has one more place, for somebody who is no member.
     pub stranger: bool,
+    /// Text that is added to the file of each site.
+    pub more: [String; 2],
     /// Seed of the switch.
     pub seed: u64,
 }
@@ -84,6 +93,7 @@ impl Options {
             disks: false,
             builds: Vec::new(),
             stranger: false,
+            more: Default::default(),
             seed,
         }
     }
@@ -144,5 +154,5 @@ pub(super) fn site(o: &Options, dir: &Path, site: usize, programs: &Programs) ->
             "\n[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"0s\""
         );
     }
-    Ok(text)
+    Ok(text + &o.more[site])
 }

@@ -1,0 +1,250 @@
+//! Compares a copy with the primary's history, and decides whether it may be promoted.
+//!
+//! Nothing here reads a clock. So the gap of a standby does not grow after the primary has died.
+
+use std::fmt;
+
+use super::{ANY_LOSS, CopyRole, Data, Position, Tenure};
+use crate::ids::MemberName;
+use crate::rules;
+
+/// A number of bytes. It is displayed rounded up, in a form that `--accept-loss` takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bytes(pub u64);
+
+impl Bytes {
+    const UNITS: [(&str, u64); 5] =
+        [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
+}
+
+impl fmt::Display for Bytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fits = |size: u64| self.0 / size >= 10 || self.0 >= size && self.0.is_multiple_of(size);
+        let (unit, size) =
+            Self::UNITS.into_iter().find(|(_, size)| fits(*size)).unwrap_or(("B", 1));
+        write!(f, "{}{unit}", self.0.div_ceil(size))
+    }
+}
+
+impl std::str::FromStr for Bytes {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let read = |(unit, size): (&str, u64)| {
+            text.strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(size)
+        };
+        let bytes = if text == "0" { Some(0) } else { Self::UNITS.into_iter().find_map(read) };
+        bytes.map(Self).ok_or_else(|| {
+            format!("`{text}` is not a size: write 0, or a whole number with B, KiB, MiB or GiB")
+        })
+    }
+}
+
+/// Where a copy stands in the primary's history (D5).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // each variant explains its fields
+pub enum Lineage {
+    /// It has the history up to `offset`, and nothing else.
+    Within { offset: u64 },
+    /// It has the history up to the offset `shared`, and then `own` bytes that the primary lacks.
+    Diverged { shared: u64, own: u64 },
+    /// It was promoted outside of Tierce, or its timeline is older than the ledger's memory.
+    Unrelated,
+    /// It belongs to another database.
+    Foreign,
+}
+
+impl Lineage {
+    /// Whether the copy has writes that the primary lacks.
+    pub fn is_diverged(self) -> bool {
+        !matches!(self, Self::Within { .. })
+    }
+}
+
+crate::keywords! {
+    /// How far the size of a loss can be trusted.
+    pub enum Certainty {
+        /// No more than this is lost.
+        Bound = "bound",
+        /// The store cannot make commits wait at the ceiling, so more may be lost.
+        Estimate = "estimate",
+    }
+}
+
+/// The acknowledged writes that a promotion loses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loss {
+    /// Bytes of the log.
+    pub bytes: u64,
+    /// How sure that is.
+    pub certainty: Certainty,
+}
+
+impl Loss {
+    /// Nothing is lost.
+    pub const NONE: Self = Self { bytes: 0, certainty: Certainty::Bound };
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.certainty {
+            Certainty::Bound if self.bytes == 0 => f.write_str("nothing"),
+            Certainty::Bound => write!(f, "at most {}", Bytes(self.bytes)),
+            Certainty::Estimate => write!(f, "up to {} (estimate)", Bytes(self.bytes)),
+        }
+    }
+}
+
+/// Why a copy may not be promoted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // the messages document the variants
+pub enum Unfit {
+    #[error("it has not reported its copy")]
+    NoReport,
+    #[error("the state of its copy is {0}")]
+    NotRunning(CopyRole),
+    #[error("its copy does not receive the primary's log")]
+    NotStreaming,
+    #[error("its copy belongs to another database")]
+    Foreign,
+    #[error("its copy has writes that the ledger does not know")]
+    Unrelated,
+    #[error("its copy has diverged by {}, and a takeover would lose {loss}", Bytes(*own))]
+    Diverged { own: u64, loss: Loss },
+    #[error("a takeover would lose {loss}, and {} is allowed", Bytes(*allowed))]
+    Behind { loss: Loss, allowed: u64 },
+    #[error("no copy was promoted yet, and the copy at {0} may be newer")]
+    MayBeNewer(MemberName),
+}
+
+impl Unfit {
+    /// The loss that an operator must accept to promote the copy. `None`: that would not help.
+    pub fn price(&self) -> Option<u64> {
+        match self {
+            Self::NoReport | Self::NotRunning(_) | Self::NotStreaming => None,
+            Self::Foreign | Self::Unrelated | Self::MayBeNewer(_) => Some(ANY_LOSS),
+            Self::Diverged { loss, .. } | Self::Behind { loss, .. } => Some(loss.bytes),
+        }
+    }
+}
+
+impl Data {
+    /// The lineage of a site's copy, as reported. `None` without a position, and before the first
+    /// promotion.
+    pub fn lineage(&self, site: &MemberName) -> Option<Lineage> {
+        let report = &self.copies.get(site)?.report;
+        self.lineage_of(site, &report.system, report.position?)
+    }
+
+    fn lineage_of(&self, site: &MemberName, system: &str, at: Position) -> Option<Lineage> {
+        let mut primary = Position { timeline: self.head()?.timeline, offset: u64::MAX };
+        if system != self.system {
+            return Some(Lineage::Foreign);
+        }
+        // Both go back through their forks until they are on one timeline.
+        let mut copy = at;
+        for fork in self.forks.iter().rev() {
+            if copy.timeline == primary.timeline {
+                break;
+            }
+            for side in [&mut copy, &mut primary] {
+                if side.timeline == fork.timeline {
+                    *side = Position { offset: side.offset.min(fork.from.offset), ..fork.from };
+                }
+            }
+        }
+        let shared = rules::d5_shared(copy.offset, primary.offset);
+        let tainted = self.copies.get(site).is_some_and(|copy| copy.tainted);
+        Some(match at.offset - shared {
+            _ if tainted || copy.timeline != primary.timeline => Lineage::Unrelated,
+            0 => Lineage::Within { offset: shared },
+            own => Lineage::Diverged { shared, own },
+        })
+    }
+
+    /// What is lost if this site's copy, which has the history up to `offset`, is promoted (D2).
+    fn loss(&self, site: &MemberName, offset: u64) -> Loss {
+        let was_primary = self.head().is_some_and(|head| head.site == *site);
+        let synchronous = self.synchronous.get(site).is_some_and(|least| offset >= *least);
+        if synchronous || was_primary && offset >= self.reached {
+            return Loss::NONE;
+        }
+        let (end, certainty) = match (self.ended, self.ceiling) {
+            (true, _) => (self.reached, Certainty::Bound),
+            (false, ceiling) if ceiling.enforced => (ceiling.offset, Certainty::Bound),
+            (false, ceiling) => (ceiling.offset, Certainty::Estimate),
+        };
+        Loss { bytes: end.max(self.reached).saturating_sub(offset), certainty }
+    }
+
+    /// Whether a site's copy has all that the demoted primary wrote (D4).
+    pub fn has_all(&self, site: &MemberName) -> bool {
+        matches!(self.lineage(site), Some(Lineage::Within { offset })
+            if rules::d4_has_all(self.ended, offset, self.reached))
+    }
+
+    /// What a takeover by this site would lose now, by its report. `Ok(None)`: an operator has
+    /// accepted a loss that nobody can count.
+    pub fn takeover(&self, site: &MemberName, tenure: Tenure<'_>) -> Result<Option<Loss>, Unfit> {
+        let report = &self.copies.get(site).ok_or(Unfit::NoReport)?.report;
+        let position = report.position.ok_or(Unfit::NotRunning(report.role))?;
+        self.may_promote(site, &report.system, position, tenure)
+    }
+
+    /// Whether a planned move to this site can begin. Its copy may be far behind, because the move
+    /// waits for it.
+    pub fn may_move_to(&self, site: &MemberName, tenure: Tenure<'_>) -> Result<(), Unfit> {
+        match self.takeover(site, tenure) {
+            Err(Unfit::Behind { .. }) | Ok(_) if self.copies[site].report.streaming => Ok(()),
+            Err(Unfit::Behind { .. }) => Err(Unfit::NotStreaming),
+            other => other.map(drop),
+        }
+    }
+
+    pub(super) fn may_promote(
+        &self,
+        site: &MemberName,
+        system: &str,
+        at: Position,
+        tenure: Tenure<'_>,
+    ) -> Result<Option<Loss>, Unfit> {
+        let why = match self.lineage_of(site, system, at) {
+            None => {
+                match tenure.sites.iter().find(|s| *s != site && self.may_be_newer(s, system, at)) {
+                    Some(other) => Unfit::MayBeNewer(other.clone()),
+                    None => return Ok(Some(Loss::NONE)),
+                }
+            }
+            Some(Lineage::Foreign) => Unfit::Foreign,
+            Some(Lineage::Unrelated) => Unfit::Unrelated,
+            Some(Lineage::Diverged { shared, own }) if rules::d8_refuses_diverged() => {
+                Unfit::Diverged { own, loss: self.loss(site, shared) }
+            }
+            Some(Lineage::Within { offset } | Lineage::Diverged { shared: offset, .. }) => {
+                let loss = self.loss(site, offset);
+                let allowed = if tenure.planned && self.ended { 0 } else { self.max_loss };
+                if rules::d2_loss_is_allowed(loss, allowed) {
+                    return Ok(Some(loss));
+                }
+                Unfit::Behind { loss, allowed }
+            }
+        };
+        let accepted = self.accepted.as_ref().filter(|(to, _)| to == site).map(|(_, bytes)| *bytes);
+        match why {
+            why if accepted.is_none() || accepted < why.price() => Err(why),
+            Unfit::Diverged { loss, .. } | Unfit::Behind { loss, .. } => Ok(Some(loss)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Before the first promotion: whether a site may have writes that a copy at `at` lacks.
+    fn may_be_newer(&self, site: &MemberName, system: &str, at: Position) -> bool {
+        let Some(report) = self.copies.get(site).map(|copy| &copy.report) else { return true };
+        match (report.role, report.position) {
+            (CopyRole::Empty, _) => false,
+            (CopyRole::Standby, Some(other)) => {
+                report.system != system || other.timeline > at.timeline || other.offset > at.offset
+            }
+            _ => true,
+        }
+    }
+}

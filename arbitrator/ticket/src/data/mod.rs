@@ -1,0 +1,381 @@
+//! Data that follows a ticket: which copy accepts writes, how far the others are behind, and what a
+//! takeover would lose (D1 to D8).
+//!
+//! Each site reports its copy to the ledger, so every member has the same [`Data`]. The ledger
+//! checks the loss twice. The leader checks the reports when it chooses a site. Every member checks
+//! the real position when that site asks to promote its copy. Safety rests on the second check.
+//!
+//! | file | what it has |
+//! |---|---|
+//! | this one | the state, and the operations that change it |
+//! | `loss.rs` | compares a copy with the primary's history |
+//! | `manager.rs` | chooses what a site does with its own copy |
+
+mod loss;
+mod manager;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+pub use loss::{Bytes, Certainty, Lineage, Loss, Unfit};
+pub use manager::{CopyManager, CopyScene, CopyStep, Duty, Observation, Rejoin, WhenAlone};
+
+use crate::entry::Note;
+use crate::ids::{MemberName, SessionId};
+use crate::{bounded, limits, rules};
+
+/// How far a copy has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Position {
+    /// Each promotion begins a timeline with a greater number.
+    pub timeline: u32,
+    /// Bytes of the log. A new timeline goes on counting from its fork.
+    pub offset: u64,
+}
+
+crate::keywords! {
+    /// What a site's data store is doing.
+    #[derive(Default)]
+    pub enum CopyRole {
+        /// It accepts writes.
+        Primary = "primary",
+        /// It runs and refuses writes.
+        Standby = "standby",
+        /// It runs as a standby, and cannot tell its position yet.
+        Starting = "starting",
+        /// It does not run.
+        Stopped = "stopped",
+        /// It has no data.
+        Empty = "empty",
+        /// It is being rewound, or copied from the primary.
+        Seeding = "seeding",
+        /// Its driver does not answer.
+        #[default]
+        Unknown = "unknown",
+    }
+}
+
+/// The offset that the primary does not write beyond (D1).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Ceiling {
+    /// Bytes of the log.
+    pub offset: u64,
+    /// Commits wait there. Otherwise the offset is an estimate.
+    pub enforced: bool,
+}
+
+/// The synchronous copies (D6). Each has been seen at its offset, and must not fall below it.
+pub type Synchronous = BTreeMap<MemberName, u64>;
+
+/// What only the primary reports.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Lead {
+    /// Its ceiling.
+    pub ceiling: Ceiling,
+    /// The copies that have every acknowledged write.
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
+    pub synchronous: Synchronous,
+    /// Its commits wait for a standby that is not connected.
+    pub stalled: bool,
+}
+
+/// A site's statement about its copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Report {
+    /// The site's session. The report of an earlier session is out of date.
+    pub session: SessionId,
+    /// What the store is doing.
+    pub role: CopyRole,
+    /// Equal for all copies of one database.
+    pub system: String,
+    /// Its durable position, if the store can tell it.
+    pub position: Option<Position>,
+    /// It receives the log of another site.
+    pub streaming: bool,
+    /// It was found accepting writes on this timeline without the ticket (D3).
+    pub wrote_on: Option<u32>,
+    /// It was rewound or copied again. The note says where its own writes are (D7).
+    pub rejoined: Option<Note>,
+    /// Why the driver fails.
+    pub trouble: Option<Note>,
+    /// Set by the primary.
+    pub lead: Option<Lead>,
+}
+
+/// A site's copy in the ledger.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SiteCopy {
+    /// Counts the site's operations. Each one names the count that it follows, so a late or
+    /// repeated operation has no effect.
+    pub revision: u64,
+    /// The last report.
+    pub report: Report,
+    /// It has written on another site's timeline, so its position says nothing of its content.
+    pub tainted: bool,
+}
+
+/// The beginning of a timeline (D5).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Fork {
+    /// The site whose copy was promoted.
+    pub site: MemberName,
+    /// The copy's position then.
+    pub from: Position,
+    /// The new timeline.
+    pub timeline: u32,
+}
+
+/// The data of one ticket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Data {
+    /// Bytes that a takeover may lose without an operator.
+    pub max_loss: u64,
+    /// The identity of the database. Empty before the first promotion.
+    pub system: String,
+    /// The newest promotions, oldest first. The last one names the primary.
+    #[serde(deserialize_with = "bounded::list::<_, _, { limits::MAX_FORKS }>")]
+    pub forks: Vec<Fork>,
+    /// The greatest timeline that any copy was seen on.
+    pub last_timeline: u32,
+    /// The greatest offset that any copy has reported in the primary's history.
+    pub reached: u64,
+    /// The primary's ceiling.
+    pub ceiling: Ceiling,
+    /// The primary was demoted and has reported its final position (D4).
+    pub ended: bool,
+    /// The synchronous copies.
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
+    pub synchronous: Synchronous,
+    /// The site and the bytes that an operator has accepted to lose. The next promotion clears it.
+    pub accepted: Option<(MemberName, u64)>,
+    /// The copies.
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
+    pub copies: BTreeMap<MemberName, SiteCopy>,
+}
+
+/// An accepted loss that covers everything, including a loss that nobody can count.
+pub const ANY_LOSS: u64 = u64::MAX;
+
+/// A decision on a ticket's data. `after` is the [`SiteCopy::revision`] that it follows.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[allow(missing_docs)] // each variant explains its fields
+pub enum DataOp {
+    /// Sets the allowed loss in bytes. `None`: the ticket has no data any more.
+    Configure { max_loss: Option<u64> },
+    /// A site reports its copy.
+    Report { site: MemberName, after: u64, report: Report },
+    /// The holder asks to promote its copy, which follows nobody any more (D5).
+    Promote { fork: Fork, after: u64, system: String, ceiling: Ceiling },
+    /// An operator accepts that a takeover by this site loses so many bytes.
+    AcceptLoss { site: MemberName, bytes: u64 },
+}
+
+impl DataOp {
+    /// The site that it speaks for (R20).
+    pub fn speaker(&self) -> Option<&MemberName> {
+        match self {
+            Self::Report { site, .. } | Self::Promote { fork: Fork { site, .. }, .. } => Some(site),
+            Self::Configure { .. } | Self::AcceptLoss { .. } => None,
+        }
+    }
+
+    /// Whether its texts are short enough for the ledger.
+    pub fn is_within_bounds(&self) -> bool {
+        match self {
+            Self::Report { report: Report { system, rejoined, trouble, .. }, .. } => {
+                system.len() <= limits::SYSTEM_BYTES
+                    && rejoined.iter().chain(trouble).all(|note| note.len() <= limits::NOTE_BYTES)
+            }
+            Self::Promote { system, .. } => system.len() <= limits::SYSTEM_BYTES,
+            Self::Configure { .. } | Self::AcceptLoss { .. } => true,
+        }
+    }
+}
+
+/// What an operation did.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)] // the fields repeat those of the operations
+pub enum DataEvent {
+    /// The allowed loss was set, or the data was removed.
+    Configured { max_loss: Option<u64> },
+    /// A copy has moved on.
+    Reported,
+    /// A copy has writes that the primary lacks. `own` counts their bytes, if that is possible.
+    Diverged { site: MemberName, own: Option<u64> },
+    /// A copy was rewound or copied again.
+    Rejoined { site: MemberName, note: Note },
+    /// A copy may become the primary. Without `loss`, nobody can count what that loses.
+    Promoted { fork: Fork, loss: Option<Loss> },
+    /// An operator has accepted a loss.
+    LossAccepted { site: MemberName, bytes: u64 },
+}
+
+/// Why an operation had no effect.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // the messages document the variants
+pub enum DataSkip {
+    #[error("the ticket has no data")]
+    NoData,
+    #[error("the site has reported something newer")]
+    Stale,
+    #[error("{0} may not have the primary")]
+    NotPrimary(MemberName),
+    #[error("timeline {0} is not new")]
+    OldTimeline(u32),
+    #[error("the copy at {0} may not be promoted: {1}")]
+    Unfit(MemberName, Unfit),
+    #[error("another site holds the ticket")]
+    HeldElsewhere,
+}
+
+/// What the data's rules need to know of the ticket.
+#[derive(Clone, Copy, Debug)]
+pub struct Tenure<'a> {
+    /// The site that holds it.
+    pub holder: Option<&'a MemberName>,
+    /// The last holder gives the ticket up, or has done so. It was not lost.
+    pub planned: bool,
+    /// The sites that may hold it.
+    pub sites: &'a [MemberName],
+}
+
+impl Data {
+    /// The last promotion.
+    pub fn head(&self) -> Option<&Fork> {
+        self.forks.last()
+    }
+
+    /// The revision that a site's next operation must name.
+    pub fn revision(&self, site: &MemberName) -> u64 {
+        self.copies.get(site).map_or(0, |copy| copy.revision)
+    }
+
+    /// Whether the ledger has let this site write on this timeline, and it has not stopped since.
+    pub fn is_primary(&self, site: &MemberName, timeline: u32) -> bool {
+        !self.ended && self.head().is_some_and(|h| h.site == *site && h.timeline == timeline)
+    }
+
+    /// Applies an operation. If it is refused, nothing has changed.
+    pub fn apply(&mut self, op: &DataOp, tenure: Tenure<'_>) -> Result<DataEvent, DataSkip> {
+        if let DataOp::Report { after, .. } | DataOp::Promote { after, .. } = op
+            && op.speaker().is_some_and(|site| !rules::d6_is_newest(*after, self.revision(site)))
+        {
+            return Err(DataSkip::Stale);
+        }
+        match op {
+            DataOp::Configure { max_loss } => {
+                self.max_loss = max_loss.unwrap_or_default();
+                Ok(DataEvent::Configured { max_loss: *max_loss })
+            }
+            DataOp::Report { site, report, .. } => self.report(site, report, tenure),
+            DataOp::Promote { fork, system, ceiling, .. } => {
+                self.promote(fork, system, *ceiling, tenure)
+            }
+            DataOp::AcceptLoss { site, .. } if tenure.holder.is_some_and(|h| h != site) => {
+                Err(DataSkip::HeldElsewhere)
+            }
+            DataOp::AcceptLoss { site, bytes } => {
+                self.accepted = Some((site.clone(), *bytes));
+                Ok(DataEvent::LossAccepted { site: site.clone(), bytes: *bytes })
+            }
+        }
+    }
+
+    fn report(
+        &mut self,
+        site: &MemberName,
+        report: &Report,
+        tenure: Tenure<'_>,
+    ) -> Result<DataEvent, DataSkip> {
+        let timeline = report.position.unwrap_or_default().timeline;
+        if let Some(lead) = &report.lead {
+            if tenure.holder != Some(site) || !self.is_primary(site, timeline) {
+                return Err(DataSkip::NotPrimary(site.clone()));
+            }
+            self.lead(lead);
+        }
+        let was_diverged = self.lineage(site).is_some_and(Lineage::is_diverged);
+        let own = |timeline| self.forks.iter().any(|f| f.timeline == timeline && f.site == *site);
+        let taints =
+            report.wrote_on.is_some_and(|timeline| !own(timeline)) && self.head().is_some();
+        let copy = self.count(site);
+        copy.report = report.clone();
+        copy.tainted = taints || (copy.tainted && report.rejoined.is_none());
+        if self.forks.is_empty() || report.system == self.system {
+            self.last_timeline = self.last_timeline.max(timeline);
+        }
+        let lineage = self.lineage(site);
+        if let Some(Lineage::Within { offset }) = lineage {
+            // A restored backup is behind what was reached, so it tells no final position.
+            self.ended |= report.role == CopyRole::Standby
+                && self.is_primary(site, timeline)
+                && offset >= self.reached;
+            self.reached = self.reached.max(offset);
+            self.synchronous.entry(site.clone()).and_modify(|least| *least = offset.max(*least));
+        }
+        Ok(match (&report.rejoined, lineage) {
+            (Some(note), _) => DataEvent::Rejoined { site: site.clone(), note: note.clone() },
+            (None, Some(Lineage::Diverged { own, .. })) if !was_diverged => {
+                DataEvent::Diverged { site: site.clone(), own: Some(own) }
+            }
+            (None, Some(Lineage::Unrelated)) if !was_diverged => {
+                DataEvent::Diverged { site: site.clone(), own: None }
+            }
+            _ => DataEvent::Reported,
+        })
+    }
+
+    fn lead(&mut self, lead: &Lead) {
+        // The store may still have an earlier, greater limit.
+        let least = if self.ceiling.enforced { self.ceiling.offset } else { 0 };
+        self.ceiling = Ceiling { offset: lead.ceiling.offset.max(least), ..lead.ceiling };
+        let before = std::mem::replace(&mut self.synchronous, lead.synchronous.clone());
+        for (site, least) in before {
+            self.synchronous.entry(site).and_modify(|offset| *offset = least.max(*offset));
+        }
+    }
+
+    fn promote(
+        &mut self,
+        fork: &Fork,
+        system: &str,
+        ceiling: Ceiling,
+        tenure: Tenure<'_>,
+    ) -> Result<DataEvent, DataSkip> {
+        let site = &fork.site;
+        if tenure.holder != Some(site) {
+            return Err(DataSkip::NotPrimary(site.clone()));
+        }
+        if fork.timeline <= self.last_timeline.max(fork.from.timeline) {
+            return Err(DataSkip::OldTimeline(fork.timeline));
+        }
+        let loss = self.may_promote(site, system, fork.from, tenure);
+        let loss = loss.map_err(|why| DataSkip::Unfit(site.clone(), why))?;
+        // Positions in the old history say nothing about a copy that was never part of it.
+        if std::mem::take(&mut self.count(site).tainted) || self.system != system {
+            self.forks.clear();
+            self.copies.iter_mut().for_each(|(other, copy)| {
+                copy.tainted |= other != site && !self.system.is_empty();
+            });
+        }
+        if self.forks.len() >= limits::MAX_FORKS {
+            self.forks.remove(0);
+        }
+        self.forks.push(fork.clone());
+        system.clone_into(&mut self.system);
+        (self.last_timeline, self.reached) = (fork.timeline, fork.from.offset);
+        (self.ceiling, self.ended, self.accepted) = (ceiling, false, None);
+        self.synchronous.clear();
+        Ok(DataEvent::Promoted { fork: fork.clone(), loss })
+    }
+
+    /// Counts an operation of this site.
+    fn count(&mut self, site: &MemberName) -> &mut SiteCopy {
+        let copy = self.copies.entry(site.clone()).or_default();
+        copy.revision = copy.revision.wrapping_add(1);
+        copy
+    }
+}

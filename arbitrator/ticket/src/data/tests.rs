@@ -1,0 +1,143 @@
+//! Cases that the model's two sound stores do not reach.
+
+use super::*;
+
+fn name(site: &str) -> MemberName {
+    site.parse().unwrap()
+}
+
+struct Ledger(Data, [MemberName; 3]);
+
+impl Ledger {
+    fn new(max_loss: u64) -> Self {
+        let mut ledger = Self(Data { max_loss, ..Data::default() }, ["a", "b", "c"].map(name));
+        for site in ["a", "b", "c"] {
+            ledger.standby(site, 1, 100);
+        }
+        ledger
+    }
+
+    fn apply(&mut self, holder: &str, op: &DataOp) -> Result<DataEvent, DataSkip> {
+        self.0.apply(op, Tenure { holder: Some(&name(holder)), planned: false, sites: &self.1 })
+    }
+
+    fn report(&mut self, site: &str, timeline: u32, offset: u64, report: Report) -> DataEvent {
+        let report = Report { position: Some(Position { timeline, offset }), ..report };
+        let after = self.0.revision(&name(site));
+        self.apply(site, &DataOp::Report { site: name(site), after, report }).unwrap()
+    }
+
+    fn standby(&mut self, site: &str, timeline: u32, offset: u64) -> DataEvent {
+        self.report(site, timeline, offset, standby())
+    }
+
+    fn primary(&mut self, site: &str, timeline: u32, offset: u64, synchronous: &[&str]) {
+        let synchronous = synchronous.iter().map(|site| (name(site), offset)).collect();
+        let ceiling = Ceiling { offset: offset + 10, enforced: false };
+        let lead = Some(Lead { ceiling, synchronous, stalled: false });
+        self.report(site, timeline, offset, Report { role: CopyRole::Primary, lead, ..standby() });
+    }
+
+    fn promote(&mut self, site: &str, timeline: u32, offset: u64) -> Result<DataEvent, DataSkip> {
+        let from = Position { timeline, offset };
+        let op = DataOp::Promote {
+            fork: Fork { site: name(site), from, timeline: self.0.last_timeline + 1 },
+            after: self.0.revision(&name(site)),
+            system: "db".to_owned(),
+            ceiling: Ceiling { offset: offset + 10, enforced: false },
+        };
+        self.apply(site, &op)
+    }
+
+    fn takeover(&self, site: &str) -> Result<Option<Loss>, Unfit> {
+        self.0.takeover(&name(site), Tenure { holder: None, planned: false, sites: &self.1 })
+    }
+}
+
+fn standby() -> Report {
+    Report { role: CopyRole::Standby, system: "db".to_owned(), ..Report::default() }
+}
+
+#[test]
+fn the_first_promotion_needs_the_newest_copy() {
+    let mut l = Ledger::new(50);
+    l.standby("b", 1, 120);
+    assert_eq!(l.takeover("a"), Err(Unfit::MayBeNewer(name("b"))));
+    assert_eq!(l.takeover("b"), Ok(Some(Loss::NONE)));
+    l.0.copies.remove(&name("c"));
+    assert_eq!(l.takeover("b"), Err(Unfit::MayBeNewer(name("c"))));
+}
+
+#[test]
+fn a_copy_on_an_abandoned_timeline_has_diverged_by_all_that_it_has_there() {
+    let mut l = Ledger::new(1_000);
+    l.promote("a", 1, 100).unwrap();
+    l.promote("b", 2, 130).unwrap();
+    l.promote("c", 2, 120).unwrap();
+    assert_eq!(l.standby("b", 3, 150), DataEvent::Diverged { site: name("b"), own: Some(30) });
+    assert!(matches!(l.takeover("b"), Err(Unfit::Diverged { own: 30, .. })));
+    l.standby("a", 2, 110);
+    assert_eq!(l.0.lineage(&name("a")), Some(Lineage::Within { offset: 110 }));
+}
+
+#[test]
+fn a_restored_backup_is_not_taken_for_the_primary_or_a_synchronous_copy() {
+    let mut l = Ledger::new(0);
+    l.promote("a", 1, 100).unwrap();
+    l.primary("a", 2, 200, &["b"]);
+    l.standby("b", 2, 300);
+    assert_eq!(l.takeover("b"), Ok(Some(Loss::NONE)));
+    for site in ["a", "b"] {
+        l.standby(site, 2, 250);
+        assert!(matches!(l.takeover(site), Err(Unfit::Behind { .. })), "{site}");
+    }
+    assert!(!l.0.ended);
+}
+
+#[test]
+fn an_estimate_never_counts_as_no_loss() {
+    let mut l = Ledger::new(0);
+    l.promote("a", 1, 100).unwrap();
+    l.standby("b", 2, 500);
+    assert!(matches!(l.takeover("b"), Err(Unfit::Behind { loss, .. }) if loss.bytes == 0));
+}
+
+#[test]
+fn an_accepted_loss_counts_for_one_site_its_size_and_one_promotion() {
+    let mut l = Ledger::new(5);
+    l.promote("a", 1, 100).unwrap();
+    l.primary("a", 2, 200, &[]);
+    let accept = |bytes| DataOp::AcceptLoss { site: name("b"), bytes };
+    assert_eq!(l.apply("a", &accept(110)), Err(DataSkip::HeldElsewhere));
+    l.apply("b", &accept(109)).unwrap();
+    assert_eq!(l.takeover("b").unwrap_err().price(), Some(110));
+    l.apply("b", &accept(110)).unwrap();
+    assert!(l.takeover("c").is_err());
+    assert!(l.promote("b", 1, 99).is_err(), "the real position counts");
+    l.promote("b", 1, 100).unwrap();
+    assert_eq!(l.0.accepted, None);
+}
+
+#[test]
+fn another_database_and_writes_on_a_foreign_timeline_are_found() {
+    let mut l = Ledger::new(1_000);
+    l.promote("a", 1, 100).unwrap();
+    l.report("b", 9, 100, Report { system: "other".to_owned(), ..standby() });
+    assert_eq!((l.takeover("b"), l.0.last_timeline), (Err(Unfit::Foreign), 2));
+    l.report("c", 2, 105, Report { wrote_on: Some(2), ..standby() });
+    l.standby("c", 2, 105);
+    assert_eq!(l.takeover("c"), Err(Unfit::Unrelated));
+    l.report("c", 2, 100, Report { rejoined: Some(String::new()), ..standby() });
+    assert!(l.takeover("c").is_ok());
+}
+
+#[test]
+fn a_size_is_shown_rounded_up_and_read_back() {
+    for (bytes, text) in [(0, "0B"), (1_025, "1025B"), (1 << 20, "1MiB"), (12_000_000, "12MiB")] {
+        assert_eq!(Bytes(bytes).to_string(), text);
+        assert!(text.parse::<Bytes>().unwrap().0 >= bytes);
+    }
+    for text in ["", "5", "5s", "1.5MiB", "-1B", "99999999999TiB", "16MB"] {
+        assert!(text.parse::<Bytes>().is_err(), "{text}");
+    }
+}

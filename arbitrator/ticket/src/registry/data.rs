@@ -1,0 +1,86 @@
+//! Connects a ticket with the rules of its data (`crate::data`).
+
+use super::{Event, FreeBecause, Holding, Registry, Skip, Ticket};
+use crate::data::{ANY_LOSS, Bytes, Data, DataOp, DataSkip, Loss, Tenure, Unfit};
+use crate::entry::Proof;
+use crate::ids::{MemberName, SessionId, TicketId};
+
+impl Registry {
+    pub(super) fn apply_to_data(&mut self, ticket: TicketId, op: &DataOp) -> Result<Event, Skip> {
+        let sites = self.site_names();
+        if let Some(site) = op.speaker().filter(|site| !sites.contains(site)) {
+            return Err(Skip::NoSuchSite(site.clone()));
+        }
+        let t = self.tickets.get_mut(&ticket).ok_or(Skip::NoSuchTicket(ticket))?;
+        let mut data = match (t.data.take(), op) {
+            (data, DataOp::Configure { .. }) => data.unwrap_or_default(),
+            (data, _) => data.ok_or(DataSkip::NoData)?,
+        };
+        let done = data.apply(op, t.tenure(&t.data_sites(&sites)));
+        data.copies.retain(|site, _| sites.contains(site));
+        t.data = Some(data).filter(|_| *op != DataOp::Configure { max_loss: None });
+        Ok(Event::Data { ticket, what: done? })
+    }
+
+    /// Reads the last part of a snapshot: a map from tickets to their data. Each entry needs a
+    /// ticket of its own, so the tickets bound the memory.
+    pub(super) fn read_data(&mut self, bytes: &[u8]) -> Result<(), postcard::Error> {
+        let (count, mut rest): (usize, _) = postcard::take_from_bytes(bytes)?;
+        for _ in 0..count {
+            let ((id, data), after): ((TicketId, Data), _) = postcard::take_from_bytes(rest)?;
+            let t = self.tickets.get_mut(&id).ok_or(postcard::Error::DeserializeBadEncoding)?;
+            (t.data, rest) = (Some(Box::new(data)), after);
+        }
+        Ok(())
+    }
+}
+
+impl Ticket {
+    /// Those of `sites` that should have a copy.
+    pub fn data_sites(&self, sites: &[MemberName]) -> Vec<MemberName> {
+        self.ranked_sites(sites).into_iter().cloned().collect()
+    }
+
+    fn tenure<'a>(&'a self, sites: &'a [MemberName]) -> Tenure<'a> {
+        let planned = match &self.holding {
+            Holding::Held { handover, proof, .. } => {
+                handover.is_some() || *proof == Proof::Released
+            }
+            Holding::Free { because, .. } => matches!(because, FreeBecause::Released { .. }),
+        };
+        Tenure { holder: self.holder().map(|(_, site, _)| site), planned, sites }
+    }
+
+    /// What is lost if `site` takes over now. `sites` are all sites. `Ok(None)`: the ticket has no
+    /// data, or an operator has accepted a loss that nobody can count.
+    pub fn loss_at(&self, site: &MemberName, sites: &[MemberName]) -> Result<Option<Loss>, Unfit> {
+        let Some(data) = &self.data else { return Ok(None) };
+        data.takeover(site, self.tenure(&self.data_sites(sites)))
+    }
+
+    /// Whether the copy lets this session of `site` have the ticket. While the holder serves, that
+    /// asks for a planned move.
+    pub(crate) fn check_copy(
+        &self,
+        site: &MemberName,
+        session: SessionId,
+        sites: &[MemberName],
+    ) -> Result<(), Unfit> {
+        let Some(data) = &self.data else { return Ok(()) };
+        let copy = data.copies.get(site).filter(|copy| copy.report.session == session);
+        copy.ok_or(Unfit::NoReport)?;
+        let sites = self.data_sites(sites);
+        match &self.holding {
+            Holding::Held { handover: None, site: holder, .. } if holder != site => {
+                data.may_move_to(site, self.tenure(&sites))
+            }
+            _ => data.takeover(site, self.tenure(&sites)).map(drop),
+        }
+    }
+
+    /// The command with which an operator accepts a loss of so many bytes.
+    pub fn accept_loss_command(&self, to: &MemberName, bytes: u64) -> String {
+        let size = if bytes == ANY_LOSS { "any".to_owned() } else { Bytes(bytes).to_string() };
+        format!("tierce tickets grant {} --to {to} --accept-loss {size}", self.name)
+    }
+}

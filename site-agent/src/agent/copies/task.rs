@@ -1,0 +1,386 @@
+//! The task of one copy. It observes the store, and carries out what `CopyManager` chooses.
+//!
+//! A request interrupts the observation, so that a slow action does not delay a takeover. Nothing
+//! interrupts a rewind or a seed.
+
+use std::collections::VecDeque;
+use std::mem::discriminant;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Deserialize;
+use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::data::{
+    Bytes, CopyManager, CopyRole, CopyScene, CopyStep, Data, DataOp, Duty, Lineage, Observation,
+    Rejoin,
+};
+use tierce_ticket::holder::Holder;
+use tierce_ticket::ids::{MemberName, SessionId, TicketName};
+use tierce_ticket::member::Member;
+use tierce_ticket::registry::Holding;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::limits::{
+    COPY_ACTION, COPY_COMMIT, COPY_POLL, COPY_POLL_SOON, COPY_STEPS, LEAST_RESERVE, PROMOTE_TRIES,
+    RATE_SAMPLES, REJOIN_AGAIN, REJOIN_LONGEST,
+};
+use crate::report::redactor;
+use crate::runner::{CopyRequest, Driver, Permit, RunPhase};
+use crate::shared::{Shared, note};
+
+const NOT_IN_LEDGER: &str = "the ledger does not have this ticket's data yet";
+
+/// Runs until the ticket has no data in the file any more.
+pub(super) async fn run(shared: Arc<Shared>, name: String, mut queue: mpsc::Receiver<CopyRequest>) {
+    let Ok(name) = name.parse() else { return };
+    let mut task = Task {
+        shared,
+        name,
+        manager: CopyManager::default(),
+        samples: VecDeque::new(),
+        rejoin_failed: None,
+        situation: None,
+        changed_at: Instant::now(),
+    };
+    while let Some(driver) = task.driver() {
+        let request = tokio::select! {
+            biased;
+            Some(request) = queue.recv() => Ok(request),
+            long = task.watch(&driver) => Err(long),
+        };
+        match request {
+            Ok(CopyRequest::Promote(tell)) => task.promote(&driver, tell).await,
+            Ok(CopyRequest::Rejoin(how, tell)) => {
+                let _ = tell.send(task.rejoin_now(&driver, how).await);
+            }
+            Err(Some(step)) => drop(task.rejoin(&driver, &step).await),
+            Err(None) => {}
+        }
+    }
+}
+
+struct Task {
+    shared: Arc<Shared>,
+    name: TicketName,
+    manager: CopyManager,
+    /// The end of the primary's log at the last polls.
+    samples: VecDeque<(Instant, u64)>,
+    /// When a rewind or a seed has failed, and why.
+    rejoin_failed: Option<(Instant, String)>,
+    situation: Option<Situation>,
+    changed_at: Instant,
+}
+
+/// What the member and the runner know of the ticket.
+struct Known {
+    data: Data,
+    holding: Holding,
+    session: SessionId,
+    others: Vec<MemberName>,
+    alive: Vec<MemberName>,
+    has_leader: bool,
+    lease: Duration,
+    phase: RunPhase,
+}
+
+/// If this changes, the copy is observed at once, and often for a while.
+type Situation = (Holding, RunPhase, Vec<MemberName>, Option<u32>, bool, bool);
+
+impl Known {
+    fn of(member: &Member, name: &TicketName, phase: RunPhase) -> Option<Self> {
+        let registry = member.registry()?;
+        let t = registry.ticket_named(name)?;
+        let mut others = t.data_sites(&registry.site_names());
+        others.retain(|site| *site != member.settings().name);
+        Some(Self {
+            data: t.data.as_deref()?.clone(),
+            holding: t.holding.clone(),
+            session: member.holder().and_then(Holder::session).unwrap_or_default(),
+            alive: others.iter().filter(|s| registry.session_of(s).is_some()).cloned().collect(),
+            others,
+            has_leader: member.leader().is_some(),
+            lease: registry.configuration().timing.promise,
+            phase,
+        })
+    }
+
+    fn situation(self) -> Situation {
+        let timeline = self.data.head().map(|head| head.timeline);
+        (self.holding, self.phase, self.alive, timeline, self.data.ended, self.has_leader)
+    }
+}
+
+/// What a driver prints after a rewind or a seed.
+#[derive(Default, Deserialize)]
+struct Saved {
+    saved: Option<String>,
+    transactions: Option<u64>,
+}
+
+impl Task {
+    /// The driver as the file has it now.
+    fn driver(&mut self) -> Option<Driver> {
+        let config = self.shared.config();
+        let data = config.ticket(self.name.as_str())?.data.as_ref()?;
+        (self.manager.when_alone, self.manager.rejoin) = (data.when_alone(), data.rejoin());
+        Some(Driver::new(&config, self.name.as_str(), data))
+    }
+
+    async fn known(&self) -> Option<Known> {
+        let phase = self.shared.runner.view_of(self.name.as_str()).await?.phase;
+        let name = self.name.clone();
+        self.shared.member.read(move |m, _| Known::of(m, &name, phase)).await?
+    }
+
+    /// Asks the manager a question about the present.
+    fn ask<T>(
+        &mut self,
+        known: &Known,
+        seen: &Observation,
+        question: impl FnOnce(&mut CopyManager, &CopyScene<'_>) -> T,
+    ) -> T {
+        let scene = CopyScene {
+            me: &self.shared.name,
+            session: known.session,
+            duty: match known.phase {
+                RunPhase::Looking => Duty::Undecided,
+                RunPhase::Stopped => Duty::StandBy,
+                _ => Duty::Serve,
+            },
+            others: &known.others,
+            alive: &known.alive,
+            data: &known.data,
+            seen,
+            reserve: self.reserve(known, seen),
+        };
+        question(&mut self.manager, &scene)
+    }
+
+    /// The room below the ceiling. An estimate covers what a primary that is cut off writes until
+    /// its lease ends, at the second greatest recent rate. The greatest may be a single jump, as
+    /// when a backup begins a new segment of the log.
+    fn reserve(&self, known: &Known, seen: &Observation) -> u64 {
+        let max_loss = known.data.max_loss;
+        if seen.limit.is_some() && max_loss > 0 {
+            return max_loss.div_ceil(2);
+        }
+        let pairs = self.samples.iter().zip(self.samples.iter().skip(1));
+        let rates = pairs.map(|(a, b)| b.1.saturating_sub(a.1) as f64 / (b.0 - a.0).as_secs_f64());
+        let mut rates: Vec<f64> = rates.collect();
+        rates.sort_by(|a, b| b.total_cmp(a));
+        let written = rates.get(1).unwrap_or(&0.0) * (known.lease + COPY_POLL).as_secs_f64();
+        (written as u64).max(if max_loss == 0 { LEAST_RESERVE } else { max_loss / 4 })
+    }
+
+    // ----- without a request ---------------------------------------------------------------
+
+    /// One round, and the pause after it. Returns early with a rewind or a seed that is due.
+    async fn watch(&mut self, driver: &Driver) -> Option<CopyStep> {
+        let mut changed = self.shared.changed.subscribe();
+        if let Some(long) = self.round(driver).await {
+            return Some(long);
+        }
+        let until = Instant::now() + self.changed_at.elapsed().clamp(COPY_POLL_SOON, COPY_POLL);
+        loop {
+            let now = self.known().await.map(Known::situation);
+            if now != self.situation {
+                (self.situation, self.changed_at) = (now, Instant::now());
+                return None;
+            }
+            timeout_at(until, changed.changed()).await.ok()?.ok()?;
+        }
+    }
+
+    /// Does each kind of action at most once.
+    async fn round(&mut self, driver: &Driver) -> Option<CopyStep> {
+        // The runner is demoting the store, which answers nothing useful meanwhile.
+        self.known().await.filter(|known| known.phase != RunPhase::Stopping)?;
+        let (mut seen, mut failed) = self.observe(driver).await;
+        let mut tried = Vec::new();
+        for _ in 0..COPY_STEPS {
+            let known = self.known().await?;
+            let mut step = self.ask(&known, &seen, CopyManager::next);
+            if let Some(CopyStep::Rewind { .. } | CopyStep::Seed(_)) = step {
+                let recent = |(at, _): &&(Instant, String)| at.elapsed() < REJOIN_AGAIN;
+                let Some((_, why)) = self.rejoin_failed.as_ref().filter(recent) else {
+                    return step;
+                };
+                (self.manager.trouble, failed, step) = (Some(why.clone()), true, None);
+            }
+            step = step.filter(|step| !tried.contains(&discriminant(step)));
+            if step.is_none() && seen.role != CopyRole::Primary {
+                step = self.ask(&known, &seen, |manager, scene| manager.report(scene));
+            }
+            match step {
+                None if !failed && self.manager.trouble.take().is_some() => {}
+                None => break,
+                Some(step @ CopyStep::Commit(_)) => self.carry_out(driver, &step).await.ok()?,
+                Some(step) => {
+                    tried.push(discriminant(&step));
+                    let done = self.carry_out(driver, &step).await;
+                    let unseen;
+                    (seen, unseen) = self.observe(driver).await;
+                    failed |= unseen || done.inspect_err(|why| self.note_trouble(why)).is_err();
+                }
+            }
+        }
+        None
+    }
+
+    /// The store, and whether its driver has failed.
+    async fn observe(&mut self, driver: &Driver) -> (Observation, bool) {
+        let seen = driver.position(COPY_ACTION).await.inspect_err(|why| self.note_trouble(why));
+        let (failed, seen) = (seen.is_err(), seen.unwrap_or_default());
+        if seen.role != CopyRole::Primary {
+            self.samples.clear();
+        } else if self.samples.back().is_none_or(|(at, _)| at.elapsed() >= COPY_POLL / 2) {
+            self.samples.push_back((Instant::now(), seen.end()));
+            self.samples.drain(..self.samples.len().saturating_sub(RATE_SAMPLES));
+        }
+        (seen, failed)
+    }
+
+    fn note_trouble(&mut self, why: &str) {
+        let told = self.for_others(why);
+        if self.manager.trouble.replace(told.clone()) != Some(told) {
+            tracing::warn!(ticket = %self.name, "the data driver: {why}");
+        }
+    }
+
+    /// Programs repeat passwords in their errors, and the arbitrator may be shared.
+    fn for_others(&self, text: &str) -> String {
+        note("", &redactor(&self.shared.config()).text(text), "")
+    }
+
+    async fn carry_out(&mut self, driver: &Driver, step: &CopyStep) -> Result<(), String> {
+        self.manager.begin(step);
+        match step {
+            CopyStep::Commit(op) => self.commit(op.clone()).await?,
+            CopyStep::Demote => {
+                let name = &self.name;
+                self.shared
+                    .alarm(format!("{name} accepts writes here without the ticket: it stops"));
+                driver.run(step, COPY_ACTION).await?;
+            }
+            _ => {
+                tracing::debug!(ticket = %self.name, ?step, "the data driver runs");
+                driver.run(step, COPY_ACTION).await?;
+            }
+        }
+        self.manager.succeeded(step);
+        Ok(())
+    }
+
+    async fn commit(&self, op: DataOp) -> Result<(), String> {
+        let command = Command::Data { name: self.name.clone(), op: Box::new(op) };
+        match timeout(COPY_COMMIT, self.shared.member.command(command)).await {
+            Ok(Outcome::Done { .. }) => Ok(()),
+            Ok(Outcome::Refused(refusal)) => Err(refusal.what),
+            Ok(Outcome::Unknown { why }) => Err(why),
+            Err(_) => Err("the ledger has not answered".to_owned()),
+        }
+    }
+
+    // ----- promotion -----------------------------------------------------------------------
+
+    async fn promote(
+        &mut self,
+        driver: &Driver,
+        mut tell: oneshot::Sender<Result<Permit, String>>,
+    ) {
+        let prepared = tokio::select! {
+            () = tell.closed() => return,
+            prepared = self.prepare(driver) => prepared,
+        };
+        let (held, released) = oneshot::channel();
+        let _ = tell.send(prepared.map(|timeline| Permit { timeline, _held: held }));
+        let _ = released.await; // the runner promotes meanwhile
+    }
+
+    /// D5: cuts the old stream, and commits the fork. Returns the new timeline.
+    async fn prepare(&mut self, driver: &Driver) -> Result<u32, String> {
+        let mut tries = 0;
+        loop {
+            // The replay may take long. The runner's start timeout ends the wait.
+            let mut seen = match driver.run(&CopyStep::Detach, REJOIN_LONGEST).await {
+                Ok(_) => driver.position(COPY_ACTION).await?,
+                Err(why) => match driver.position(COPY_ACTION).await? {
+                    seen if matches!(seen.role, CopyRole::Stopped | CopyRole::Starting) => seen,
+                    _ => return Err(why),
+                },
+            };
+            match seen.role {
+                CopyRole::Stopped => self.carry_out(driver, &CopyStep::Start).await?,
+                CopyRole::Starting => sleep(COPY_POLL_SOON).await,
+                _ => match self.fork(driver, &std::mem::take(&mut seen)).await {
+                    // An earlier report may have overtaken the operation, or the leader may be new.
+                    Err(_) if tries < PROMOTE_TRIES => {
+                        sleep(COPY_POLL_SOON * (1 << tries)).await;
+                        tries += 1;
+                    }
+                    done => return done,
+                },
+            }
+        }
+    }
+
+    async fn fork(&mut self, driver: &Driver, seen: &Observation) -> Result<u32, String> {
+        let known = self.known().await.ok_or(NOT_IN_LEDGER)?;
+        let steps = self.ask(&known, seen, |manager, scene| manager.promotion(scene));
+        for step in steps.unwrap_or_default() {
+            if let CopyStep::Promote(timeline) = step {
+                self.manager.begin(&step);
+                return Ok(timeline);
+            }
+            self.carry_out(driver, &step).await?;
+        }
+        Err(format!("the copy cannot be promoted: its state is {}", seen.role))
+    }
+
+    // ----- rejoining -----------------------------------------------------------------------
+
+    /// An operator asks for it.
+    async fn rejoin_now(&mut self, driver: &Driver, how: Rejoin) -> Result<String, String> {
+        let (seen, _) = self.observe(driver).await;
+        let known = self.known().await.ok_or(NOT_IN_LEDGER)?;
+        let step = self.ask(&known, &seen, |_, scene| {
+            scene.source().ok_or("no other site runs the primary")?;
+            let within = matches!(scene.data.lineage(scene.me), Some(Lineage::Within { .. }));
+            if scene.duty != Duty::StandBy || within && seen.streaming {
+                return Err("this copy is in use, and has not diverged");
+            }
+            scene.rejoin(how).ok_or("this copy has no known fork to rewind to; use --rejoin reseed")
+        })?;
+        self.rejoin(driver, &step).await
+    }
+
+    async fn rejoin(&mut self, driver: &Driver, step: &CopyStep) -> Result<String, String> {
+        let known = self.known().await.ok_or(NOT_IN_LEDGER)?;
+        let own = match known.data.lineage(&self.shared.name) {
+            Some(Lineage::Diverged { own, .. }) => format!("{} of its own log", Bytes(own)),
+            _ => "its old copy".to_owned(),
+        };
+        // The ledger must stop counting on this copy before it changes.
+        let seeding = Observation { role: CopyRole::Seeding, ..Observation::default() };
+        self.manager.trouble = None;
+        if let Some(report) = self.ask(&known, &seeding, |manager, scene| manager.report(scene)) {
+            self.carry_out(driver, &report).await.inspect_err(|why| {
+                self.rejoin_failed = Some((Instant::now(), why.clone()));
+            })?;
+        }
+        let printed = driver.run(step, REJOIN_LONGEST).await.inspect_err(|why| {
+            self.note_trouble(why);
+            self.rejoin_failed = self.manager.trouble.clone().map(|why| (Instant::now(), why));
+        })?;
+        let Saved { saved, transactions } = serde_json::from_str(&printed).unwrap_or_default();
+        let how = if matches!(step, CopyStep::Seed(_)) { "seeded" } else { "rewound" };
+        let count = transactions.map(|n| format!(" with {n} transactions")).unwrap_or_default();
+        let saved = saved.map(|place| format!("; {own}{count} is saved in {place}"));
+        let said = format!("{how}{}", saved.unwrap_or_default());
+        self.shared.alarm(format!("the copy of {} was {said}", self.name));
+        (self.manager.rejoined, self.rejoin_failed) = (Some(note("", &said, "")), None);
+        self.changed_at = Instant::now();
+        Ok(said)
+    }
+}

@@ -1,0 +1,80 @@
+//! An operator's decisions on a ticket's data.
+
+use tierce_ticket::command::Command;
+use tierce_ticket::data::{Bytes, DataOp, Rejoin};
+use tierce_ticket::ids::{MemberName, TicketName};
+use tierce_wire::control::Reply;
+use tokio::time::{Instant, interval_at};
+
+use super::{Answer, Client, no_such};
+use crate::control::answer::{Failure, code, error, inspect};
+use crate::facts::Eligibility;
+use crate::format::ms;
+use crate::limits::PROGRESS_EVERY;
+use crate::runner::CopyRequest;
+
+fn refused(code: u8, n: &TicketName, what: String, next: impl Into<String>) -> Failure {
+    error(code, what, "nothing has changed", inspect(Some(n.as_str())), next).into()
+}
+
+impl Client<'_> {
+    /// Records that a takeover by `to` may lose so many bytes, if that is needed and enough.
+    pub(super) async fn accept_loss(&self, n: TicketName, to: MemberName, bytes: u64) -> Answer {
+        let (index, _) = self.command(Command::Read, None).await?;
+        let scene = self.look(Eligibility::None).await?;
+        let t = scene.facts.ticket(n.as_str()).ok_or_else(|| no_such(&scene, n.as_str()))?;
+        let grant = format!("tierce tickets grant {n} --to {to}");
+        if t.data.is_none() {
+            return Err(refused(code::NOT_NOW, &n, format!("{n} has no [ticket.data]"), grant));
+        }
+        if let Some((_, holder, _)) = t.holder().filter(|(_, holder, _)| **holder != to) {
+            let next = format!("a move loses nothing: tierce tickets move {n} --to {to}");
+            return Err(refused(code::NOT_NOW, &n, format!("{holder} holds {n}"), next));
+        }
+        let sites = scene.facts.sites();
+        let Err(why) = t.loss_at(&to, &sites) else {
+            return Ok(self.done(format!("{to} may take {n} over without that"), index, None));
+        };
+        let what = format!("{to} may not take {n} over: {why}");
+        match why.price().filter(|_| scene.facts.alive.contains_key(&to)) {
+            None => Err(refused(code::NOT_NOW, &n, what, format!("repair {to}, then: {grant}"))),
+            Some(price) if price > bytes => {
+                let what = format!("{what}; {} does not cover that", Bytes(bytes));
+                Err(refused(code::UNSAFE, &n, what, t.accept_loss_command(&to, price)))
+            }
+            Some(_) => {
+                let text = format!("the loss is accepted for {to}");
+                let op = Box::new(DataOp::AcceptLoss { site: to, bytes });
+                self.simple(Command::Data { name: n.clone(), op }, Some(n.as_str()), text).await
+            }
+        }
+    }
+
+    /// Rewinds or reseeds this site's copy.
+    pub(super) async fn rejoin(&self, n: TicketName, how: Rejoin) -> Answer {
+        if self.shared.config().ticket(n.as_str()).is_none_or(|t| t.data.is_none()) {
+            let what = format!("this site's file has no [ticket.data] for {n}");
+            return Err(refused(code::NO_SUCH, &n, what, "tierce config show"));
+        }
+        let copies = self.shared.runner.copies();
+        let mut done =
+            std::pin::pin!(copies.ask(n.as_str(), |tell| CopyRequest::Rejoin(how, tell)));
+        let mut every = interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
+        let done = loop {
+            tokio::select! {
+                done = &mut done => break done,
+                _ = every.tick() => {
+                    let text = format!("the {how} of {n} is under way");
+                    let _ = self.progress.send(Reply::Progress { text }).await;
+                }
+            }
+        };
+        let said = done.map_err(|why| {
+            let effect = "the copy has not rejoined";
+            let next = format!("remove the cause, or: tierce tickets resume {n} --rejoin reseed");
+            error(code::ERROR, why, effect, inspect(Some(n.as_str())), next)
+        })?;
+        let (text, took_ms) = (format!("the copy of {n} was {said}"), ms(self.begun.elapsed()));
+        Ok(Reply::Done { text, term: None, index: None, took_ms })
+    }
+}

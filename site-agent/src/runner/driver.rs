@@ -1,0 +1,229 @@
+//! Runs the data driver of a ticket. docs/data-drivers.md has the contract.
+//!
+//! The runner promotes and demotes the copy, so both follow the lease like any resource. All other
+//! actions belong to the copy's task in `agent/copies`. The runner asks that task for a [`Permit`]
+//! before it promotes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tierce_ticket::data::{CopyRole, CopyStep, Observation, Rejoin};
+use tierce_ticket::limits::SYSTEM_BYTES;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::limits::{COPY_REQUESTS, COPY_TASK_LOOK};
+use super::machine::{Action, Verdict};
+use super::processes::Owner;
+use super::{executor_settings, handler};
+use crate::config::{Config, DataConfig};
+
+const POSTGRESQL: &str = include_str!("../../drivers/postgresql.sh");
+
+/// A ticket's driver, ready to be called.
+#[derive(Clone, Debug)]
+pub(crate) struct Driver {
+    words: Vec<String>,
+    env: BTreeMap<String, String>,
+    addresses: BTreeMap<String, String>,
+}
+
+impl Driver {
+    pub(crate) fn new(config: &Config, ticket: &str, data: &DataConfig) -> Self {
+        let words = match data.driver.as_str() {
+            "postgresql" => vec!["bash", "-c", POSTGRESQL, "postgresql"],
+            path => vec![path],
+        };
+        let mut env = Owner::of(config).marks(ticket);
+        let sites: Vec<&str> = data.sites.keys().map(String::as_str).collect();
+        env.insert("PATH".to_owned(), executor_settings(config).path);
+        env.insert("TIERCE_SITES".to_owned(), sites.join(" "));
+        for (name, value) in &data.params {
+            env.insert(format!("TIERCE_PARAM_{}", name.replace('-', "_")), value.clone());
+        }
+        let words = words.into_iter().map(str::to_owned).collect();
+        Self { words, env, addresses: data.sites.clone() }
+    }
+
+    /// Asks the store what it is doing.
+    pub(crate) async fn position(&self, time: Duration) -> Result<Observation, String> {
+        let said = self.call("position", Vec::new(), None, time).await?;
+        let nonsense = |why: &str| format!("the driver's answer to position is not valid: {why}");
+        let seen: Observation =
+            serde_json::from_str(&said).map_err(|e| nonsense(&e.to_string()))?;
+        let runs = matches!(seen.role, CopyRole::Primary | CopyRole::Standby);
+        if seen.role == CopyRole::Unknown {
+            Err(nonsense("it has no role"))
+        } else if runs != seen.position.is_some() || runs == seen.system.is_empty() {
+            Err(nonsense("a primary or a standby has a system and a position, and no other role"))
+        } else if seen.system.len() > SYSTEM_BYTES {
+            Err(nonsense("the system is too long"))
+        } else {
+            Ok(seen)
+        }
+    }
+
+    /// Carries a step out, and returns what the driver has printed.
+    pub(crate) async fn run(&self, step: &CopyStep, time: Duration) -> Result<String, String> {
+        let (action, site, number) = match step {
+            CopyStep::Commit(_) => return Err("the ledger is not the driver's".to_owned()),
+            CopyStep::Synchronize(sites) => {
+                let sites = sites.iter().map(ToString::to_string).collect();
+                return self.call("synchronize", sites, None, time).await;
+            }
+            CopyStep::Start => ("start", None, None),
+            CopyStep::Follow(site) => ("follow", Some(site), None),
+            CopyStep::Detach => ("detach", None, None),
+            CopyStep::Limit(offset) => ("limit", None, Some(*offset)),
+            CopyStep::Promote(timeline) => ("promote", None, Some(u64::from(*timeline))),
+            CopyStep::Demote => ("demote", None, None),
+            CopyStep::Rewind { from, shared } => ("rewind", Some(from), Some(*shared)),
+            CopyStep::Seed(site) => ("seed", Some(site), None),
+        };
+        let address = site.map(|site| {
+            let missing = || format!("[ticket.data.sites] has no address for {site}");
+            self.addresses.get(site.as_str()).ok_or_else(missing)
+        });
+        let arguments = site.map(ToString::to_string).into_iter();
+        let arguments = arguments.chain(number.map(|n| n.to_string())).collect();
+        self.call(action, arguments, address.transpose()?, time).await
+    }
+
+    async fn call(
+        &self,
+        action: &str,
+        arguments: Vec<String>,
+        address: Option<&String>,
+        time: Duration,
+    ) -> Result<String, String> {
+        let mut env = self.env.clone();
+        env.insert("TIERCE_TIMEOUT_MS".to_owned(), time.as_millis().to_string());
+        env.extend(address.map(|address| ("TIERCE_ADDRESS".to_owned(), address.clone())));
+        let arguments = [&self.words[1..], &[action.to_owned()], &arguments].concat();
+        match timeout(time, handler::one(Path::new(&self.words[0]), &arguments, &env)).await {
+            Ok(done) => done.map_err(|why| format!("{action} failed: {why}")),
+            Err(_) => Err(format!("{action} was still running after {time:?}")),
+        }
+    }
+
+    /// Carries out an action of the runner. The copy counts as running while it is the primary.
+    pub(super) async fn act(
+        mut self,
+        action: Action,
+        env: BTreeMap<String, String>,
+        copy: impl Future<Output = Result<Permit, String>>,
+        time: Duration,
+    ) -> Verdict {
+        self.env.extend(env);
+        let failed = |fatal| move |why| Verdict::Failed { why, fatal };
+        match action {
+            Action::Probe | Action::Monitor => match self.position(time).await {
+                Ok(seen) if seen.role == CopyRole::Primary => Verdict::Ok,
+                Ok(_) => Verdict::NotRunning,
+                Err(why) => failed(false)(why),
+            },
+            Action::Stop => {
+                self.run(&CopyStep::Demote, time).await.map_or_else(failed(false), |_| Verdict::Ok)
+            }
+            Action::Start => {
+                let until = Instant::now() + time;
+                let late = |_| Err(format!("the copy was not ready within {time:?}"));
+                let permit = match timeout(time, copy).await.unwrap_or_else(late) {
+                    Ok(permit) => permit,
+                    Err(why) => return failed(true)(why),
+                };
+                let left = until.saturating_duration_since(Instant::now());
+                let promoted = self.run(&CopyStep::Promote(permit.timeline), left).await;
+                promoted.map_or_else(failed(false), |_| Verdict::Ok)
+            }
+        }
+    }
+}
+
+/// The ledger lets this site promote its copy. The copy's task waits until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    pub(crate) timeline: u32,
+    pub(crate) _held: oneshot::Sender<()>,
+}
+
+/// What a copy's task is asked to do.
+#[derive(Debug)]
+pub(crate) enum CopyRequest {
+    /// Prepares the promotion.
+    Promote(oneshot::Sender<Result<Permit, String>>),
+    /// Brings a diverged or broken copy back. The answer says what was saved.
+    Rejoin(Rejoin, oneshot::Sender<Result<String, String>>),
+}
+
+/// The queues of the copies' tasks, by the name of the ticket.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Copies(Arc<Mutex<BTreeMap<String, mpsc::Sender<CopyRequest>>>>);
+
+impl Copies {
+    /// The queue for a new task. `None` if the ticket has a task.
+    pub(crate) fn open(&self, ticket: &str) -> Option<mpsc::Receiver<CopyRequest>> {
+        let (queue, requests) = mpsc::channel(COPY_REQUESTS);
+        (!self.has(ticket)).then(|| {
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(ticket.to_owned(), queue);
+            requests
+        })
+    }
+
+    /// Whether the ticket has a copy at this site.
+    pub(crate) fn has(&self, ticket: &str) -> bool {
+        self.queue(ticket).is_some()
+    }
+
+    fn queue(&self, ticket: &str) -> Option<mpsc::Sender<CopyRequest>> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.get(ticket).filter(|queue| !queue.is_closed()).cloned()
+    }
+
+    /// Sends a request and waits for the answer. It also waits for a task that does not run yet.
+    pub(crate) async fn ask<T>(
+        &self,
+        ticket: &str,
+        request: impl FnOnce(oneshot::Sender<Result<T, String>>) -> CopyRequest,
+    ) -> Result<T, String> {
+        let queue = loop {
+            match self.queue(ticket) {
+                Some(queue) => break queue,
+                None => sleep(COPY_TASK_LOOK).await,
+            }
+        };
+        let (tell, told) = oneshot::channel();
+        let _ = queue.send(request(tell)).await; // if the task has ended, `told` says so
+        told.await.unwrap_or_else(|_| Err("the ticket has no [ticket.data] any more".to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn position(script: &str) -> Result<Observation, String> {
+        let words = ["sh", "-c", script, "driver"].map(str::to_owned).to_vec();
+        let driver = Driver { words, env: BTreeMap::new(), addresses: BTreeMap::new() };
+        driver.position(Duration::from_secs(2)).await
+    }
+
+    #[tokio::test]
+    async fn a_driver_that_hangs_or_prints_nonsense_is_not_believed() {
+        for (script, said) in [
+            ("sleep 60", "still running"),
+            ("echo no disk >&2; exit 3", "position failed: no disk (3)"),
+            ("echo primary", "not valid"),
+            ("echo {}", "no role"),
+            (r#"echo '{"role": "standby"}'"#, "has a system and a position"),
+            (r#"echo '{"role": "stopped", "lag": 3}'"#, "unknown field"),
+        ] {
+            let why = position(script).await.unwrap_err();
+            assert!(why.contains(said), "{script}: {why}");
+        }
+        let empty = position(r#"echo '{"role": "empty"}'"#).await;
+        assert_eq!(empty.map(|seen| seen.role), Ok(CopyRole::Empty));
+    }
+}

@@ -1,0 +1,160 @@
+//! The copies of a ticket's data: a line for each, their findings, and what a takeover would lose.
+
+use tierce_ticket::data::{Bytes, CopyRole, Data, Lineage, Report, Unfit};
+use tierce_ticket::ids::MemberName;
+use tierce_ticket::registry::{Holding, Ticket};
+use tierce_wire::control::{CopyState, CopyView};
+use tierce_wire::finding::{Cause, Finding, Severity};
+
+use super::Scene;
+
+impl Scene {
+    /// Without a majority, the ledger's reports may be out of date.
+    fn report<'a>(&self, data: &'a Data, site: &MemberName) -> Option<&'a Report> {
+        let known = self.facts.quorate() && self.facts.alive.contains_key(site);
+        data.copies.get(site).filter(|_| known).map(|copy| &copy.report)
+    }
+
+    /// One line for each site that may hold the ticket.
+    pub(super) fn copies(&self, t: &Ticket) -> Vec<CopyView> {
+        let Some(data) = &t.data else { return Vec::new() };
+        t.data_sites(&self.facts.sites()).iter().map(|site| self.copy(t, data, site)).collect()
+    }
+
+    fn copy(&self, t: &Ticket, data: &Data, site: &MemberName) -> CopyView {
+        let mut view = CopyView { site: site.to_string(), ..CopyView::default() };
+        let Some(report) = self.report(data, site) else {
+            "its site has no current report".clone_into(&mut view.detail);
+            return view;
+        };
+        let takeover = t.loss_at(site, &self.facts.sites());
+        let link = if report.streaming { "streaming" } else { "not streaming" };
+        (view.state, view.detail) = match (report.role, data.lineage(site)) {
+            (CopyRole::Primary, _) => {
+                let timeline = report.position.unwrap_or_default().timeline;
+                (CopyState::Primary, format!("timeline {timeline}"))
+            }
+            (CopyRole::Seeding, _) => (CopyState::Seeding, "it is copied from the primary".into()),
+            (CopyRole::Unknown, _) => (CopyState::Unknown, String::new()),
+            (CopyRole::Starting, _) => (CopyState::Starting, "it replays its log".to_owned()),
+            (CopyRole::Stopped, _) => (CopyState::Stopped, String::new()),
+            (CopyRole::Empty, _) => (CopyState::Empty, "it waits for a primary".to_owned()),
+            (_, None) => (CopyState::Standby, "no copy was promoted yet".to_owned()),
+            (_, Some(Lineage::Within { offset })) => {
+                let behind = data.reached.saturating_sub(offset);
+                view.behind_bytes = Some(behind);
+                let state = match takeover {
+                    Err(_) => CopyState::Lagging,
+                    Ok(_) if data.synchronous.contains_key(site) => CopyState::Synchronous,
+                    Ok(_) => CopyState::Standby,
+                };
+                (state, format!("{link}, {} behind", Bytes(behind)))
+            }
+            (_, Some(Lineage::Diverged { own, .. })) => {
+                view.own_bytes = Some(own);
+                (CopyState::Diverged, format!("it has {} that the primary lacks", Bytes(own)))
+            }
+            (_, Some(Lineage::Unrelated)) => {
+                (CopyState::Diverged, "it has writes that the ledger does not know".to_owned())
+            }
+            (_, Some(Lineage::Foreign)) => {
+                (CopyState::Diverged, "it belongs to another database".to_owned())
+            }
+        };
+        if let Some(why) = &report.trouble {
+            let separator = if view.detail.is_empty() { "" } else { "; " };
+            view.detail = format!("{}{separator}{why}", view.detail);
+        }
+        if let Ok(Some(loss)) | Err(Unfit::Behind { loss, .. } | Unfit::Diverged { loss, .. }) =
+            takeover
+            && view.state != CopyState::Primary
+        {
+            (view.loss_bytes, view.certainty) = (Some(loss.bytes), Some(loss.certainty));
+        }
+        view
+    }
+
+    /// What is wrong with the copies.
+    pub(super) fn of_copies(&self, t: &Ticket) -> Vec<Finding> {
+        let finding = |severity, cause, text, next| Finding {
+            severity,
+            cause,
+            ticket: Some(t.name.to_string()),
+            text,
+            next,
+        };
+        let name = &t.name;
+        let Some(data) = &t.data else {
+            let wanted = self.config.ticket(name.as_str()).is_some_and(|t| t.data.is_some());
+            let text = format!("the ledger does not have the [ticket.data] of {name} yet");
+            let next = "upgrade and connect all members, then: tierce config show --diff".into();
+            let waits = wanted.then(|| finding(Severity::Degraded, Cause::Config, text, next));
+            return waits.into_iter().collect();
+        };
+        let serves = matches!(t.holding, Holding::Held { handover: None, .. });
+        let of_site = |site: &MemberName| {
+            let report = self.report(data, site)?;
+            let CopyView { state, detail, .. } = self.copy(t, data, site);
+            let rejoin = |how| format!("at {site}: tierce tickets resume {name} --rejoin {how}");
+            let text = format!("the copy of {name} at {site} is {state}: {detail}");
+            let (cause, text, next) = match state {
+                CopyState::Primary if report.lead.as_ref().is_some_and(|lead| lead.stalled) => {
+                    let text = format!("commits of {name} wait for a standby that is not there");
+                    let next = "bring a standby back, or set when-alone = \"go-on\"".to_owned();
+                    return Some(finding(Severity::Critical, Cause::NotRunning, text, next));
+                }
+                CopyState::Diverged => {
+                    let known = matches!(data.lineage(site), Some(Lineage::Diverged { .. }));
+                    let rewinds = known && report.trouble.is_none();
+                    (Cause::Diverged, text, rejoin(if rewinds { "rewind" } else { "reseed" }))
+                }
+                CopyState::Primary if report.trouble.is_some() => {
+                    (Cause::NoFailover, text, format!("at {site}: journalctl -u tierce-agent"))
+                }
+                _ if report.trouble.is_some() => {
+                    (Cause::StandbyUnfit, text, format!("repair it, or {}", rejoin("reseed")))
+                }
+                _ if state == CopyState::Primary
+                    || !serves
+                    || t.holder().is_some_and(|(_, holder, _)| holder == site) =>
+                {
+                    return None;
+                }
+                CopyState::Standby | CopyState::Synchronous if report.streaming => return None,
+                CopyState::Lagging => {
+                    let why = t.loss_at(site, &self.facts.sites()).err()?;
+                    let text = format!("{site} would not take {name} over ({detail}): {why}");
+                    (Cause::NoFailover, text, "wait, or check the link between the sites".into())
+                }
+                _ => (Cause::StandbyUnfit, text, "wait: tierce status --watch".to_owned()),
+            };
+            Some(finding(Severity::Degraded, cause, text, next))
+        };
+        t.data_sites(&self.facts.sites()).iter().filter_map(of_site).collect()
+    }
+
+    /// The command that gives a free ticket to the site that loses least, although it loses data.
+    pub(super) fn way_with_loss(&self, t: &Ticket) -> Option<String> {
+        let sites = self.facts.sites();
+        let price = |site: &MemberName| t.loss_at(site, &sites).err()?.price();
+        let alive = sites.iter().filter(|site| self.facts.alive.contains_key(*site));
+        let (bytes, site) = alive.filter_map(|site| Some((price(site)?, site))).min()?;
+        let command = t.accept_loss_command(site, bytes);
+        Some(format!("bring the site with the newest copy back, or lose its writes: {command}"))
+    }
+
+    /// What a move or a grant to this site would lose. `None`: the ticket has no data.
+    pub(super) fn data_loss(&self, t: &Ticket, to: &MemberName) -> Option<String> {
+        t.data.as_ref()?;
+        let loss = match t.loss_at(to, &self.facts.sites()) {
+            Ok(Some(loss)) | Err(Unfit::Behind { loss, .. } | Unfit::Diverged { loss, .. }) => {
+                loss.to_string()
+            }
+            Ok(None) | Err(_) => "an unknown amount".to_owned(),
+        };
+        Some(match t.holder() {
+            Some(_) => format!("nothing: the move waits for {to}; a failover would lose {loss}"),
+            None => loss,
+        })
+    }
+}

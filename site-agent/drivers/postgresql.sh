@@ -29,19 +29,24 @@ PATH=${TIERCE_PARAM_programs:+$TIERCE_PARAM_programs:}$PATH
 unfinished=$directory.rewinding
 # A history file with this word only keeps PostgreSQL from choosing its number.
 placeholder="reserved by tierce"
+readonly NO_TICKET="synchronous_standby_names = 'FIRST 1 (\"no-ticket\")'"
 export PGCONNECT_TIMEOUT=2
 cd /
 
 as_user() { setpriv --reuid "$user" --regid "$user" --init-groups "$@"; }
 
-# Sets `pids` to the server's processes. They all work in the data directory. The process number in
-# postmaster.pid proves nothing: it may be stale, and backends can outlive it.
+# Sets `pids` to the server's processes. They all work in the data directory. If that was moved or
+# deleted, the postmaster still has its name as an argument. The process number in postmaster.pid
+# proves nothing: it may be stale, and backends can outlive it.
 running() {
-	local process name
+	local process name words
 	pids=()
 	for process in /proc/[0-9]*; do
-		if [[ $process/cwd -ef $directory ]] && read -r name 2>/dev/null <"$process/comm"; then
-			[[ $name != postgres && $name != postmaster ]] || pids+=("${process#/proc/}")
+		read -r name 2>/dev/null <"$process/comm" || continue
+		[[ $name == postgres || $name == postmaster ]] || continue
+		mapfile -t -d '' words 2>/dev/null <"$process/cmdline" || continue
+		if [[ $process/cwd -ef $directory || " ${words[*]} " == *" -D $directory "* ]]; then
+			pids+=("${process#/proc/}")
 		fi
 	done
 	((${#pids[@]}))
@@ -75,7 +80,12 @@ must() {
 	said=$("$@" 2>&1) || fail "$(grep -m 1 -i -E 'error|fatal' <<<"$said" || echo "$said")"
 }
 
-last_complaint() { tail -n 30 "$log" 2>/dev/null | grep -o -E '(FATAL|PANIC): .*' | tail -n 1; }
+# The server's last fatal error since this program began. Refused clients do not count.
+[[ ${1:-} == position ]] || logged=$(stat -c %s "$log" 2>/dev/null || echo 0)
+last_complaint() {
+	tail -c "+$((logged + 1))" "$log" 2>/dev/null | grep -o -E '(FATAL|PANIC): .*' |
+		grep -v 'the database system is' | tail -n 1 | grep . || echo "see $log"
+}
 
 milliseconds() { now=$((${EPOCHREALTIME/[.,]/} / 1000)); }
 
@@ -100,6 +110,13 @@ readonly POSITION="select
 		'synchronous', case when names ~ '^(FIRST \d+ \(\".*\"\))?$'
 			then (select json_agg(m[1]) from regexp_matches(names, '\"([^\"]+)\"', 'g') m)
 			else '[\"set-by-hand\"]' end,
+		'problem', case
+			when standby then case when pg_is_wal_replay_paused() then 'its replay is paused; '
+				'see the log of PostgreSQL, then: select pg_wal_replay_resume()' end
+			when current_setting('default_transaction_read_only')::bool
+			then 'default_transaction_read_only is on, so clients cannot write'
+			when names <> '' and current_setting('synchronous_commit') in ('off', 'local')
+			then 'synchronous_commit is not on, so a failover can lose acknowledged writes' end,
 		'upstream', substring(conninfo from ' fallback_application_name=(\S+)$'),
 		'streaming', exists (select from pg_stat_wal_receiver where status = 'streaming')))
 	from (select pg_is_in_recovery() standby, current_setting('primary_conninfo') conninfo,
@@ -108,7 +125,7 @@ readonly POSITION="select
 
 position() {
 	local said role offset more system timeline
-	[[ ! -e $unfinished ]] || fail "a rewind of $directory was interrupted: it must be reseeded"
+	[[ ! -e $unfinished ]] || fail "a rewind of $directory has not finished: it must be reseeded"
 	[[ -d $directory ]] || fail "$directory does not exist; for a new standby, create it empty"
 	if ! running; then
 		[[ -n $(ls -A "$directory") ]] && role=stopped || role=empty
@@ -139,6 +156,9 @@ start() {
 	running && return
 	mark_standby
 	rm -f "$directory/postmaster.pid"
+	# If somebody promotes the standby by hand, its commits wait for ever. So none is acknowledged.
+	grep -qxF "$NO_TICKET" <(tail -n 1 "$directory/postgresql.auto.conf") ||
+		as_user tee -a "$directory/postgresql.auto.conf" >/dev/null <<<"$NO_TICKET"
 	# A promotion that did not finish leaves placeholders, which PostgreSQL would try to follow.
 	for ((n = ${#files[@]} - 1; n >= 0; n--)); do
 		file=${files[n]}
@@ -155,7 +175,7 @@ start() {
 		read_lock
 		[[ ${lock[7]:-} != ready* ]] || return 0
 	done
-	running || fail "PostgreSQL does not start: $(last_complaint || echo "see $log")"
+	running || fail "PostgreSQL does not start: $(last_complaint)"
 }
 
 # Tries a clean shutdown for half of the time. The server stays down; the agent starts it again.
@@ -209,12 +229,12 @@ follow() {
 		[[ $(sql <<<"select status from pg_stat_wal_receiver;") != streaming ]] || return 0
 	done
 	must sql_there replication=true <<<"IDENTIFY_SYSTEM;"
-	fail "it receives no log from $1: $(last_complaint || echo "see $log")"
+	fail "it receives no log from $1: $(last_complaint)"
 }
 
 detach() {
 	must sql <<<"alter system set primary_conninfo = ''; select pg_reload_conf();
-		select pg_sleep(0.01); $(until_sql "$REPLAYED_ALL")"
+		select pg_wal_replay_resume(), pg_sleep(0.01); $(until_sql "$REPLAYED_ALL")"
 }
 
 # A reload takes effect some time later. A commit that is seen waiting proves that it has.
@@ -279,7 +299,7 @@ rewind() {
 	if ((checkpointed != timeline)); then
 		rm "$directory/standby.signal"
 		must as_user postgres --single -D "$directory" -c wal_keep_size=1TB -c archive_mode=off \
-			${config:+-c "config_file=$config"} template1 </dev/null
+			-c wal_log_hints=on ${config:+-c "config_file=$config"} template1 </dev/null
 	fi
 	must "${rewind[@]}"
 	keep_config "$saved" "$directory"

@@ -28,6 +28,8 @@ pub const SWITCH_OFF_WITHIN: Duration = Duration::from_mins(1);
 pub const SETTLED_EVERY: Duration = Duration::from_millis(200);
 /// Copies of the flight recorder that may wait: as many as may be made in a row.
 pub const DUMPS_WAITING: usize = 4;
+/// The free space that an automatic dump needs: four times its size.
+pub const DUMP_ROOM_BYTES: u64 = 16 * 1024 * 1024;
 /// Freed blocks of at least this size return to the system. It is glibc's initial value.
 pub const LARGE_BLOCK_BYTES: i32 = 128 * 1024;
 /// Heaps of the allocator: one for the thread that does the work, one for all others.

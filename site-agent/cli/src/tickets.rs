@@ -136,7 +136,7 @@ enum TicketsCommand {
         #[arg(long, value_name = "TEXT", default_value = "")]
         note: String,
     },
-    /// Ends a hold, retries failed starts, and clears a warning of diverged data.
+    /// Ends a hold, retries failed starts, and clears the warning after two forced grants.
     Resume {
         /// The ticket.
         ticket: String,

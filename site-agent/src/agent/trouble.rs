@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::Agent;
 use crate::attributes::set_attribute;
 use crate::health::{FAULT, Fault};
-use crate::limits::{DUMPS_WAITING, MEMBER_ANSWERS, TELL_ATTEMPTS};
+use crate::limits::{DUMP_ROOM_BYTES, DUMPS_WAITING, MEMBER_ANSWERS, TELL_ATTEMPTS};
 use crate::start_report::{ATTRIBUTE, StartReport};
 
 /// Dumps the flight recorder, one dump at a time. Failures come in bursts, and a thread for each
@@ -20,6 +20,16 @@ pub(super) fn dumper(dir: PathBuf) -> mpsc::Sender<String> {
     let (ask, mut asked) = mpsc::channel::<String>(DUMPS_WAITING);
     tokio::spawn(async move {
         while let Some(reason) = asked.recv().await {
+            // The ledger needs the last free space more than a dump does.
+            let disk = dir.parent().and_then(|data| nix::sys::statvfs::statvfs(data).ok());
+            let free = disk.filter(|disk| disk.blocks() > 0);
+            if free.is_some_and(|d| d.blocks_available() * d.fragment_size() < DUMP_ROOM_BYTES) {
+                tracing::warn!(
+                    reason,
+                    "the flight recorder was not copied: the disk is nearly full"
+                );
+                continue;
+            }
             let dir = dir.clone();
             let copied = tokio::task::spawn_blocking(move || tierce_trace::dump(&reason, &dir));
             match copied.await {

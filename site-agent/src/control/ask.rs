@@ -135,13 +135,15 @@ impl Client<'_> {
         loop {
             let wanted = n.clone();
             let lacks = self.shared.member.read(move |m, _| {
-                m.leader()?;
-                Some(m.registry()?.ticket_named(&wanted).is_none())
+                let lacks = m.registry().is_none_or(|d| d.ticket_named(&wanted).is_none());
+                lacks.then(|| m.leader().is_some())
             });
-            if lacks.await.flatten() != Some(true) {
-                return Ok(());
+            let Some(has_leader) = lacks.await.flatten() else { return Ok(()) };
+            let late = self.begun.elapsed() >= TICKET_APPEARS;
+            if late && !has_leader {
+                return Ok(()); // the command says that there is no majority
             }
-            if self.begun.elapsed() >= TICKET_APPEARS {
+            if late {
                 return Err(Failure::from(error(
                     code::NO_SUCH,
                     format!("there is no ticket {n} in the ledger, although agent.toml has it"),
@@ -255,6 +257,7 @@ impl Client<'_> {
     }
 
     async fn grant(&self, n: TicketName, to: MemberName, wait_ms: u64) -> Answer {
+        self.await_copies(&n, &to).await;
         self.must_serve(&n, &to).await?;
         let command = Command::Grant { name: n.clone(), to: to.clone() };
         let index = match self.command(command, Some(n.as_str())).await {

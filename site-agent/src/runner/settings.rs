@@ -36,7 +36,7 @@ pub(crate) enum Work {
 impl Work {
     pub(crate) fn id(&self) -> &str {
         match self {
-            Self::Data(_) => "data",
+            Self::Data(_) => "primary",
             Self::Resource(spec) => &spec.id,
             Self::Cluster(_) => "cluster",
         }
@@ -148,7 +148,7 @@ impl Setting {
         if let Some(data) = &ticket.data {
             specs.insert(0, Work::Data(data.clone()));
             let plan = PartPlan {
-                name: "data".to_owned(),
+                name: "the primary".to_owned(),
                 start_timeout: data.start_timeout.map_or(limits::PROMOTE_TIMEOUT, Duration::from),
                 stop_timeout: stop_budget,
                 monitor_timeout: limits::MONITOR_TIMEOUT,

@@ -103,16 +103,27 @@ impl Scene {
                     let next = "bring a standby back, or set when-alone = \"go-on\"".to_owned();
                     return Some(finding(Severity::Critical, Cause::NotRunning, text, next));
                 }
+                CopyState::Diverged if !serves => {
+                    (Cause::Diverged, text, "bring a primary up first: tierce status".to_owned())
+                }
+                CopyState::Diverged if report.trouble.is_some() => {
+                    let next = format!("remove the cause; then, {}", rejoin("reseed"));
+                    (Cause::Diverged, text, next)
+                }
                 CopyState::Diverged => {
                     let known = matches!(data.lineage(site), Some(Lineage::Diverged { .. }));
-                    let rewinds = known && report.trouble.is_none();
-                    (Cause::Diverged, text, rejoin(if rewinds { "rewind" } else { "reseed" }))
+                    (Cause::Diverged, text, rejoin(if known { "rewind" } else { "reseed" }))
                 }
                 CopyState::Primary if report.trouble.is_some() => {
-                    (Cause::NoFailover, text, format!("at {site}: journalctl -u tierce-agent"))
+                    let next = format!("repair it; at {site}: journalctl -u tierce-agent");
+                    (Cause::Site, text, next)
                 }
                 _ if report.trouble.is_some() => {
-                    (Cause::StandbyUnfit, text, format!("repair it, or {}", rejoin("reseed")))
+                    let next = format!(
+                        "repair it; only if its data is broken or its log is gone, {}",
+                        rejoin("reseed")
+                    );
+                    (Cause::StandbyUnfit, text, next)
                 }
                 _ if state == CopyState::Primary
                     || !serves
@@ -121,6 +132,14 @@ impl Scene {
                     return None;
                 }
                 CopyState::Standby | CopyState::Synchronous if report.streaming => return None,
+                CopyState::Standby | CopyState::Synchronous => {
+                    let text = format!("the copy of {name} at {site} receives no log");
+                    (Cause::StandbyUnfit, text, "check the primary, and the link to it".to_owned())
+                }
+                CopyState::Lagging if data.max_loss == 0 && report.streaming => {
+                    let text = format!("the copy of {name} at {site} is not synchronous yet");
+                    (Cause::NoFailover, text, "wait: tierce status --watch".to_owned())
+                }
                 CopyState::Lagging => {
                     let why = t.loss_at(site, &self.facts.sites()).err()?;
                     let text = format!("{site} would not take {name} over ({detail}): {why}");
@@ -139,8 +158,7 @@ impl Scene {
         let price = |site: &MemberName| t.loss_at(site, &sites).err()?.price();
         let alive = sites.iter().filter(|site| self.facts.alive.contains_key(*site));
         let (bytes, site) = alive.filter_map(|site| Some((price(site)?, site))).min()?;
-        let command = t.accept_loss_command(site, bytes);
-        Some(format!("bring the site with the newest copy back, or lose its writes: {command}"))
+        Some(t.way_with_loss(site, bytes))
     }
 
     /// What a move or a grant to this site would lose. `None`: the ticket has no data.

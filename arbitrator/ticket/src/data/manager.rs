@@ -58,6 +58,8 @@ pub struct Observation {
     pub upstream: Option<MemberName>,
     /// Standby: it receives that site's log.
     pub streaming: bool,
+    /// What an operator should repair, although the store runs.
+    pub problem: Option<String>,
 }
 
 impl Observation {

@@ -149,7 +149,8 @@ pub struct Data {
     /// The synchronous copies.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
     pub synchronous: Synchronous,
-    /// The site and the bytes that an operator has accepted to lose. The next promotion clears it.
+    /// The site and the bytes that an operator has accepted to lose. The next promotion clears it,
+    /// and so does the return of another site.
     pub accepted: Option<(MemberName, u64)>,
     /// The copies.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
@@ -301,6 +302,9 @@ impl Data {
         let own = |timeline| self.forks.iter().any(|f| f.timeline == timeline && f.site == *site);
         let taints =
             report.wrote_on.is_some_and(|timeline| !own(timeline)) && self.head().is_some();
+        // The operator did not know of this site's copy, which may make the loss needless.
+        let returns = self.copies.get(site).is_none_or(|c| c.report.session != report.session);
+        self.accepted.take_if(|(to, _)| returns && to != site);
         let copy = self.count(site);
         copy.report = report.clone();
         copy.tainted = taints || (copy.tainted && report.rejoined.is_none());

@@ -113,6 +113,9 @@ fn an_accepted_loss_counts_for_one_site_its_size_and_one_promotion() {
     assert_eq!(l.takeover("b").unwrap_err().price(), Some(110));
     l.apply("b", &accept(110)).unwrap();
     assert!(l.takeover("c").is_err());
+    l.report("a", 2, 210, Report { session: SessionId(9), ..standby() });
+    assert!(l.takeover("b").is_err(), "the lost site is back");
+    l.apply("b", &accept(110)).unwrap();
     assert!(l.promote("b", 1, 99).is_err(), "the real position counts");
     l.promote("b", 1, 100).unwrap();
     assert_eq!(l.0.accepted, None);

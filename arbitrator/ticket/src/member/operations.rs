@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use super::Member;
 use super::commands::refuse;
 use crate::command::{Command, Refusal, RefusalCode};
+use crate::data::DataOp;
 use crate::entry::{LossPolicy, Mode, Op, Policy, Proof};
 use crate::failover::NotEligible;
 use crate::ids::{MemberName, SessionId, Term, TicketId, TicketName};
@@ -67,7 +68,7 @@ impl Member {
                 ops.extend(self.successor(now, ticket, term));
                 Ok(ops)
             }
-            Command::Data { name, op } => Ok(vec![Op::Data { ticket: self.ticket(&name)?.id, op }]),
+            Command::Data { name, op } => self.data_ops(now, &name, op),
             Command::Signed { statements, note } => self.signed_ops(now, statements, &note),
             Command::GoAlone | Command::ForceGrant { .. } | Command::LocalRevoke { .. } => {
                 let next = "ask the agent of the site that is left";
@@ -198,6 +199,21 @@ impl Member {
         Ok(vec![Op::Grant { ticket: t.id, to: session, automatic: false }])
     }
 
+    /// An accepted loss brings its grant with it. Otherwise the failover controller would come
+    /// first, and the history would call the grant automatic.
+    fn data_ops(&self, now: Now, name: &TicketName, op: Box<DataOp>) -> Result<Vec<Op>, Refusal> {
+        let (t, mut grant) = (self.ticket(name)?, None);
+        if let DataOp::AcceptLoss { site, bytes } = &*op
+            && t.holder().is_none()
+            && let Err(NotEligible::Data(why)) = self.eligibility(now, t.id, site)
+            && why.price().is_some_and(|price| price <= *bytes)
+        {
+            grant = self.registry().and_then(|registry| registry.session_of(site));
+        }
+        let grant = grant.map(|to| Op::Grant { ticket: t.id, to, automatic: false });
+        Ok([Op::Data { ticket: t.id, op }].into_iter().chain(grant).collect())
+    }
+
     fn move_ops(
         &self,
         now: Now,
@@ -239,7 +255,7 @@ impl Member {
         self.eligibility(now, t.id, to).map_err(|why| {
             let price = if let NotEligible::Data(why) = &why { why.price() } else { None };
             let next = match price.filter(|_| t.holder().is_none()) {
-                Some(bytes) => t.accept_loss_command(to, bytes),
+                Some(bytes) => t.way_with_loss(to, bytes),
                 None => format!("tierce tickets move --plan {} --to {to} shows every gate", t.name),
             };
             refuse(RefusalCode::NotNow, format!("{to} may not hold {} now: {why}", t.name), next)

@@ -78,9 +78,13 @@ impl Ticket {
         }
     }
 
-    /// The command with which an operator accepts a loss of so many bytes.
-    pub fn accept_loss_command(&self, to: &MemberName, bytes: u64) -> String {
+    /// An operator's choices if a takeover would lose so many bytes. It ends with the command.
+    pub fn way_with_loss(&self, to: &MemberName, bytes: u64) -> String {
         let size = if bytes == ANY_LOSS { "any".to_owned() } else { Bytes(bytes).to_string() };
-        format!("tierce tickets grant {} --to {to} --accept-loss {size}", self.name)
+        format!(
+            "bring the newest copy back; or, to lose its writes: \
+             tierce tickets grant {} --to {to} --accept-loss {size}",
+            self.name
+        )
     }
 }

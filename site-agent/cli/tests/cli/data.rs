@@ -190,6 +190,8 @@ fn a_synchronous_database_loses_nothing_and_heals_by_itself() {
     println!("{}", s.must(PARIS, "tickets move db --to rome"));
     s.wait_for(PARIS, [Synchronous, Primary]);
 
+    s.sh(PARIS, "$as psql -Xqc 'select pg_wal_replay_pause()'");
+    s.wait_for_status(ROME, "replay is paused");
     s.cluster.power_off(ROME);
     s.wait_for_writes(PARIS);
     assert_eq!(s.lost(PARIS), 0);
@@ -218,7 +220,8 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     let Some(mut s) = Sites::start("max-loss = \"1MiB\"") else { return };
     s.wait_for(PARIS, [Primary, Standby]);
 
-    // Rome writes on a timeline that paris never sees.
+    // Rome's first checkpoint has so much to write that the power fails before its end.
+    s.sh(PARIS, "$as psql -Xqc 'create table dirty as select generate_series(1, 15000)'");
     s.must(PARIS, "tickets move db --to rome");
     s.wait_for(ROME, [Standby, Primary]);
     s.cut_replication();
@@ -231,6 +234,7 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     assert!(!s.tierce(PARIS, "tickets grant db --to paris --accept-loss 1MiB").0);
     let advice = status.lines().find_map(|line| line.split_once(": tierce tickets grant")).unwrap();
     s.must(PARIS, &format!("tickets grant{}", advice.1));
+    assert!(!s.must(PARIS, "tickets show db --history").contains("by itself"));
     s.wait_for_writes(PARIS);
     let lost = s.lost(PARIS);
     assert!(lost > 5, "{lost}");
@@ -247,9 +251,10 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     s.wait_for(PARIS, [Primary, Standby]);
 
     // D3: somebody promotes the standby by hand.
-    s.writers.clear();
+    let before = s.acknowledged(ROME).len();
     s.sh(ROME, "$as psql -Xqc 'select pg_promote(false)'");
-    s.wait_for_status(PARIS, "--rejoin reseed");
+    s.wait_for_status(PARIS, "writes that the ledger does not know");
+    assert_eq!(s.acknowledged(ROME).len(), before);
     assert!(s.must(ROME, "tickets resume db --rejoin reseed").contains("is saved in"));
     s.wait_for(PARIS, [Primary, Standby]);
 

@@ -231,7 +231,11 @@ impl Task {
     /// The store, and whether its driver has failed.
     async fn observe(&mut self, driver: &Driver) -> (Observation, bool) {
         let seen = driver.position(COPY_ACTION).await.inspect_err(|why| self.note_trouble(why));
-        let (failed, seen) = (seen.is_err(), seen.unwrap_or_default());
+        let (mut failed, seen) = (seen.is_err(), seen.unwrap_or_default());
+        if let Some(problem) = &seen.problem {
+            self.note_trouble(problem);
+            failed = true;
+        }
         if seen.role != CopyRole::Primary {
             self.samples.clear();
         } else if self.samples.back().is_none_or(|(at, _)| at.elapsed() >= COPY_POLL / 2) {
@@ -342,9 +346,15 @@ impl Task {
 
     /// An operator asks for it.
     async fn rejoin_now(&mut self, driver: &Driver, how: Rejoin) -> Result<String, String> {
+        if let Some(said) = &self.manager.rejoined {
+            return Ok(said.clone()); // it has happened while the request was waiting
+        }
         let (seen, _) = self.observe(driver).await;
         let known = self.known().await.ok_or(NOT_IN_LEDGER)?;
         let step = self.ask(&known, &seen, |_, scene| {
+            if seen.role == CopyRole::Primary {
+                return Err("this copy is the primary; type the command at the other copy's site");
+            }
             scene.source().ok_or("no other site runs the primary")?;
             let within = matches!(scene.data.lineage(scene.me), Some(Lineage::Within { .. }));
             if scene.duty != Duty::StandBy || within && seen.streaming {
@@ -370,6 +380,7 @@ impl Task {
             })?;
         }
         let printed = driver.run(step, REJOIN_LONGEST).await.inspect_err(|why| {
+            self.shared.alarm(format!("the copy of {} has not rejoined: {why}", self.name));
             self.note_trouble(why);
             self.rejoin_failed = self.manager.trouble.clone().map(|why| (Instant::now(), why));
         })?;

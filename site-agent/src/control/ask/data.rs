@@ -4,13 +4,13 @@ use tierce_ticket::command::Command;
 use tierce_ticket::data::{Bytes, DataOp, Rejoin};
 use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_wire::control::Reply;
-use tokio::time::{Instant, interval_at};
+use tokio::time::{Instant, interval_at, sleep};
 
 use super::{Answer, Client, no_such};
 use crate::control::answer::{Failure, code, error, inspect};
 use crate::facts::Eligibility;
 use crate::format::ms;
-use crate::limits::PROGRESS_EVERY;
+use crate::limits::{COPY_ACTION, PROGRESS_EVERY, PUBLISH_PAUSE};
 use crate::runner::CopyRequest;
 
 fn refused(code: u8, n: &TicketName, what: String, next: impl Into<String>) -> Failure {
@@ -40,13 +40,30 @@ impl Client<'_> {
             None => Err(refused(code::NOT_NOW, &n, what, format!("repair {to}, then: {grant}"))),
             Some(price) if price > bytes => {
                 let what = format!("{what}; {} does not cover that", Bytes(bytes));
-                Err(refused(code::UNSAFE, &n, what, t.accept_loss_command(&to, price)))
+                Err(refused(code::UNSAFE, &n, what, t.way_with_loss(&to, price)))
             }
             Some(_) => {
                 let text = format!("the loss is accepted for {to}");
                 let op = Box::new(DataOp::AcceptLoss { site: to, bytes });
                 self.simple(Command::Data { name: n.clone(), op }, Some(n.as_str()), text).await
             }
+        }
+    }
+
+    /// Gives the copies a moment to be reported, as after a reload that has added the data.
+    pub(super) async fn await_copies(&self, n: &TicketName, to: &MemberName) {
+        let has_data = self.shared.config().ticket(n.as_str()).is_some_and(|t| t.data.is_some());
+        while has_data && self.begun.elapsed() < COPY_ACTION {
+            let (n, to) = (n.clone(), to.clone());
+            let waits = self.shared.member.read(move |m, _| {
+                let (t, sites) = (m.registry()?.ticket_named(&n)?, m.registry()?.site_names());
+                let first = t.data.as_ref().is_none_or(|data| data.head().is_none());
+                Some(first && (t.data.is_none() || t.loss_at(&to, &sites).is_err()))
+            });
+            if waits.await.flatten() != Some(true) {
+                return;
+            }
+            sleep(PUBLISH_PAUSE).await;
         }
     }
 
@@ -71,7 +88,7 @@ impl Client<'_> {
         };
         let said = done.map_err(|why| {
             let effect = "the copy has not rejoined";
-            let next = format!("remove the cause, or: tierce tickets resume {n} --rejoin reseed");
+            let next = "see which copy needs what: tierce status";
             error(code::ERROR, why, effect, inspect(Some(n.as_str())), next)
         })?;
         let (text, took_ms) = (format!("the copy of {n} was {said}"), ms(self.begun.elapsed()));

@@ -15,6 +15,7 @@ use tierce_wire::control::Health;
 
 const PARIS: usize = 0;
 const ROME: usize = 1;
+const METRICS: &str = "127.0.0.1:9931";
 const PATIENCE: Duration = Duration::from_secs(40);
 /// Goes before each command line. The server listens at an abstract socket of its machine.
 const SHELL: &str = "PATH=$(ls -d /usr/lib/postgresql/*/bin | tail -1):$PATH; export PGHOST=@pg; \
@@ -67,6 +68,10 @@ impl Sites {
             Options { witnessed: Vec::new(), more, lease: Lease::THREE_SECONDS, ..options };
         let mut sites =
             Self { writers: Vec::new(), cluster: Cluster::start(options).unwrap(), folder };
+        let file = std::fs::read_to_string(sites.cluster.file(PARIS)).unwrap();
+        std::fs::write(sites.cluster.file(PARIS), format!("metrics = \"{METRICS}\"\n{file}"))
+            .unwrap();
+        sites.cluster.restart_daemon(PARIS).unwrap();
         sites.wait_for(PARIS, [Standby, CopyState::Empty]);
         sites.must(PARIS, "tickets grant db --to paris");
         sites.write_at(PARIS);
@@ -186,6 +191,10 @@ impl Sites {
 fn a_synchronous_database_loses_nothing_and_heals_by_itself() {
     let Some(mut s) = Sites::start("max-loss = \"0\"\nrejoin = \"rewind\"") else { return };
     s.wait_for(PARIS, [Primary, Synchronous]);
+    let scraped = s.sh(PARIS, &format!("curl -s --noproxy '*' {METRICS}/metrics"));
+    assert!(scraped.contains(r#"copy="rome",state="synchronous"} 1"#), "{scraped}");
+    let loss = r#"tierce_copy_loss_bytes{tenant="rig",site="paris",ticket="db",copy="rome"} 0"#;
+    assert!(scraped.contains(loss), "{scraped}");
     assert!(s.must(PARIS, "tickets move db --to rome --plan").contains("would lose nothing"));
     println!("{}", s.must(PARIS, "tickets move db --to rome"));
     s.wait_for(PARIS, [Synchronous, Primary]);

@@ -21,8 +21,8 @@
 //!
 //! Reading order: `net` (namespaces, switch) → `machine` (power on, processes, power off), `bmc`,
 //! `cluster`, `sites`, `disk`, `freezer` → `witness` (what really ran), `shared` (what a fenced
-//! store took) → `tierce`, `booth`, `pacemaker` (the products), `redis` (what they run); `lab`
-//! (routers, name servers and sites, from one file) → `acts` (what a program is on a machine).
+//! store took) → `tierce`, `booth`, `pacemaker` (the products), `redis`, `data` (what they run);
+//! `lab` (routers, name servers and sites, from one file) → `acts` (programs on a machine).
 
 mod acts;
 pub mod bmc;
@@ -30,6 +30,7 @@ pub mod booth;
 mod build;
 mod clock;
 pub mod cluster;
+pub mod data;
 mod disk;
 mod error;
 mod files;

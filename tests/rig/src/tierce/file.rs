@@ -73,8 +73,6 @@ pub struct Options {
     pub builds: Vec<Programs>,
     /// Whether the network has one more place, for somebody who is no member.
     pub stranger: bool,
-    /// Text that is added to the file of each site.
-    pub more: [String; 2],
     /// Seed of the switch.
     pub seed: u64,
 }
@@ -93,7 +91,6 @@ impl Options {
             disks: false,
             builds: Vec::new(),
             stranger: false,
-            more: Default::default(),
             seed,
         }
     }
@@ -154,5 +151,5 @@ pub(super) fn site(o: &Options, dir: &Path, site: usize, programs: &Programs) ->
             "\n[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"0s\""
         );
     }
-    Ok(text + &o.more[site])
+    Ok(text)
 }

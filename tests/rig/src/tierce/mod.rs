@@ -346,10 +346,16 @@ impl Cluster {
         disk.map_or(Ok(()), Disk::again)
     }
 
-    /// Back again: booted, connected, its daemon started.
-    pub fn power_on(&mut self, member: usize) -> Result<()> {
+    /// Boots and connects a member's machine. Its daemon does not run yet.
+    pub fn boot(&mut self, member: usize) -> Result<()> {
         self.machines[member].power_on()?;
         self.net.rejoin(member);
+        Ok(())
+    }
+
+    /// Boots and connects a member's machine, and starts its daemon.
+    pub fn power_on(&mut self, member: usize) -> Result<()> {
+        self.boot(member)?;
         self.start_daemon(member)
     }
 

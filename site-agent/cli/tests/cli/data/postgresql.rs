@@ -1,0 +1,99 @@
+//! The driver `postgresql`.
+
+use tierce_rig::data::{PARIS, ROME};
+use tierce_wire::control::CopyState::{Diverged, Lagging, Primary, Standby, Synchronous};
+
+use super::Scenario;
+
+const METRICS: &str = "127.0.0.1:9931";
+
+#[test]
+fn a_synchronous_database_loses_nothing_and_heals_by_itself() {
+    let Some(mut s) = Scenario::start("postgresql", "max-loss = \"0\"\nrejoin = \"rewind\"") else {
+        return;
+    };
+    let file = std::fs::read_to_string(s.cluster.file(ROME)).unwrap();
+    std::fs::write(s.cluster.file(ROME), format!("metrics = \"{METRICS}\"\n{file}")).unwrap();
+    s.cluster.restart_daemon(ROME).unwrap();
+    s.wait_for_writes(PARIS);
+    s.wait_for(PARIS, [Primary, Synchronous]);
+    let scraped = s.sh(ROME, &format!("curl -s --noproxy '*' {METRICS}/metrics")).unwrap();
+    assert!(scraped.contains(r#"copy="rome",state="synchronous"} 1"#), "{scraped}");
+    let loss = r#"tierce_copy_loss_bytes{tenant="rig",site="rome",ticket="db",copy="rome"} 0"#;
+    assert!(scraped.contains(loss), "{scraped}");
+    assert!(s.must(PARIS, "tickets move db --to rome --plan").contains("would lose nothing"));
+    println!("{}", s.must(PARIS, "tickets move db --to rome"));
+    s.wait_for(PARIS, [Synchronous, Primary]);
+
+    s.run(PARIS, "select pg_wal_replay_pause()");
+    s.wait_for_status(ROME, "replay is paused");
+    s.cluster.power_off(ROME);
+    s.wait_for_writes(PARIS);
+    assert_eq!(s.count_lost(PARIS), 0);
+    // D3: the old primary starts before its agent does.
+    assert!(s.data(ROME).join("standby.signal").exists());
+    s.power_on(ROME).unwrap();
+    s.wait_for(PARIS, [Primary, Synchronous]);
+
+    // The primary is cut off, and its client goes on writing.
+    s.cluster.net().isolate(PARIS);
+    s.wait_for_writes(ROME);
+    s.cluster.net().rejoin(PARIS);
+    s.wait_for(ROME, [Synchronous, Primary]);
+
+    // Only the guard can end the writes of a site whose agent is frozen.
+    s.cluster.freeze_daemon(ROME, true).unwrap();
+    s.wait_for_writes(PARIS);
+    s.cluster.freeze_daemon(ROME, false).unwrap();
+    s.wait_for(PARIS, [Primary, Synchronous]);
+    assert_eq!(s.count_lost(PARIS), 0);
+    assert!(s.must(PARIS, "tickets show db --history").contains("is saved in"));
+}
+
+#[test]
+fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
+    let Some(mut s) = Scenario::start("postgresql", "max-loss = \"1MiB\"") else { return };
+    s.wait_for(PARIS, [Primary, Standby]);
+
+    // Rome's first checkpoint has so much to write that the power fails before its end.
+    s.run(PARIS, "create table dirty as select generate_series(1, 15000)");
+    s.must(PARIS, "tickets move db --to rome");
+    s.wait_for(ROME, [Standby, Primary]);
+    s.cut_replication(5432).unwrap();
+    s.run(ROME, "create table big as select generate_series(1, 50000)");
+    s.wait_for(ROME, [Lagging, Primary]);
+    s.wait_for_writes(ROME);
+    s.cluster.power_off(ROME);
+    let status = s.wait_for_status(PARIS, "--accept-loss");
+    assert!(!s.tierce(PARIS, "tickets grant db --to paris").0);
+    assert!(!s.tierce(PARIS, "tickets grant db --to paris --accept-loss 1MiB").0);
+    let advice = status.lines().find_map(|line| line.split_once(": tierce tickets grant")).unwrap();
+    s.must(PARIS, &format!("tickets grant{}", advice.1));
+    assert!(!s.must(PARIS, "tickets show db --history").contains("by itself"));
+    s.wait_for_writes(PARIS);
+    let lost = s.count_lost(PARIS);
+    assert!(lost > 5, "{lost}");
+
+    // D7, D8: the old primary is left alone until somebody decides.
+    s.power_on(ROME).unwrap();
+    s.heal_replication().unwrap();
+    s.wait_for(PARIS, [Primary, Diverged]);
+    s.wait_for_status(PARIS, "at rome: tierce tickets resume db --rejoin rewind");
+    assert!(!s.tierce(PARIS, "tickets move db --to rome").0);
+    let said = s.must(ROME, "tickets resume db --rejoin rewind");
+    let saved = said.split(" with ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
+    assert!(saved.parse::<usize>().unwrap() >= lost, "{lost} were lost: {said}");
+    s.wait_for(PARIS, [Primary, Standby]);
+
+    // D3: somebody promotes the standby by hand.
+    let before = s.acknowledged(ROME).len();
+    s.run(ROME, "select pg_promote(false)");
+    s.wait_for_status(PARIS, "writes that the ledger does not know");
+    assert_eq!(s.acknowledged(ROME).len(), before);
+    assert!(s.must(ROME, "tickets resume db --rejoin reseed").contains("is saved in"));
+    s.wait_for(PARIS, [Primary, Standby]);
+
+    // The next timeline skips the one that was made by hand, and the standby follows it.
+    s.must(PARIS, "tickets move db --to rome");
+    s.wait_for(PARIS, [Standby, Primary]);
+}

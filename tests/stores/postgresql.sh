@@ -1,0 +1,59 @@
+#!/bin/bash
+# PostgreSQL for the rig, set up as docs/postgresql.md says. tests/rig/src/data.rs calls it.
+#
+# Each script in this folder has these actions. All but `needs` run on a site's machine.
+#   needs    prints the absolute paths of the programs that it needs
+#   create   prepares the site once: paris gets a database, rome gets none
+#   boot     does what the machine's init does before the agent runs
+#   table    prints the keys `driver`, `params` and `sites` of [ticket.data]
+#   write    writes for ever, and prints SECONDS|TIMELINE|KEY for each acknowledged write
+#   keys     prints all keys that the copy has
+#   run TEXT runs a statement in the store's own language
+# DATA is the data directory, which does not exist before `create`. Other files go to DATA.*.
+# SITE and ADDRESS are this site's, OTHER_SITE and OTHER_ADDRESS the other one's.
+# DRIVERS is the folder with the drivers.
+set -eu
+for bin in /usr/lib/postgresql/*/bin; do PATH=$bin:$PATH; done
+export PGHOST=@pg # an abstract socket belongs to its machine
+cd /
+
+as() { setpriv --reuid postgres --regid postgres --init-groups "$@"; }
+
+create() {
+	as mkdir -m 700 "$DATA"
+	[ "$SITE" = paris ] || return 0
+	as initdb --no-sync -A trust -D "$DATA" >/dev/null
+	printf '%s\n' "listen_addresses='*'" "unix_socket_directories='@pg'" shared_buffers=16MB \
+		>>"$DATA/postgresql.conf"
+	echo 'host postgres,replication tierce all scram-sha-256' >>"$DATA/pg_hba.conf"
+	as postgres --single -j -D "$DATA" postgres >/dev/null <<-'END'
+		create table t (id uuid primary key default gen_random_uuid());
+		create role tierce login replication password 'sesame' in role pg_checkpoint;
+		grant execute on function pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
+			pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) to tierce;
+	END
+}
+
+table() {
+	echo 'driver = "postgresql"'
+	echo "params = { directory = \"$DATA\" }"
+	echo "sites.$OTHER_SITE = \"host=$OTHER_ADDRESS user=tierce password=sesame\""
+}
+
+write() {
+	while :; do
+		as psql -AtXq 2>/dev/null <<-'END' || true
+			insert into t default values returning extract(epoch from clock_timestamp()),
+				('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int, id \watch 0.02
+		END
+		sleep 0.05
+	done
+}
+
+case $1 in
+needs) echo /usr/bin/psql /usr/bin/pg_ctlcluster ;;
+create | table | write) "$1" ;;
+boot) ;; # the agent starts the server
+keys) as psql -AtXc 'select id from t' ;;
+run) as psql -AtXqc "$2" ;;
+esac

@@ -60,6 +60,22 @@ tests:
               effect: Clients get no answer.
               next: tierce status
 
+  - name: one copy lags and another has diverged; a rewind is over before it counts
+    interval: 30s
+    input_series:
+      - series: 'tierce_copy_state{tenant="acme", ticket="db", copy="rome", state="diverged"}'
+        values: '0x4 1 1 0x12 1x39 0x40'
+      - series: 'tierce_copy_state{tenant="acme", ticket="db", copy="oslo", state="lagging"}'
+        values: '0x19 1x39 0x40'
+    promql_expr_test:
+      - {expr: *firing, eval_time: 5m}
+      - expr: *firing
+        eval_time: 13m
+        exp_samples:
+          - {labels: '{alertname="TierceCopyDiverged"}', value: 1}
+          - {labels: '{alertname="TierceCopyLagging"}', value: 1}
+      - {expr: *firing, eval_time: 31m}
+
   - name: a revoked ticket and a lost member wake nobody
     interval: 30s
     input_series:

@@ -58,6 +58,24 @@ groups:
           effect: "The next fault may stop a service."
           next: "tierce status"
 
+      - alert: TierceCopyDiverged
+        expr: max by (tenant, ticket, copy) (tierce_copy_state{state="diverged"}) == 1
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "The copy of {{ $labels.ticket }} at {{ $labels.copy }} has diverged"
+          effect: "It has writes that the primary lacks, and it does not take over by itself."
+          next: "tierce status"
+
+      - alert: TierceCopyLagging
+        expr: max by (tenant, ticket, copy) (tierce_copy_state{state="lagging"}) == 1
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The copy of {{ $labels.ticket }} at {{ $labels.copy }} is too far behind"
+          effect: "A failover would lose more than max-loss, so it does not happen by itself."
+          next: "tierce status"
+
       # Sites are scraped one after the other: during a move both may be seen to hold for one round.
       - alert: TierceTwoHolders
         expr: sum by (tenant, ticket) (tierce_ticket_held) > 1

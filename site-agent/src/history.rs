@@ -15,7 +15,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use tierce_store::{AppliedMark, HistoryKey, Index, IndexBatch};
-use tierce_ticket::data::{ANY_LOSS, Bytes, DataEvent};
+use tierce_ticket::data::{ANY_LOSS, DataEvent};
 use tierce_ticket::ids::LogIndex;
 use tierce_ticket::registry::{Change, Event, Registry};
 use tierce_wire::control::{DecisionView, HolderChange};
@@ -331,10 +331,10 @@ fn words(
 fn data_words(what: &DataEvent) -> Option<String> {
     Some(match what {
         DataEvent::Reported => return None,
-        DataEvent::Configured { max_loss: Some(bytes) } => format!("max-loss is {}", Bytes(*bytes)),
+        DataEvent::Configured { max_loss: Some(most) } => format!("a failover may lose {most}"),
         DataEvent::Configured { max_loss: None } => "it has no data any more".to_owned(),
         DataEvent::Diverged { site, own: Some(own) } => {
-            format!("the copy at {site} has diverged: the primary lacks {}", Bytes(*own))
+            format!("the copy at {site} has diverged: the primary lacks {own}")
         }
         DataEvent::Diverged { site, own: None } => format!("the copy at {site} has diverged"),
         DataEvent::Rejoined { site, note } => format!("the copy at {site} was {note}"),
@@ -345,11 +345,11 @@ fn data_words(what: &DataEvent) -> Option<String> {
                 fork.site, fork.timeline
             )
         }
-        DataEvent::LossAccepted { site, bytes: ANY_LOSS } => {
+        DataEvent::LossAccepted { site, amount } if amount.count == ANY_LOSS => {
             format!("an operator accepts any loss at {site}")
         }
-        DataEvent::LossAccepted { site, bytes } => {
-            format!("an operator accepts a loss of {} at {site}", Bytes(*bytes))
+        DataEvent::LossAccepted { site, amount } => {
+            format!("an operator accepts a loss of {amount} at {site}")
         }
     })
 }

@@ -151,8 +151,15 @@ pub const COPY_STEPS: usize = 12;
 pub const PROMOTE_TRIES: u32 = 6;
 /// The polls over which the write rate is taken for an estimated ceiling.
 pub const RATE_SAMPLES: usize = 10;
-/// The room below the ceiling of an idle primary with `max-loss = "0"`, in bytes.
-pub const LEAST_RESERVE: u64 = 64 * 1024;
+/// The room below the ceiling of an idle primary, if `max-loss` is zero or a time.
+pub const LEAST_RESERVE_BYTES: u64 = 64 * 1024;
+/// The same for a store that counts transactions.
+pub const LEAST_RESERVE_TRANSACTIONS: u64 = 100;
+/// A `max-loss` in time must exceed the lease by this. The primary's report and the standby's are
+/// each up to one poll old, and the standby needs some room to lag.
+pub const LOSS_TIME_MARGIN: Duration = Duration::from_secs(4);
+/// The longest `max-loss` in time. The primary's agent keeps a sample for each second of it.
+pub const LOSS_TIME_LONGEST: Duration = Duration::from_secs(3_600);
 /// How long a planned move waits for the successor's copy before it is called off (D4).
 pub const CATCH_UP: Duration = Duration::from_secs(10);
 /// How long any other release waits for a standby. It must fit into [`LEAVE_GRACE`].

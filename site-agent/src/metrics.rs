@@ -13,6 +13,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use tierce_metrics::http::{self, Answer, Request};
 use tierce_metrics::{CONTENT_TYPE, Page, agent as list};
+use tierce_ticket::data::Unit;
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::{Registry, Ticket};
 use tierce_wire::control::{CopyState, DRILLED, Health, ResourceState, TicketState, TicketView};
@@ -206,8 +207,12 @@ fn ticket(page: &mut Page, scene: &Scene, t: &Ticket, view: &TicketView) {
     }
     for copy in &view.copies {
         page.one_of(&list::COPY_STATE, &[name, &copy.site], CopyState::WORDS, copy.state.word());
-        if let Some(bytes) = copy.loss_bytes {
-            page.add(&list::COPY_LOSS, &[name, &copy.site], bytes as f64);
+        if let Some(loss) = copy.loss {
+            let metric = match copy.unit {
+                Unit::Bytes => &list::COPY_LOSS_BYTES,
+                Unit::Transactions => &list::COPY_LOSS_TRANSACTIONS,
+            };
+            page.add(metric, &[name, &copy.site], loss as f64);
         }
     }
     let Some(run) = scene.local.runner.tickets.get(name) else { return };

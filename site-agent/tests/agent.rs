@@ -431,7 +431,12 @@ fn a_scraper_hears_all_that_is_listed_of_a_ticket_its_route_and_its_names() {
     assert!(!scraped.contains("tierce_findings"), "all is well: {scraped}");
     let listed = tierce_metrics::agent::ALL.iter().map(|m| m.name);
     // This ticket has no data. The tests with PostgreSQL scrape the copies.
-    let absent = ["tierce_findings", "tierce_copy_state", "tierce_copy_loss_bytes"];
+    let absent = [
+        "tierce_findings",
+        "tierce_copy_state",
+        "tierce_copy_loss_bytes",
+        "tierce_copy_loss_transactions",
+    ];
     tierce_tests::scrape::judge(&scraped, listed.filter(|name| !absent.contains(name)));
 }
 

@@ -362,21 +362,16 @@ fn a_hanging_handler_is_a_refusal_with_its_reason_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn handlers_see_the_names_of_booth_and_ours_and_lag_is_read() {
-    let ticket = "[[ticket]]\nname = \"web\"\nlag-command = [\"/bin/echo\", \"250ms\"]\n\
+fn handlers_see_the_names_of_booth_and_ours() {
+    let ticket = "[[ticket]]\nname = \"web\"\n\
                   [[ticket.gate]]\nhandler = [\"DIR/ask\", \"word\"]\ninterval = \"200ms\"\n";
     let mut place = RunnerPlace::new("off", ticket);
     place.script("ask", "env >DIR/env.new; echo \"ARG=$1\" >>DIR/env.new; mv DIR/env.new DIR/env");
     runtime().block_on(async {
         let mut site = place.start();
         know(&site);
-        let lag = |e: &RunnerEvent| {
-            let found = readiness(e).and_then(|r| r.tickets.first().cloned());
-            found.is_some_and(|(_, r)| r.blocked.is_none() && r.lag.is_some())
-        };
-        let event = site.until("the lag", lag).await;
-        let lag = readiness(&event).unwrap().tickets[0].1.lag;
-        assert_eq!(lag, Some(Duration::from_millis(250)));
+        site.until("consent", |e| readiness(e).is_some_and(|r| r.tickets.is_empty())).await;
+        until("the handler's run", || place.path("env").exists()).await;
         let env = place.text("env");
         let config = format!("BOOTH_CONF_PATH={}", place.path("agent.toml").display());
         for line in [

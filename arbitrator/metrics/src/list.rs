@@ -57,8 +57,11 @@ pub mod agent {
             "Time left until the deadline of a ticket that this site holds";
         COPY_STATE = Gauge "tierce_copy_state" ["tenant", "site", "ticket", "copy", "state"]
             "1 for the state of a site's copy of the ticket's data";
-        COPY_LOSS = Gauge "tierce_copy_loss_bytes" ["tenant", "site", "ticket", "copy"]
+        COPY_LOSS_BYTES = Gauge "tierce_copy_loss_bytes" ["tenant", "site", "ticket", "copy"]
             "Bytes of the log that a failover to this copy would lose now";
+        COPY_LOSS_TRANSACTIONS = Gauge "tierce_copy_loss_transactions"
+            ["tenant", "site", "ticket", "copy"]
+            "Transactions that a failover to this copy would lose now, if its driver counts those";
         TICKET_DRILLED = Gauge "tierce_drill_last_success_timestamp_seconds"
             ["tenant", "site", "ticket"]
             "Unix time of the last successful drill that moved the ticket; 0 if there was none";

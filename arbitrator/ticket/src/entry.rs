@@ -113,7 +113,7 @@ pub struct Policy {
     /// Attributes that a site must have, with the value, to be granted the ticket.
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_ATTRIBUTES }>")]
     pub require: BTreeMap<AttributeName, String>,
-    /// Greatest replication lag of a site that may take over; `None`: not asked.
+    /// Only earlier releases set this. It keeps its place in the formats.
     #[serde(default, deserialize_with = "crate::bounded::maybe_duration")]
     pub max_lag: Option<Duration>,
     /// Stop budget B of this ticket; at most the B of the timing.

@@ -23,7 +23,7 @@ use crate::remote_fencing::waits_for_device;
 use crate::rules;
 use crate::signature::{Signed, Statement};
 use crate::time::{VoterTime, earlier};
-use crate::timing::{Timing, show};
+use crate::timing::Timing;
 
 /// What the failover controller wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,10 +76,8 @@ pub enum NotEligible {
     /// The reason that the site itself gave.
     #[error("{0}")]
     NotReady(String),
-    #[error("its replication lag is unknown")]
-    LagUnknown,
-    #[error("replication lag {} is over {}", show(*lag), show(*max))]
-    Lag { lag: Duration, max: Duration },
+    #[error("the ticket has a max-lag, which is no longer measured: remove it from the files")]
+    MaxLag,
     #[error(transparent)]
     Data(Unfit),
 }
@@ -426,7 +424,7 @@ impl FailoverController {
                 candidates.extend(t.ranked_sites(&sites));
             }
             // The least loss comes before any preference.
-            let loss = |site| t.loss_at(site, &sites).ok().flatten().map(|loss| loss.bytes);
+            let loss = |site| t.loss_at(site, &sites).ok().flatten().map(|loss| loss.amount.count);
             candidates.sort_by_key(|site| loss(site).unwrap_or(u64::MAX));
             let best = candidates
                 .into_iter()
@@ -498,12 +496,9 @@ impl FailoverController {
         if let Some(why) = own.and_then(|r| r.blocked.as_ref()) {
             return Err(NotEligible::NotReady(why.clone()));
         }
-        if let Some(max) = ticket.policy.max_lag {
-            match own.and_then(|r| r.lag) {
-                None => return Err(NotEligible::LagUnknown),
-                Some(lag) if lag > max => return Err(NotEligible::Lag { lag, max }),
-                Some(_) => {}
-            }
+        // Ignoring the limit of an earlier release would promote a stale copy without a word.
+        if ticket.policy.max_lag.is_some() {
+            return Err(NotEligible::MaxLag);
         }
         Ok(())
     }

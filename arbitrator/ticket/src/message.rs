@@ -211,7 +211,7 @@ pub struct Readiness {
 pub struct TicketReadiness {
     /// A gate's refusal, in words.
     pub blocked: Option<String>,
-    /// Replication lag as measured there.
+    /// Only earlier releases send this. It keeps its place in the format.
     #[serde(default, deserialize_with = "crate::bounded::maybe_duration")]
     pub lag: Option<Duration>,
 }

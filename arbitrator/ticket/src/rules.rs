@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::data::{Certainty, CopyStep, Loss};
+use crate::data::{Certainty, CopyStep, Loss, MaxLoss};
 use crate::entry::{Op, Proof, Regrant};
 use crate::holder::Order;
 use crate::ids::{ConfigIndex, LogIndex, MemberId, MemberName, RaftTerm, StoreId, Term, TicketId};
@@ -401,9 +401,14 @@ pub(crate) fn d1_commit_first(commit: Option<CopyStep>, raises_limit: bool) -> O
 }
 
 /// A copy is promoted only if it loses no more than is allowed. An estimate never counts as zero.
-pub(crate) fn d2_loss_is_allowed(loss: Loss, allowed: u64) -> bool {
-    loss.bytes <= allowed && (allowed > 0 || loss.certainty == Certainty::Bound)
-        || is_active(Bug::LossUnchecked)
+/// `recent`: the copy has all writes that are older than a `max-loss` in time.
+pub(crate) fn d2_loss_is_allowed(loss: Loss, allowed: MaxLoss, recent: bool) -> bool {
+    let within = match allowed {
+        MaxLoss::Log(most) => most.count > 0 && loss.amount.count <= most.count,
+        MaxLoss::Time(..) => recent,
+    };
+    let nothing = loss.amount.count == 0 && loss.certainty == Certainty::Bound;
+    nothing || within || is_active(Bug::LossUnchecked)
 }
 
 /// A primary that the ledger has not allowed is demoted, unless the agent may still adopt it.

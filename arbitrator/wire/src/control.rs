@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use tierce_ticket::configuration::Role;
-pub use tierce_ticket::data::{Certainty, Rejoin};
+pub use tierce_ticket::data::{Amount, Certainty, Loss, Rejoin, Unit};
 pub use tierce_ticket::entry::{LossPolicy, Mode, Proof, Regrant, SiteState};
 
 use crate::finding::Finding;
@@ -65,8 +65,8 @@ pub enum Ask {
     CancelMove { name: String, note: String },
     /// Holds in place.
     Hold { name: String, note: String },
-    /// Lets a site take the ticket over although that loses so many bytes of its data.
-    AcceptLoss { name: String, to: String, bytes: u64 },
+    /// Lets a site take the ticket over although that loses so much of its data. `None`: any.
+    AcceptLoss { name: String, to: String, amount: Option<Amount> },
     /// Rewinds or reseeds this site's copy; ends when it follows the primary.
     Rejoin { name: String, how: Rejoin },
     /// Ends a hold.
@@ -311,23 +311,32 @@ pub struct TicketView {
     pub copies: Vec<CopyView>,
 }
 
-/// One site's copy of a ticket's data. Sizes are bytes of the store's log.
+/// One site's copy of a ticket's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyView {
     /// Whose.
     pub site: String,
     /// Its state.
     pub state: CopyState,
+    /// What the next three numbers count.
+    pub unit: Unit,
     /// How far it is behind the primary, by their last reports.
-    pub behind_bytes: Option<u64>,
+    pub behind: Option<u64>,
     /// What a diverged copy has that the primary lacks.
-    pub own_bytes: Option<u64>,
+    pub own: Option<u64>,
     /// What a failover to it would lose now.
-    pub loss_bytes: Option<u64>,
+    pub loss: Option<u64>,
     /// How sure that loss is.
     pub certainty: Option<Certainty>,
     /// The state in words.
     pub detail: String,
+}
+
+impl CopyView {
+    /// What a failover to it would lose now, if that is known.
+    pub fn failover_loss(&self) -> Option<Loss> {
+        Some(Loss { amount: self.unit.of(self.loss?), certainty: self.certainty? })
+    }
 }
 
 /// A route that follows a ticket.
@@ -411,9 +420,6 @@ pub struct PolicyView {
     /// Required attributes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub require: Option<BTreeMap<String, String>>,
-    /// "5s".
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_lag: Option<String>,
     /// "300ms".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_budget: Option<String>,

@@ -86,7 +86,7 @@ fn a_promise_longer_than_any_configuration_allows_is_refused() {
 fn only_version_4_carries_data_and_its_bytes_are_fixed() {
     use tierce_ticket::command::Command;
     use tierce_ticket::data::DataOp;
-    let op = Box::new(DataOp::AcceptLoss { site: "rome".parse().expect("a name"), bytes: 5 });
+    let op = Box::new(DataOp::AcceptLoss { site: "rome".parse().expect("a name"), count: 5 });
     let command = Command::Data { name: "db".parse().expect("a name"), op };
     let message = Message::Command { request: tierce_ticket::ids::RequestId(1), command };
     let carried = [Version::V2, Version::V3, Version::V4].map(|v| v.carries(&message));

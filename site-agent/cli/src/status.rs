@@ -6,8 +6,7 @@ use std::io::IsTerminal as _;
 use std::time::SystemTime;
 
 use clap::Args;
-use tierce_ticket::data::Loss;
-use tierce_wire::control::{CopyState, Health, MemberView, Role, StatusView, TicketView};
+use tierce_wire::control::{CopyState, CopyView, Health, MemberView, Role, StatusView, TicketView};
 use tierce_wire::finding::Finding;
 
 use crate::Ctx;
@@ -216,21 +215,30 @@ pub(crate) fn tickets(tickets: &[TicketView], wide: bool, now: SystemTime) -> Ta
 pub(crate) fn copies(tickets: &[TicketView]) -> Table {
     let mut table = Table::new(&["TICKET", "COPY AT", "STATE", "A FAILOVER LOSES", "DETAIL"]);
     for (t, copy) in tickets.iter().flat_map(|t| t.copies.iter().map(move |copy| (t, copy))) {
-        let paint = match copy.state {
-            CopyState::Primary | CopyState::Synchronous | CopyState::Standby => Paint::Good,
-            CopyState::Diverged => Paint::Bad,
-            _ => Paint::Warn,
-        };
-        let loss = copy.loss_bytes.zip(copy.certainty);
         table.row(vec![
             (&t.name).into(),
             (&copy.site).into(),
-            Cell::painted(copy.state.word(), paint),
-            loss.map(|(bytes, certainty)| Loss { bytes, certainty }).into(),
+            Cell::painted(copy.state.word(), copy_paint(copy.state)),
+            copy.failover_loss().into(),
             (&copy.detail).into(),
         ]);
     }
     table
+}
+
+/// How good a copy's state is.
+pub(crate) fn copy_paint(state: CopyState) -> Paint {
+    match state {
+        CopyState::Primary | CopyState::Synchronous | CopyState::Standby => Paint::Good,
+        CopyState::Diverged => Paint::Bad,
+        _ => Paint::Warn,
+    }
+}
+
+/// What follows a copy's state where there are no columns.
+pub(crate) fn copy_words(copy: &CopyView) -> String {
+    let loss = copy.failover_loss().map(|loss| format!("; a failover loses {loss}"));
+    format!("{}{}", copy.detail, loss.unwrap_or_default())
 }
 
 /// Layers that protect the tickets here; tickets with the same ones share a line.

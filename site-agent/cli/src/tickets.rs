@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use tierce_agent::limits::REJOIN_LONGEST;
-use tierce_ticket::data::{ANY_LOSS, Bytes};
+use tierce_ticket::data::Amount;
 use tierce_wire::control::ResourceState;
 use tierce_wire::control::{
     Ask, LossPolicy, Mode, PolicyView, Proof, Regrant, Reply, Role, TicketView,
@@ -84,10 +84,10 @@ enum TicketsCommand {
         #[arg(long, conflicts_with = "plan")]
         force: bool,
         /// Grant the ticket although the site's copy lacks up to this much of the data, such as
-        /// 12MiB. `any` also accepts a loss that nobody can count.
-        #[arg(long, value_name = "SIZE", value_parser = loss)]
+        /// 12MiB or 300tx. `any` also accepts a loss that nobody can count.
+        #[arg(long, value_name = "AMOUNT", value_parser = loss)]
         #[arg(conflicts_with_all = ["plan", "force"])]
-        accept_loss: Option<u64>,
+        accept_loss: Option<Accepted>,
     },
     /// Takes a ticket from its holder, and waits until its resources have stopped.
     Revoke {
@@ -178,10 +178,6 @@ pub(crate) struct SetArgs {
     /// requirements.
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     require: Option<Vec<(String, String)>>,
-    /// A site gets the ticket only if its replication lag is at most this long. none removes the
-    /// limit.
-    #[arg(long, value_name = "DURATION")]
-    max_lag: Option<String>,
     /// The time within which the ticket's resources must stop.
     #[arg(long, value_name = "DURATION")]
     stop_budget: Option<String>,
@@ -189,7 +185,7 @@ pub(crate) struct SetArgs {
     #[arg(
         long,
         conflicts_with_all = [
-            "mode", "regrant", "loss_policy", "prefer", "one_move_per", "require", "max_lag",
+            "mode", "regrant", "loss_policy", "prefer", "one_move_per", "require",
             "stop_budget",
         ]
     )]
@@ -205,14 +201,17 @@ impl SetArgs {
             prefer: self.prefer.clone(),
             one_move_per: self.one_move_per.clone(),
             require: self.require.clone().map(BTreeMap::from_iter),
-            max_lag: self.max_lag.clone(),
             stop_budget: self.stop_budget.clone(),
         }
     }
 }
 
-fn loss(text: &str) -> Result<u64, String> {
-    if text == "any" { Ok(ANY_LOSS) } else { text.parse().map(|Bytes(bytes)| bytes) }
+/// The value of `--accept-loss`. Without an amount, any loss is accepted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Accepted(Option<Amount>);
+
+fn loss(text: &str) -> Result<Accepted, String> {
+    Ok(Accepted(if text == "any" { None } else { Some(text.parse()?) }))
 }
 
 /// Does what was asked.
@@ -244,10 +243,10 @@ pub(crate) fn run(ctx: &Ctx, args: TicketsArgs) -> Result<Exit, Failure> {
                 wait.limit(),
             )
         }
-        T::Grant { ticket, to, wait, accept_loss: Some(bytes), .. } => {
+        T::Grant { ticket, to, wait, accept_loss: Some(Accepted(amount)), .. } => {
             let what = format!("{to} takes {ticket} over, and loses the writes that it lacks");
             approve::grave(ctx, &what, &to)?;
-            client.look(Ask::AcceptLoss { name: ticket.clone(), to: to.clone(), bytes })?;
+            client.look(Ask::AcceptLoss { name: ticket.clone(), to: to.clone(), amount })?;
             change(ctx, &client, Ask::Grant { name: ticket, to, wait_ms: wait.ms() }, wait.limit())
         }
         T::Grant { ticket, to, wait, .. } => {
@@ -327,7 +326,7 @@ fn approve_force(ctx: &Ctx, client: &Client, ticket: &str, to: &str) -> Result<(
          it first:\n\
          - switch {other} off, or\n\
          - at {other}: tierce tickets revoke {ticket} --force\n\
-         A forced grant does not check gates, required attributes or replication lag."
+         A forced grant does not check gates or required attributes."
     );
     approve::risky(ctx, &risk, &format!("{to} will take {ticket} without a majority"), to)
 }
@@ -446,7 +445,6 @@ pub(crate) fn ticket_text(t: &TicketView, colour: bool, now: SystemTime) -> Stri
         m.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(", ")
     };
     say("require", &p.require.as_ref().map(pairs).unwrap_or_default());
-    say("max-lag", &word(&p.max_lag));
     say("stop-budget", &word(&p.stop_budget));
     say("attributes", &pairs(&t.attributes));
     let mut sites = Table::new(&["SITE", "AGAINST A GRANT"]);

@@ -52,7 +52,7 @@ impl Config {
             c.ticket(name).map(|t| {
                 let t = t.clone();
                 let endpoints = (t.address, t.dns, t.bgp, t.ospf, t.router);
-                (t.data, t.resources, t.gates, t.lag_command, endpoints)
+                (t.data, t.resources, t.gates, endpoints)
             })
         };
         let mut names: Vec<String> =

@@ -494,7 +494,6 @@ mod tests {
             (zurich, fourth.as_str(), "even count"),
             ("params =", "stop-timeout = \"20s\"\nparams =", "guard steps in before"),
             ("mode = \"auto\"", "loss-policy = \"freeze\"", "go on without a ticket"),
-            ("mode = \"auto\"", "max-lag = \"5s\"", "lag-command"),
             ("prefer = [\"paris\", \"rome\"]", "prefer = [\"rome\"]", "nowhere to go"),
             (
                 "profile = \"metro-fast\"",

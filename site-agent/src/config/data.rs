@@ -1,17 +1,39 @@
 //! The table `[ticket.data]`: its values, and what is wrong with it.
 
-use tierce_ticket::data::{Bytes, Rejoin, WhenAlone};
+use tierce_ticket::data::{Amount, MaxLoss, Rejoin, Unit, WhenAlone};
+use tierce_ticket::timing::show;
 
+use super::Span;
+use super::drivers::{SHIPPED, Shipped};
 use super::types::{Config, DataConfig, TicketConfig};
-
-/// The parameters of the driver `postgresql`.
-const POSTGRESQL: [&str; 6] =
-    ["directory", "user", "log", "config-file", "programs", "wal-keep-size"];
+use crate::limits::{LOSS_TIME_LONGEST, LOSS_TIME_MARGIN};
 
 impl DataConfig {
-    /// In bytes. A checked file has a valid size.
-    pub fn max_loss(&self) -> u64 {
-        self.max_loss.parse().map_or(0, |Bytes(bytes)| bytes)
+    /// The driver, unless it is the user's own.
+    pub(crate) fn shipped(&self) -> Option<&'static Shipped> {
+        SHIPPED.iter().find(|driver| driver.names.contains(&self.driver.as_str()))
+    }
+
+    /// What the driver's offsets count.
+    fn unit(&self) -> Unit {
+        let own = || self.unit.as_deref().and_then(|word| word.parse().ok()).unwrap_or_default();
+        self.shipped().map_or_else(own, |driver| driver.unit)
+    }
+
+    /// The limit of a checked file.
+    pub fn max_loss(&self) -> MaxLoss {
+        self.read_max_loss().unwrap_or_default()
+    }
+
+    fn read_max_loss(&self) -> Result<MaxLoss, String> {
+        let (text, unit) = (&self.max_loss, self.unit());
+        match (text.parse::<Amount>(), text.parse::<Span>()) {
+            _ if text == "0" => Ok(MaxLoss::Log(unit.of(0))),
+            (Ok(amount), _) if amount.unit == unit => Ok(MaxLoss::Log(amount)),
+            (Ok(amount), _) => Err(format!("this driver counts {unit}, not {}", amount.unit)),
+            (_, Ok(Span(time))) => Ok(MaxLoss::Time(time, unit)),
+            _ => Err(format!("`{text}` is neither an amount nor a time")),
+        }
     }
 
     /// The word of the file, or the default.
@@ -26,35 +48,61 @@ impl DataConfig {
 
     /// The part that says which store this is. It must not change under a running primary.
     pub(crate) fn store(&self) -> impl PartialEq {
-        (&self.driver, &self.params)
+        (&self.driver, &self.params, self.unit())
     }
 
     /// The errors: for each, the key, what is wrong, and what to do.
     pub(super) fn errors(&self, c: &Config, t: &TicketConfig) -> Vec<(&str, String, String)> {
         let mut all = Vec::new();
         let mut error = |key, what: &str, next: &str| all.push((key, what.into(), next.into()));
-        if self.driver == "postgresql" {
-            if !self.params.get("directory").is_some_and(|path| path.starts_with('/')) {
-                let next = "write params = { directory = \"/var/lib/postgresql/15/main\" }";
-                error("params", "the absolute path of the data directory is missing", next);
+        if let Some(driver) = self.shipped() {
+            for (name, example) in driver.required {
+                if !self.params.get(*name).is_some_and(|path| path.starts_with('/')) {
+                    let next = format!("write params = {{ {name} = \"{example}\" }}");
+                    error("params", &format!("`{name}` must be an absolute path"), &next);
+                }
             }
-            for name in self.params.keys().filter(|name| !POSTGRESQL.contains(&name.as_str())) {
-                let next = format!("its parameters are: {}", POSTGRESQL.join(", "));
+            let required = driver.required.iter().map(|(name, _)| name);
+            let known: Vec<&str> = required.chain(driver.optional).copied().collect();
+            for name in self.params.keys().filter(|name| !known.contains(&name.as_str())) {
+                let next = format!("its parameters are: {}", known.join(", "));
                 error("params", &format!("the driver has no parameter `{name}`"), &next);
             }
+            if self.unit.is_some() {
+                error("unit", "only your own driver needs a unit", "remove it");
+            }
         } else if !self.driver.starts_with('/') {
-            let next = "write \"postgresql\", or the absolute path of your own driver";
-            error("driver", &format!("there is no driver `{}`", self.driver), next);
+            let names: Vec<&str> =
+                SHIPPED.iter().flat_map(|driver| driver.names).copied().collect();
+            let next = format!("write {}, or the absolute path of your own", names.join(", "));
+            error("driver", &format!("there is no driver `{}`", self.driver), &next);
+        } else if let Some(Err(why)) = self.unit.as_deref().map(str::parse::<Unit>) {
+            error("unit", &why.to_string(), "correct it");
         }
-        if let Err(why) = self.max_loss.parse::<Bytes>() {
-            error("max-loss", &why, "for example: max-loss = \"16MiB\"");
+        let example = if self.unit() == Unit::Bytes { "16MiB" } else { "1000tx" };
+        let least = c.timing().promise + LOSS_TIME_MARGIN;
+        match self.read_max_loss() {
+            Err(why) => error("max-loss", &why, &format!("write \"{example}\", \"1m\" or \"0\"")),
+            Ok(MaxLoss::Time(time, _)) if time < least => {
+                let what = "a primary that is cut off writes until its lease ends, which is longer";
+                error("max-loss", what, &format!("write at least {}, or \"0\"", show(least)));
+            }
+            Ok(MaxLoss::Time(time, _)) if time > LOSS_TIME_LONGEST => {
+                let next = format!("write at most {}", show(LOSS_TIME_LONGEST));
+                error("max-loss", "the time is too long", &next);
+            }
+            Ok(loss) if loss.is_zero() && self.shipped().is_some_and(|d| !d.synchronous) => {
+                let what = format!("the driver {} cannot promise to lose nothing", self.driver);
+                error("max-loss", &what, &format!("write \"{example}\", or a time"));
+            }
+            Ok(_) => {}
         }
         if let Some(Err(why)) = self.rejoin.as_deref().map(str::parse::<Rejoin>) {
             error("rejoin", &why.to_string(), "correct it");
         }
         match self.when_alone.as_deref().map(str::parse::<WhenAlone>) {
             Some(Err(why)) => error("when-alone", &why.to_string(), "correct it"),
-            Some(Ok(WhenAlone::Wait)) if self.max_loss() > 0 => {
+            Some(Ok(WhenAlone::Wait)) if !self.max_loss().is_zero() => {
                 error("when-alone", "only a synchronous primary waits", "set max-loss = \"0\"");
             }
             _ => {}
@@ -77,9 +125,60 @@ impl DataConfig {
             let what = "with loss policy freeze, a primary would accept writes without the ticket";
             error("driver", what, "remove loss-policy");
         }
-        if t.max_lag.is_some() || t.lag_command.is_some() {
-            error("max-loss", "it replaces max-lag and lag-command", "remove those two");
-        }
         all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    /// The limit that a file gives, or its error. The profile's lease is one second.
+    fn max_loss(table: &str) -> Result<String, String> {
+        let member =
+            |name, n| format!("{{ name = '{name}', role = 'site', addresses = ['10.0.0.{n}:1'] }}");
+        let text = format!(
+            "tenant = 't'\nsite = 'a'\nprofile = 'metro-fast'\nmember = [{}, {}]\n\
+             [[ticket]]\nname = 'db'\ndata = {{ sites.b = 'there', {table} }}",
+            member("a", 1),
+            member("b", 2)
+        );
+        let config = Config::parse(&text, Path::new("/agent.toml")).map_err(|e| e.to_string())?;
+        Ok(config.tickets[0].data.as_ref().unwrap().max_loss().to_string())
+    }
+
+    #[test]
+    fn the_keys_of_an_earlier_release_name_their_replacement() {
+        let text = super::super::SOUND.replace("mode = \"auto\"", "max-lag = \"5s\"");
+        let said = Config::parse(&text, Path::new("/agent.toml")).unwrap_err().to_string();
+        assert!(said.contains("`max-loss` in [ticket.data] has replaced it"), "{said}");
+    }
+
+    #[test]
+    fn max_loss_must_fit_the_driver_and_the_lease() {
+        let counting = "driver = '/own', unit = 'transactions'";
+        let postgresql = "driver = 'postgresql', params.directory = '/pg'";
+        for (driver, limit, said) in [
+            (postgresql, "0", Ok("nothing")),
+            (postgresql, "16MiB", Ok("16MiB")),
+            (postgresql, "5s", Ok("of writes")),
+            (counting, "12tx", Ok("12 transactions")),
+            (postgresql, "12tx", Err("counts bytes, not transactions")),
+            (counting, "1MiB", Err("counts transactions, not bytes")),
+            (postgresql, "4s", Err("write at least 5")),
+            (postgresql, "0s", Err("write at least 5")),
+            (postgresql, "2h", Err("too long")),
+            (postgresql, "16MB", Err("neither an amount nor a time")),
+            ("driver = 'postgresql'", "0", Err("`directory` must be an absolute path")),
+            ("driver = 'oracle'", "0", Err("there is no driver")),
+            ("driver = '/own', unit = 'rows'", "0", Err("transactions")),
+        ] {
+            match (max_loss(&format!("{driver}, max-loss = '{limit}'")), said) {
+                (Ok(text), Ok(part)) | (Err(text), Err(part)) if text.contains(part) => {}
+                (got, _) => panic!("{driver}, {limit}: {got:?}"),
+            }
+        }
     }
 }

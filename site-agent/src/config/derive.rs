@@ -95,7 +95,7 @@ impl TicketConfig {
             prefer: self.prefer.iter().filter_map(|s| s.parse::<MemberName>().ok()).collect(),
             one_move_per: self.one_move_per.map_or(ONE_MOVE_PER, Duration::from),
             require: self.require.iter().filter_map(attribute).collect::<BTreeMap<_, _>>(),
-            max_lag: self.max_lag.map(Duration::from),
+            max_lag: None,
             stop_budget: self.stop_budget.map_or(timing.stop_budget, Duration::from),
         }
     }
@@ -199,7 +199,7 @@ impl Config {
         }
         let data = self.tickets.iter().filter_map(|t| Some((&t.name, t.data.as_ref()?.max_loss())));
         for (name, max_loss) in data.collect::<BTreeMap<_, _>>() {
-            c.text(name).number(max_loss);
+            c.text(name).text(&format!("{max_loss:?}"));
         }
         c.finish()
     }

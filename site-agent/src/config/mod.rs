@@ -14,6 +14,7 @@ mod change;
 mod check;
 mod data;
 mod derive;
+mod drivers;
 mod explain;
 mod faults;
 mod fences;
@@ -168,6 +169,9 @@ fn explain_syntax(message: &str, table: Option<&str>) -> String {
         return format!("{message}{within}");
     };
     let hint = match place::nearest(&written, &allowed) {
+        _ if ["max-lag", "lag-command"].contains(&written.as_str()) => {
+            "`max-loss` in [ticket.data] has replaced it: docs/data-drivers.md".to_owned()
+        }
         Some(meant) => format!("did you mean `{meant}`?"),
         None => format!("allowed: {}", allowed.join(", ")),
     };

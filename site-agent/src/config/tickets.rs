@@ -297,14 +297,6 @@ impl Checker {
                 self.error(&format!("{place}, gate"), "the handler is empty", "name a program");
             }
         }
-        if t.lag_command.as_ref().is_some_and(|c| c.first().is_none_or(String::is_empty)) {
-            self.error(&format!("{place}, lag-command"), "the command is empty", "name a program");
-        }
-        if t.max_lag.is_some() && t.lag_command.is_none() {
-            let what =
-                "there is no lag-command here: this site can never show that it may take over";
-            self.warn(&format!("{place}, max-lag"), what, "add a lag-command");
-        }
         if let Some(a) = &t.address {
             let at = format!("{place}, address");
             let most = if a.ip.is_ipv4() { 32 } else { 128 };

@@ -191,9 +191,6 @@ pub struct TicketConfig {
     /// The attributes that a site needs to get the ticket.
     #[serde(default)]
     pub require: BTreeMap<String, String>,
-    /// A site gets the ticket only if its replication lag is at most this long. It needs
-    /// `lag-command`. Default: no limit. For a database, use `[ticket.data]` instead.
-    pub max_lag: Option<Span>,
     /// The time within which the ticket's resources must stop. Default and maximum: `stop-budget`
     /// of `[timing]`.
     pub stop_budget: Option<Span>,
@@ -205,8 +202,6 @@ pub struct TicketConfig {
     /// The checks that must pass before this site gets the ticket.
     #[serde(default, rename = "gate")]
     pub gates: Vec<GateConfig>,
-    /// A command that prints this site's replication lag as a duration, such as 2s.
-    pub lag_command: Option<Vec<String>>,
     /// The service address.
     pub address: Option<AddressConfig>,
     /// DNS records that follow the ticket.
@@ -225,9 +220,12 @@ pub struct TicketConfig {
 pub struct DataConfig {
     /// "postgresql", or the absolute path of your own driver.
     pub driver: String,
-    /// How much of the log a failover may lose without an operator, such as "16MiB". With "0",
-    /// commits wait for the standbys. It must be the same at all sites.
+    /// What a failover may lose without an operator: an amount in the driver's unit, such as
+    /// "16MiB" or "1000tx", or a time, such as "30s". With "0", commits wait for the standbys. It
+    /// must be the same at all sites.
     pub max_loss: String,
+    /// What the offsets of your own driver count: "bytes" (default) or "transactions".
+    pub unit: Option<String>,
     /// What a primary with `max-loss = "0"` does without a standby. "go-on" (default): it
     /// acknowledges writes alone, and has no automatic failover meanwhile. "wait": commits wait.
     pub when_alone: Option<String>,

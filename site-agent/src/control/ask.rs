@@ -86,8 +86,8 @@ impl Client<'_> {
                 self.simple(command, Some(&n), format!("{n} does not move by itself any more"))
                     .await
             }
-            Ask::AcceptLoss { name: n, to, bytes } => {
-                self.accept_loss(name(&n)?, name(&to)?, bytes).await
+            Ask::AcceptLoss { name: n, to, amount } => {
+                self.accept_loss(name(&n)?, name(&to)?, amount).await
             }
             Ask::Rejoin { name: n, how } => self.rejoin(name(&n)?, how).await,
             Ask::Resume { name: n } => self.resume(name(&n)?).await,
@@ -185,21 +185,8 @@ impl Client<'_> {
     async fn plan(&self, n: &str, to: Option<String>) -> Answer {
         let to: Option<MemberName> = to.as_deref().map(name).transpose()?;
         let scene = self.look(Eligibility::Of(name(n)?)).await?;
-        let readiness = match &to {
-            Some(to) => {
-                let to = to.clone();
-                let read = self
-                    .shared
-                    .member
-                    .read(move |m, _| m.failover().and_then(|s| s.readiness_of(&to).cloned()));
-                read.await.flatten()
-            }
-            None => None,
-        };
         match scene.facts.ticket(n) {
-            Some(t) => {
-                Ok(Reply::Plan(Box::new(scene.plan_view(t, to.as_ref(), readiness.as_ref()))))
-            }
+            Some(t) => Ok(Reply::Plan(Box::new(scene.plan_view(t, to.as_ref())))),
             None => Err(no_such(&scene, n)),
         }
     }
@@ -578,12 +565,10 @@ fn bare_ticket(name: &str) -> TicketConfig {
         prefer: Vec::new(),
         one_move_per: None,
         require: BTreeMap::new(),
-        max_lag: None,
         stop_budget: None,
         data: None,
         resources: Vec::new(),
         gates: Vec::new(),
-        lag_command: None,
         address: None,
         dns: None,
         bgp: None,
@@ -608,9 +593,7 @@ fn policy_from(view: &PolicyView, old: Policy) -> Result<Policy, Failure> {
         p.require =
             r.iter().map(|(k, v)| Ok((name(k)?, v.clone()))).collect::<Result<_, Failure>>()?;
     }
-    if let Some(d) = &view.max_lag {
-        p.max_lag = if d == "none" { None } else { Some(span(d)?) };
-    }
+    p.max_lag = None;
     if let Some(d) = &view.stop_budget {
         p.stop_budget = span(d)?;
     }
@@ -634,16 +617,14 @@ mod tests {
         let old = bare_ticket("web").policy(&timing);
         let view = PolicyView {
             mode: Some(Mode::Auto),
-            max_lag: Some("5s".to_owned()),
+            one_move_per: Some("5s".to_owned()),
             ..PolicyView::default()
         };
         let new = policy_from(&view, old.clone()).unwrap();
         assert_eq!((new.mode, new.loss), (Mode::Auto, LossPolicy::Stop));
-        assert_eq!(new.max_lag, Some(Duration::from_secs(5)));
+        assert_eq!(new.one_move_per, Duration::from_secs(5));
         assert_eq!(new.stop_budget, timing.stop_budget);
-        let none = PolicyView { max_lag: Some("none".to_owned()), ..PolicyView::default() };
-        assert_eq!(policy_from(&none, new).unwrap().max_lag, None);
-        let bad = PolicyView { max_lag: Some("soon".to_owned()), ..PolicyView::default() };
+        let bad = PolicyView { stop_budget: Some("soon".to_owned()), ..PolicyView::default() };
         let e = policy_from(&bad, old).unwrap_err();
         assert!(e.0.code == 64 && e.0.error.contains("not a duration"), "{e:?}");
     }

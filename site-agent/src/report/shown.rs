@@ -73,7 +73,7 @@ const PLAIN: &[&str] = &[
     "when-shut",
 ];
 /// Keys whose values are words of a command.
-const COMMANDS: &[&str] = &["handler", "lag-command", "program"];
+const COMMANDS: &[&str] = &["handler", "program"];
 /// Parameters of resource agents and fence agents, and attributes of resources and nodes, that are
 /// no secret.
 const PARAMETERS: &[&str] = &[

@@ -20,8 +20,6 @@ use super::processes::Owner;
 use super::{executor_settings, handler};
 use crate::config::{Config, DataConfig};
 
-const POSTGRESQL: &str = include_str!("../../drivers/postgresql.sh");
-
 /// A ticket's driver, ready to be called.
 #[derive(Clone, Debug)]
 pub(crate) struct Driver {
@@ -32,9 +30,9 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(config: &Config, ticket: &str, data: &DataConfig) -> Self {
-        let words = match data.driver.as_str() {
-            "postgresql" => vec!["bash", "-c", POSTGRESQL, "postgresql"],
-            path => vec![path],
+        let words = match data.shipped() {
+            Some(driver) => vec!["bash", "-c", driver.script, &data.driver],
+            None => vec![data.driver.as_str()],
         };
         let mut env = Owner::of(config).marks(ticket);
         let sites: Vec<&str> = data.sites.keys().map(String::as_str).collect();

@@ -1,4 +1,4 @@
-//! Runs a handler or a lag command. It is a third-party program, which may hang or flood its
+//! Runs a handler or a data driver. It is a third-party program, which may hang or flood its
 //! output.
 //!
 //! It gets its own process group, no input, a clean environment and a timeout. When the timeout

@@ -14,7 +14,7 @@ pub const MAX_EVENTS: usize = 32_768;
 pub const MAX_NOTES: usize = 4_096;
 /// Stops at a time. They never wait behind starts and monitors.
 pub const MAX_STOPS: usize = 256;
-/// Handlers and lag commands at a time.
+/// Handlers at a time.
 pub const MAX_HANDLERS: usize = 32;
 
 /// Default time for a start.
@@ -57,14 +57,12 @@ pub const CLUSTER_LOOK: Duration = Duration::from_millis(100);
 
 /// Default time for a handler.
 pub const HANDLER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Default spacing of a handler's runs, and of the lag command's.
+/// Default spacing of a handler's runs.
 pub const HANDLER_INTERVAL: Duration = Duration::from_secs(10);
-/// Bytes of a handler's output that are kept, for the reason shown and the lag read.
+/// Bytes of a handler's output that are kept, for the reason that is shown.
 pub const MAX_HANDLER_OUTPUT: usize = 4_096;
 /// Programs run from a handler that is a directory.
 pub const MAX_HANDLER_PARTS: usize = 64;
-/// A lag is told again when it moved by more than this, or by a tenth.
-pub const LAG_STEP: Duration = Duration::from_millis(100);
 
 /// Time for one attempt to write the DNS records; the start does not wait longer for it.
 pub const DNS_TIMEOUT: Duration = Duration::from_secs(2);

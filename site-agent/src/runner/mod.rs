@@ -9,7 +9,7 @@
 //! | part | what it does |
 //! |---|---|
 //! | `machine` | one ticket as a state machine: what is next (core, no I/O) |
-//! | `readiness` | what handlers and the lag command add up to (core, no I/O) |
+//! | `readiness` | what handlers add up to (core, no I/O) |
 //! | `service` | the loop: orders, results and time into the machines, their effects outward |
 //! | `acting` | carries the machines' effects out: actions, endpoints, names, what is told |
 //! | `watching` | checks, renewals, evidence of life: what is done without an order |

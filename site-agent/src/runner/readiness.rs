@@ -1,4 +1,4 @@
-//! Whether this site could hold a ticket: what handlers and the lag command say.
+//! Whether this site could hold a ticket: what its handlers say.
 //!
 //! A ticket without handlers is ready and costs nothing. A handler that has not run yet, hangs,
 //! fails or cannot be started counts as a refusal, with a reason. Silence never counts as consent.
@@ -8,7 +8,7 @@ use std::time::Duration;
 use tierce_ticket::message::TicketReadiness;
 use tierce_ticket::time::HolderTime;
 
-use super::limits::{HANDLER_INTERVAL, HANDLER_TIMEOUT, LAG_STEP};
+use super::limits::{HANDLER_INTERVAL, HANDLER_TIMEOUT};
 use super::settings::Setting;
 use crate::config::Span;
 
@@ -45,11 +45,10 @@ fn name(words: &[String]) -> &str {
     words.first().map_or("the handler", |w| w.rsplit('/').next().unwrap_or(w))
 }
 
-/// All checks of one ticket; the lag command is the last one.
+/// All checks of one ticket.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Checks {
     all: Vec<Check>,
-    lag: bool,
 }
 
 /// A check that is to be run now.
@@ -66,9 +65,7 @@ impl Checks {
     pub(crate) fn new(setting: &Setting, now: HolderTime) -> Self {
         let gate =
             |g: &crate::config::GateConfig| Check::new(&g.handler, g.timeout, g.interval, now);
-        let mut all: Vec<Check> = setting.gates.iter().map(gate).collect();
-        all.extend(setting.lag.iter().map(|words| Check::new(words, None, None, now)));
-        Self { all, lag: setting.lag.is_some() }
+        Self { all: setting.gates.iter().map(gate).collect() }
     }
 
     /// When something is to be asked next.
@@ -107,37 +104,10 @@ impl Checks {
 
     /// The ticket's readiness; `None`: nothing to say, it is ready.
     pub(crate) fn readiness(&self) -> Option<TicketReadiness> {
-        let handlers = if self.lag { &self.all[..self.all.len() - 1] } else { &self.all[..] };
-        let refused = handlers.iter().find_map(|c| {
-            c.result.as_ref().err().map(|why| format!("handler {}: {why}", name(&c.words)))
-        });
-        let lag = self.all.last().filter(|_| self.lag).map(|c| match &c.result {
-            Ok(text) => text.parse::<Span>().map(Duration::from).map_err(|e| e.to_string()),
-            Err(why) => Err(why.clone()),
-        });
-        let (lag, no_lag) = match lag {
-            Some(Ok(lag)) => (Some(lag), None),
-            Some(Err(why)) => (None, Some(format!("lag is not known: {why}"))),
-            None => (None, None),
-        };
-        let found = TicketReadiness { blocked: refused.or(no_lag), lag };
-        (found != TicketReadiness::default()).then_some(found)
-    }
-}
-
-/// Whether the difference is worth a message: every change of a refusal, a lag that moved.
-pub(crate) fn differs(a: Option<&TicketReadiness>, b: Option<&TicketReadiness>) -> bool {
-    match (a, b) {
-        (None, None) => false,
-        (Some(a), Some(b)) => a.blocked != b.blocked || lag_moved(a.lag, b.lag),
-        _ => true,
-    }
-}
-
-fn lag_moved(a: Option<Duration>, b: Option<Duration>) -> bool {
-    match (a, b) {
-        (Some(a), Some(b)) => a.abs_diff(b) > LAG_STEP.max(a / 10),
-        (a, b) => a != b,
+        self.all.iter().find_map(|c| {
+            let why = format!("handler {}: {}", name(&c.words), c.result.as_ref().err()?);
+            Some(TicketReadiness { blocked: Some(why), lag: None })
+        })
     }
 }
 
@@ -151,7 +121,7 @@ mod tests {
         HolderTime::from_nanos(ms * 1_000_000)
     }
 
-    fn checks(handlers: &[&str], lag: bool) -> Checks {
+    fn checks(handlers: &[&str]) -> Checks {
         let gates = handlers.iter().map(|h| GateConfig {
             handler: vec![(*h).to_owned()],
             timeout: None,
@@ -160,19 +130,18 @@ mod tests {
         let text = "name = \"web\"";
         let mut ticket: TicketConfig = toml::from_str(text).unwrap();
         ticket.gates = gates.collect();
-        ticket.lag_command = lag.then(|| vec!["lag".to_owned()]);
         Checks::new(&Setting::new(&ticket, &Profile::Lan.timing(), true, None), at(0))
     }
 
     #[test]
     fn a_ticket_without_handlers_is_ready_and_never_due() {
-        let c = checks(&[], false);
+        let c = checks(&[]);
         assert_eq!((c.readiness(), c.poll_deadline()), (None, None));
     }
 
     #[test]
     fn silence_is_a_refusal_and_the_first_refusal_names_its_handler() {
-        let mut c = checks(&["/bin/a", "/bin/b"], false);
+        let mut c = checks(&["/bin/a", "/bin/b"]);
         let blocked = |c: &Checks| c.readiness().and_then(|r| r.blocked).unwrap_or_default();
         assert!(blocked(&c).contains("handler a: a has not answered yet"));
         assert_eq!(c.due(at(0)).len(), 2);
@@ -183,21 +152,5 @@ mod tests {
         c.answered(at(20), 1, Ok(String::new()));
         assert_eq!(c.readiness(), None);
         assert_eq!(c.poll_deadline(), Some(at(1_000)));
-    }
-
-    #[test]
-    fn a_lag_is_read_as_a_duration_and_told_when_it_moved() {
-        let mut c = checks(&[], true);
-        assert!(c.readiness().is_some_and(|r| r.blocked.is_some()));
-        c.due(at(0));
-        c.answered(at(1), 0, Ok("1.5s".to_owned()));
-        let lag = |ms| TicketReadiness { blocked: None, lag: Some(Duration::from_millis(ms)) };
-        assert_eq!(c.readiness(), Some(lag(1_500)));
-        c.answered(at(1), 0, Ok("fast".to_owned()));
-        let blocked = c.readiness().and_then(|r| r.blocked).unwrap_or_default();
-        assert!(blocked.contains("lag is not known: `fast` is not a duration"), "{blocked}");
-        assert!(!differs(Some(&lag(1_500)), Some(&lag(1_600))));
-        assert!(differs(Some(&lag(1_500)), Some(&lag(1_700))));
-        assert!(differs(Some(&lag(0)), None));
     }
 }

@@ -61,7 +61,6 @@ pub(crate) struct Setting {
     pub(crate) specs: Vec<Work>,
     pub(crate) loss: Loss,
     pub(crate) gates: Vec<GateConfig>,
-    pub(crate) lag: Option<Vec<String>>,
     pub(crate) address: Option<AddressConfig>,
     pub(crate) dns: Option<DnsConfig>,
     pub(crate) routes: Vec<RouteConfig>,
@@ -73,7 +72,6 @@ impl Setting {
         !ticket.resources.is_empty()
             || ticket.data.is_some()
             || !ticket.gates.is_empty()
-            || ticket.lag_command.is_some()
             || ticket.address.is_some()
             || ticket.dns.is_some()
             || !ticket.routes().is_empty()
@@ -100,7 +98,6 @@ impl Setting {
             specs: Vec::new(),
             loss: Loss::Stop,
             gates: Vec::new(),
-            lag: None,
             address: None,
             dns: None,
             routes: Vec::new(),
@@ -181,7 +178,6 @@ impl Setting {
             specs,
             loss,
             gates: ticket.gates.clone(),
-            lag: ticket.lag_command.clone().filter(|words| !words.is_empty()),
             address: ticket.address.clone(),
             dns: ticket.dns.as_deref().cloned(),
             routes,

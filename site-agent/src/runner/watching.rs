@@ -12,7 +12,7 @@ use super::machine::{Input, Part};
 use super::processes::{self, HANDLER_MARK, Owner, Process};
 use super::service::{Done, Service};
 use super::settings::{Loss, Work};
-use super::{RunnerEvent, RunnerView, TicketRun, clock, cluster, guard, handler, readiness};
+use super::{RunnerEvent, RunnerView, TicketRun, clock, cluster, guard, handler};
 use crate::config::Cluster;
 use crate::runner::RunPhase;
 
@@ -329,10 +329,5 @@ impl Service {
 }
 
 fn changed(told: &Readiness, now: &Readiness) -> bool {
-    if told.session != now.session || told.not_ready != now.not_ready {
-        return true;
-    }
-    let of = |r: &Readiness, id| r.tickets.iter().find(|(t, _)| *t == id).map(|(_, r)| r.clone());
-    let all = told.tickets.iter().chain(&now.tickets).map(|(id, _)| *id);
-    all.into_iter().any(|id| readiness::differs(of(told, id).as_ref(), of(now, id).as_ref()))
+    told.session != now.session || told.not_ready != now.not_ready || told.tickets != now.tickets
 }

@@ -1,6 +1,6 @@
 //! The copies of a ticket's data: a line for each, their findings, and what a takeover would lose.
 
-use tierce_ticket::data::{Bytes, CopyRole, Data, Lineage, Report, Unfit};
+use tierce_ticket::data::{CopyRole, Data, Lineage, Report, Unfit};
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::registry::{Holding, Ticket};
 use tierce_wire::control::{CopyState, CopyView};
@@ -22,7 +22,8 @@ impl Scene {
     }
 
     fn copy(&self, t: &Ticket, data: &Data, site: &MemberName) -> CopyView {
-        let mut view = CopyView { site: site.to_string(), ..CopyView::default() };
+        let mut view =
+            CopyView { site: site.to_string(), unit: data.max_loss.unit(), ..CopyView::default() };
         let Some(report) = self.report(data, site) else {
             "its site has no current report".clone_into(&mut view.detail);
             return view;
@@ -42,17 +43,17 @@ impl Scene {
             (_, None) => (CopyState::Standby, "no copy was promoted yet".to_owned()),
             (_, Some(Lineage::Within { offset })) => {
                 let behind = data.reached.saturating_sub(offset);
-                view.behind_bytes = Some(behind);
+                view.behind = Some(behind);
                 let state = match takeover {
                     Err(_) => CopyState::Lagging,
                     Ok(_) if data.synchronous.contains_key(site) => CopyState::Synchronous,
                     Ok(_) => CopyState::Standby,
                 };
-                (state, format!("{link}, {} behind", Bytes(behind)))
+                (state, format!("{link}, {} behind", data.amount(behind)))
             }
             (_, Some(Lineage::Diverged { own, .. })) => {
-                view.own_bytes = Some(own);
-                (CopyState::Diverged, format!("it has {} that the primary lacks", Bytes(own)))
+                view.own = Some(own);
+                (CopyState::Diverged, format!("it has {} that the primary lacks", data.amount(own)))
             }
             (_, Some(Lineage::Unrelated)) => {
                 (CopyState::Diverged, "it has writes that the ledger does not know".to_owned())
@@ -69,7 +70,7 @@ impl Scene {
             takeover
             && view.state != CopyState::Primary
         {
-            (view.loss_bytes, view.certainty) = (Some(loss.bytes), Some(loss.certainty));
+            (view.loss, view.certainty) = (Some(loss.amount.count), Some(loss.certainty));
         }
         view
     }
@@ -136,7 +137,7 @@ impl Scene {
                     let text = format!("the copy of {name} at {site} receives no log");
                     (Cause::StandbyUnfit, text, "check the primary, and the link to it".to_owned())
                 }
-                CopyState::Lagging if data.max_loss == 0 && report.streaming => {
+                CopyState::Lagging if data.max_loss.is_zero() && report.streaming => {
                     let text = format!("the copy of {name} at {site} is not synchronous yet");
                     (Cause::NoFailover, text, "wait: tierce status --watch".to_owned())
                 }
@@ -157,8 +158,8 @@ impl Scene {
         let sites = self.facts.sites();
         let price = |site: &MemberName| t.loss_at(site, &sites).err()?.price();
         let alive = sites.iter().filter(|site| self.facts.alive.contains_key(*site));
-        let (bytes, site) = alive.filter_map(|site| Some((price(site)?, site))).min()?;
-        Some(t.way_with_loss(site, bytes))
+        let (count, site) = alive.filter_map(|site| Some((price(site)?, site))).min()?;
+        Some(t.way_with_loss(site, count))
     }
 
     /// What a move or a grant to this site would lose. `None`: the ticket has no data.

@@ -5,24 +5,17 @@
 use std::time::Duration;
 
 use tierce_ticket::ids::MemberName;
-use tierce_ticket::message::Readiness;
 use tierce_ticket::registry::Ticket;
-use tierce_ticket::timing::show;
 use tierce_wire::control::{PlanStep, PlanView, StepKind};
 
 use super::Scene;
-use crate::format::{about, ms};
+use crate::format::ms;
 use crate::health::STANDBY;
 use crate::start_report::{ATTRIBUTE, StartReport};
 
 impl Scene {
-    /// The plan for a ticket; `to`: nobody for a revoke. `lag`: as the successor reported it.
-    pub(crate) fn plan_view(
-        &self,
-        t: &Ticket,
-        to: Option<&MemberName>,
-        readiness: Option<&Readiness>,
-    ) -> PlanView {
+    /// The plan for a ticket; `to`: nobody for a revoke.
+    pub(crate) fn plan_view(&self, t: &Ticket, to: Option<&MemberName>) -> PlanView {
         let from = t.holder().map(|(_, site, _)| site.clone());
         let mut steps = Vec::new();
         let mut outage = Duration::ZERO;
@@ -64,7 +57,7 @@ impl Scene {
             outage_ms: ms(outage),
             loss_window: to
                 .and_then(|to| self.data_loss(t, to))
-                .unwrap_or_else(|| loss_window(t, from.as_ref(), to, readiness)),
+                .unwrap_or_else(|| loss_window(from.as_ref(), to).to_owned()),
             undo: undo(t, from.as_ref(), to),
             from: from.map(|f| f.to_string()),
             to: to.map(ToString::to_string),
@@ -153,29 +146,12 @@ impl Scene {
     }
 }
 
-fn loss_window(
-    t: &Ticket,
-    from: Option<&MemberName>,
-    to: Option<&MemberName>,
-    readiness: Option<&Readiness>,
-) -> String {
-    let lag = readiness
-        .and_then(|r| r.tickets.iter().find(|(id, _)| *id == t.id))
-        .and_then(|(_, own)| own.lag);
-    match (from, to, lag) {
-        (_, None, _) => "none: nothing takes over".to_owned(),
-        (Some(from), Some(to), Some(lag)) => {
-            format!("none if {to} catches up before {from} has stopped; its lag is {}", show(lag))
-        }
-        (None, Some(to), Some(lag)) => {
-            format!("what {to} had not received: its lag is {}", about(lag))
-        }
-        (Some(_), Some(_), None) => {
-            "none by the ticket itself; no replication lag is measured here".to_owned()
-        }
-        (None, Some(_), None) => {
-            "what the last holder wrote and did not replicate; no lag is measured".to_owned()
-        }
+/// For a ticket without data.
+fn loss_window(from: Option<&MemberName>, to: Option<&MemberName>) -> &'static str {
+    match (from, to) {
+        (_, None) => "none: nothing takes over",
+        (Some(_), Some(_)) => "unknown: the ticket has no [ticket.data], so no copy is compared",
+        (None, Some(_)) => "what the last holder wrote and did not replicate",
     }
 }
 

@@ -465,7 +465,7 @@ fn a_plan_shows_steps_outage_and_the_way_back() {
     w.grant(w.paris);
     let t = w.scene.facts.ticket("web").unwrap().clone();
     w.scene.facts.eligible.insert(WEB, [(name("rome"), Ok(SessionId(3)))].into());
-    let p = w.scene.plan_view(&t, Some(&name("rome")), None);
+    let p = w.scene.plan_view(&t, Some(&name("rome")));
     assert_eq!(p.refused, None);
     let kinds: Vec<_> = p.steps.iter().filter_map(|step| step.kind).collect();
     assert_eq!(
@@ -480,9 +480,9 @@ fn a_plan_shows_steps_outage_and_the_way_back() {
         name: FAULT.parse().unwrap(),
         value: Some(value.into()),
     }]);
-    let unfit = w.scene.plan_view(w.scene.facts.ticket("web").unwrap(), Some(&name("rome")), None);
+    let unfit = w.scene.plan_view(w.scene.facts.ticket("web").unwrap(), Some(&name("rome")));
     assert_eq!(unfit.refused.as_deref(), Some("rome could not run it: no disk"));
-    let same = w.scene.plan_view(&t, Some(&name("paris")), None);
+    let same = w.scene.plan_view(&t, Some(&name("paris")));
     assert!(same.refused.is_some_and(|r| r.contains("holds it already")));
     assert!(t.last_term.index() > LogIndex(0));
 }

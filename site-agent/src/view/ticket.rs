@@ -409,7 +409,6 @@ pub(crate) fn policy_view(p: &Policy) -> PolicyView {
         prefer: Some(p.prefer.iter().map(ToString::to_string).collect()),
         one_move_per: Some(Span(p.one_move_per).to_string()),
         require: Some(require),
-        max_lag: p.max_lag.map(|d| Span(d).to_string()),
         stop_budget: Some(Span(p.stop_budget).to_string()),
     }
 }

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use stateright::{Model, Property};
 use tierce_ticket::data::{
     ANY_LOSS, Certainty, CopyManager, CopyRole, CopyScene, CopyStep, Data, DataEvent, DataOp, Duty,
-    Lineage, Observation, Position, Rejoin, Tenure,
+    Lineage, MaxLoss, Observation, Position, Rejoin, Tenure, Unit,
 };
 use tierce_ticket::ids::{MemberName, SessionId};
 
@@ -166,6 +166,7 @@ impl Copies {
             data: &s.data,
             seen: &seen,
             reserve: 1,
+            floor: 0,
         };
         question(&mut s.managers[at], &scene)
     }
@@ -191,7 +192,7 @@ impl Copies {
                 let automatic = s.data.accepted.is_none();
                 if let DataEvent::Promoted { loss, .. } = self.commit(s, op)? {
                     let bound = loss.filter(|loss| loss.certainty == Certainty::Bound);
-                    self.judge(s, at, bound.map(|loss| loss.bytes), automatic);
+                    self.judge(s, at, bound.map(|loss| loss.amount.count), automatic);
                 }
             }
             CopyStep::Start => {}
@@ -302,7 +303,7 @@ impl Copies {
                 (s.serves && !s.stores[holder].primary).then_some(())?;
                 spend(&mut s.budget.accepts)?;
                 let site = self.sites[holder].clone();
-                self.commit(s, &DataOp::AcceptLoss { site, bytes: ANY_LOSS });
+                self.commit(s, &DataOp::AcceptLoss { site, count: ANY_LOSS });
             }
         }
         let (own, other) = (&s.stores[s.holder], &s.stores[1 - s.holder]);
@@ -336,7 +337,7 @@ impl Model for Copies {
         manager.rejoin = Rejoin::Reseed;
         let store = Store { timeline: 1, ..Store::default() };
         let mut s = State {
-            data: Data { max_loss: self.max_loss, ..Data::default() },
+            data: Data { max_loss: MaxLoss::Log(Unit::Bytes.of(self.max_loss)), ..Data::default() },
             stores: [store.clone(), store],
             managers: [manager.clone(), manager],
             holder: 0,

@@ -4,40 +4,9 @@
 
 use std::fmt;
 
-use super::{ANY_LOSS, CopyRole, Data, Position, Tenure};
+use super::{ANY_LOSS, Amount, CopyRole, Data, MaxLoss, Position, Tenure};
 use crate::ids::MemberName;
 use crate::rules;
-
-/// A number of bytes. It is displayed rounded up, in a form that `--accept-loss` takes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bytes(pub u64);
-
-impl Bytes {
-    const UNITS: [(&str, u64); 5] =
-        [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
-}
-
-impl fmt::Display for Bytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let fits = |size: u64| self.0 / size >= 10 || self.0 >= size && self.0.is_multiple_of(size);
-        let (unit, size) =
-            Self::UNITS.into_iter().find(|(_, size)| fits(*size)).unwrap_or(("B", 1));
-        write!(f, "{}{unit}", self.0.div_ceil(size))
-    }
-}
-
-impl std::str::FromStr for Bytes {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let read = |(unit, size): (&str, u64)| {
-            text.strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(size)
-        };
-        let bytes = if text == "0" { Some(0) } else { Self::UNITS.into_iter().find_map(read) };
-        bytes.map(Self).ok_or_else(|| {
-            format!("`{text}` is not a size: write 0, or a whole number with B, KiB, MiB or GiB")
-        })
-    }
-}
 
 /// Where a copy stands in the primary's history (D5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +14,7 @@ impl std::str::FromStr for Bytes {
 pub enum Lineage {
     /// It has the history up to `offset`, and nothing else.
     Within { offset: u64 },
-    /// It has the history up to the offset `shared`, and then `own` bytes that the primary lacks.
+    /// It has the history up to the offset `shared`, and then `own` more that the primary lacks.
     Diverged { shared: u64, own: u64 },
     /// It was promoted outside of Tierce, or its timeline is older than the ledger's memory.
     Unrelated,
@@ -73,23 +42,18 @@ crate::keywords! {
 /// The acknowledged writes that a promotion loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
-    /// Bytes of the log.
-    pub bytes: u64,
+    /// How much of the log.
+    pub amount: Amount,
     /// How sure that is.
     pub certainty: Certainty,
-}
-
-impl Loss {
-    /// Nothing is lost.
-    pub const NONE: Self = Self { bytes: 0, certainty: Certainty::Bound };
 }
 
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.certainty {
-            Certainty::Bound if self.bytes == 0 => f.write_str("nothing"),
-            Certainty::Bound => write!(f, "at most {}", Bytes(self.bytes)),
-            Certainty::Estimate => write!(f, "up to {} (estimate)", Bytes(self.bytes)),
+            Certainty::Bound if self.amount.count == 0 => f.write_str("nothing"),
+            Certainty::Bound => write!(f, "at most {}", self.amount),
+            Certainty::Estimate => write!(f, "up to {} (estimate)", self.amount),
         }
     }
 }
@@ -108,10 +72,10 @@ pub enum Unfit {
     Foreign,
     #[error("its copy has writes that the ledger does not know")]
     Unrelated,
-    #[error("its copy has diverged by {}, and a takeover would lose {loss}", Bytes(*own))]
-    Diverged { own: u64, loss: Loss },
-    #[error("a takeover would lose {loss}, and {} is allowed", Bytes(*allowed))]
-    Behind { loss: Loss, allowed: u64 },
+    #[error("its copy has diverged by {own}, and a takeover would lose {loss}")]
+    Diverged { own: Amount, loss: Loss },
+    #[error("a takeover would lose {loss}, but {allowed} may be lost")]
+    Behind { loss: Loss, allowed: MaxLoss },
     #[error("no copy was promoted yet, and the copy at {0} may be newer")]
     MayBeNewer(MemberName),
 }
@@ -122,12 +86,21 @@ impl Unfit {
         match self {
             Self::NoReport | Self::NotRunning(_) | Self::NotStreaming => None,
             Self::Foreign | Self::Unrelated | Self::MayBeNewer(_) => Some(ANY_LOSS),
-            Self::Diverged { loss, .. } | Self::Behind { loss, .. } => Some(loss.bytes),
+            Self::Diverged { loss, .. } | Self::Behind { loss, .. } => Some(loss.amount.count),
         }
     }
 }
 
 impl Data {
+    /// So much of this store's log.
+    pub fn amount(&self, count: u64) -> Amount {
+        self.max_loss.unit().of(count)
+    }
+
+    fn no_loss(&self) -> Loss {
+        Loss { amount: self.amount(0), certainty: Certainty::Bound }
+    }
+
     /// The lineage of a site's copy, as reported. `None` without a position, and before the first
     /// promotion.
     pub fn lineage(&self, site: &MemberName) -> Option<Lineage> {
@@ -166,14 +139,14 @@ impl Data {
         let was_primary = self.head().is_some_and(|head| head.site == *site);
         let synchronous = self.synchronous.get(site).is_some_and(|least| offset >= *least);
         if synchronous || was_primary && offset >= self.reached {
-            return Loss::NONE;
+            return self.no_loss();
         }
         let (end, certainty) = match (self.ended, self.ceiling) {
             (true, _) => (self.reached, Certainty::Bound),
             (false, ceiling) if ceiling.enforced => (ceiling.offset, Certainty::Bound),
             (false, ceiling) => (ceiling.offset, Certainty::Estimate),
         };
-        Loss { bytes: end.max(self.reached).saturating_sub(offset), certainty }
+        Loss { amount: self.amount(end.max(self.reached).saturating_sub(offset)), certainty }
     }
 
     /// Whether a site's copy has all that the demoted primary wrote (D4).
@@ -211,18 +184,19 @@ impl Data {
             None => {
                 match tenure.sites.iter().find(|s| *s != site && self.may_be_newer(s, system, at)) {
                     Some(other) => Unfit::MayBeNewer(other.clone()),
-                    None => return Ok(Some(Loss::NONE)),
+                    None => return Ok(Some(self.no_loss())),
                 }
             }
             Some(Lineage::Foreign) => Unfit::Foreign,
             Some(Lineage::Unrelated) => Unfit::Unrelated,
             Some(Lineage::Diverged { shared, own }) if rules::d8_refuses_diverged() => {
-                Unfit::Diverged { own, loss: self.loss(site, shared) }
+                Unfit::Diverged { own: self.amount(own), loss: self.loss(site, shared) }
             }
             Some(Lineage::Within { offset } | Lineage::Diverged { shared: offset, .. }) => {
                 let loss = self.loss(site, offset);
-                let allowed = if tenure.planned && self.ended { 0 } else { self.max_loss };
-                if rules::d2_loss_is_allowed(loss, allowed) {
+                let planned = tenure.planned && self.ended;
+                let allowed = if planned { MaxLoss::Log(self.amount(0)) } else { self.max_loss };
+                if rules::d2_loss_is_allowed(loss, allowed, offset >= self.floor) {
                     return Ok(Some(loss));
                 }
                 Unfit::Behind { loss, allowed }

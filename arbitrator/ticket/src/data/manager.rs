@@ -97,8 +97,10 @@ pub struct CopyScene<'a> {
     pub data: &'a Data,
     /// The store.
     pub seen: &'a Observation,
-    /// Bytes between the end of the log and the ceiling.
+    /// The room between the end of the log and the ceiling.
     pub reserve: u64,
+    /// The value for [`Lead::floor`].
+    pub floor: u64,
 }
 
 /// One step. All but `Commit` are actions of the driver.
@@ -190,7 +192,7 @@ impl CopyManager {
             ceiling,
         };
         let mut steps = vec![CopyStep::Commit(op)];
-        let waits = data.max_loss == 0 && self.when_alone == WhenAlone::Wait;
+        let waits = data.max_loss.is_zero() && self.when_alone == WhenAlone::Wait;
         let others: BTreeSet<_> = scene.others.iter().filter(|_| waits).cloned().collect();
         steps.extend((others != seen.synchronous).then_some(CopyStep::Synchronize(others)));
         steps.extend(ceiling.enforced.then_some(CopyStep::Limit(ceiling.offset)));
@@ -259,7 +261,8 @@ impl CopyManager {
         let synchronous = wanted.intersection(&seen.synchronous).filter_map(member).collect();
         let ceiling = scene.ceiling();
         let stalled = seen.synchronous.iter().any(|site| !seen.replicas.contains_key(site));
-        let report = self.commit(scene, Some(Lead { ceiling, synchronous, stalled }));
+        let report =
+            self.commit(scene, Some(Lead { ceiling, floor: scene.floor, synchronous, stalled }));
         let in_force = wanted == seen.synchronous && (wanted.is_empty() || barrier.is_some());
         let synchronize = (!in_force).then_some(CopyStep::Synchronize(wanted));
         let limit = seen.limit.filter(|limit| *limit < ceiling.offset);
@@ -277,13 +280,13 @@ impl CopyManager {
                 && matches!(data.lineage(site), Some(Lineage::Within { .. }))
         };
         let following: BTreeSet<_> = scene.alive.iter().filter(follows).cloned().collect();
-        match (data.max_loss, self.when_alone) {
-            (1.., _) => BTreeSet::new(),
-            (0, WhenAlone::Wait) if following.is_empty() && scene.seen.synchronous.is_empty() => {
+        match self.when_alone {
+            _ if !data.max_loss.is_zero() => BTreeSet::new(),
+            WhenAlone::Wait if following.is_empty() && scene.seen.synchronous.is_empty() => {
                 scene.others.iter().cloned().collect()
             }
-            (0, WhenAlone::Wait) if following.is_empty() => scene.seen.synchronous.clone(),
-            (0, _) => following,
+            WhenAlone::Wait if following.is_empty() => scene.seen.synchronous.clone(),
+            _ => following,
         }
     }
 

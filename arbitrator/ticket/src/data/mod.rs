@@ -8,9 +8,11 @@
 //! | file | what it has |
 //! |---|---|
 //! | this one | the state, and the operations that change it |
+//! | `amount.rs` | amounts of a log, and `max-loss` |
 //! | `loss.rs` | compares a copy with the primary's history |
 //! | `manager.rs` | chooses what a site does with its own copy |
 
+mod amount;
 mod loss;
 mod manager;
 #[cfg(test)]
@@ -20,7 +22,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use loss::{Bytes, Certainty, Lineage, Loss, Unfit};
+pub use amount::{Amount, MaxLoss, Unit};
+pub use loss::{Certainty, Lineage, Loss, Unfit};
 pub use manager::{CopyManager, CopyScene, CopyStep, Duty, Observation, Rejoin, WhenAlone};
 
 use crate::entry::Note;
@@ -32,7 +35,7 @@ use crate::{bounded, limits, rules};
 pub struct Position {
     /// Each promotion begins a timeline with a greater number.
     pub timeline: u32,
-    /// Bytes of the log. A new timeline goes on counting from its fork.
+    /// In the store's [`Unit`]. A new timeline goes on counting from its fork.
     pub offset: u64,
 }
 
@@ -61,7 +64,7 @@ crate::keywords! {
 /// The offset that the primary does not write beyond (D1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ceiling {
-    /// Bytes of the log.
+    /// In the store's [`Unit`].
     pub offset: u64,
     /// Commits wait there. Otherwise the offset is an estimate.
     pub enforced: bool,
@@ -75,6 +78,8 @@ pub type Synchronous = BTreeMap<MemberName, u64>;
 pub struct Lead {
     /// Its ceiling.
     pub ceiling: Ceiling,
+    /// With a `max-loss` in time: a copy that has reached this offset loses no older writes.
+    pub floor: u64,
     /// The copies that have every acknowledged write.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
     pub synchronous: Synchronous,
@@ -131,8 +136,8 @@ pub struct Fork {
 /// The data of one ticket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Data {
-    /// Bytes that a takeover may lose without an operator.
-    pub max_loss: u64,
+    /// What a takeover may lose without an operator.
+    pub max_loss: MaxLoss,
     /// The identity of the database. Empty before the first promotion.
     pub system: String,
     /// The newest promotions, oldest first. The last one names the primary.
@@ -144,13 +149,15 @@ pub struct Data {
     pub reached: u64,
     /// The primary's ceiling.
     pub ceiling: Ceiling,
+    /// The primary's last [`Lead::floor`], or its fork.
+    pub floor: u64,
     /// The primary was demoted and has reported its final position (D4).
     pub ended: bool,
     /// The synchronous copies.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
     pub synchronous: Synchronous,
-    /// The site and the bytes that an operator has accepted to lose. The next promotion clears it,
-    /// and so does the return of another site.
+    /// The site and the amount that an operator has accepted to lose. The next promotion clears
+    /// it, and so does the return of another site.
     pub accepted: Option<(MemberName, u64)>,
     /// The copies.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
@@ -164,14 +171,14 @@ pub const ANY_LOSS: u64 = u64::MAX;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs)] // each variant explains its fields
 pub enum DataOp {
-    /// Sets the allowed loss in bytes. `None`: the ticket has no data any more.
-    Configure { max_loss: Option<u64> },
+    /// Sets the allowed loss. `None`: the ticket has no data any more.
+    Configure { max_loss: Option<MaxLoss> },
     /// A site reports its copy.
     Report { site: MemberName, after: u64, report: Report },
     /// The holder asks to promote its copy, which follows nobody any more (D5).
     Promote { fork: Fork, after: u64, system: String, ceiling: Ceiling },
-    /// An operator accepts that a takeover by this site loses so many bytes.
-    AcceptLoss { site: MemberName, bytes: u64 },
+    /// An operator accepts that a takeover by this site loses so many of the store's units.
+    AcceptLoss { site: MemberName, count: u64 },
 }
 
 impl DataOp {
@@ -201,17 +208,17 @@ impl DataOp {
 #[allow(missing_docs)] // the fields repeat those of the operations
 pub enum DataEvent {
     /// The allowed loss was set, or the data was removed.
-    Configured { max_loss: Option<u64> },
+    Configured { max_loss: Option<MaxLoss> },
     /// A copy has moved on.
     Reported,
-    /// A copy has writes that the primary lacks. `own` counts their bytes, if that is possible.
-    Diverged { site: MemberName, own: Option<u64> },
+    /// A copy has writes that the primary lacks. `own` counts them, if that is possible.
+    Diverged { site: MemberName, own: Option<Amount> },
     /// A copy was rewound or copied again.
     Rejoined { site: MemberName, note: Note },
     /// A copy may become the primary. Without `loss`, nobody can count what that loses.
     Promoted { fork: Fork, loss: Option<Loss> },
     /// An operator has accepted a loss.
-    LossAccepted { site: MemberName, bytes: u64 },
+    LossAccepted { site: MemberName, amount: Amount },
 }
 
 /// Why an operation had no effect.
@@ -269,6 +276,8 @@ impl Data {
         match op {
             DataOp::Configure { max_loss } => {
                 self.max_loss = max_loss.unwrap_or_default();
+                // The old floor was meant for the old limit, or for none.
+                self.floor = self.reached;
                 Ok(DataEvent::Configured { max_loss: *max_loss })
             }
             DataOp::Report { site, report, .. } => self.report(site, report, tenure),
@@ -278,9 +287,9 @@ impl Data {
             DataOp::AcceptLoss { site, .. } if tenure.holder.is_some_and(|h| h != site) => {
                 Err(DataSkip::HeldElsewhere)
             }
-            DataOp::AcceptLoss { site, bytes } => {
-                self.accepted = Some((site.clone(), *bytes));
-                Ok(DataEvent::LossAccepted { site: site.clone(), bytes: *bytes })
+            DataOp::AcceptLoss { site, count } => {
+                self.accepted = Some((site.clone(), *count));
+                Ok(DataEvent::LossAccepted { site: site.clone(), amount: self.amount(*count) })
             }
         }
     }
@@ -323,7 +332,7 @@ impl Data {
         Ok(match (&report.rejoined, lineage) {
             (Some(note), _) => DataEvent::Rejoined { site: site.clone(), note: note.clone() },
             (None, Some(Lineage::Diverged { own, .. })) if !was_diverged => {
-                DataEvent::Diverged { site: site.clone(), own: Some(own) }
+                DataEvent::Diverged { site: site.clone(), own: Some(self.amount(own)) }
             }
             (None, Some(Lineage::Unrelated)) if !was_diverged => {
                 DataEvent::Diverged { site: site.clone(), own: None }
@@ -336,6 +345,7 @@ impl Data {
         // The store may still have an earlier, greater limit.
         let least = if self.ceiling.enforced { self.ceiling.offset } else { 0 };
         self.ceiling = Ceiling { offset: lead.ceiling.offset.max(least), ..lead.ceiling };
+        self.floor = self.floor.max(lead.floor);
         let before = std::mem::replace(&mut self.synchronous, lead.synchronous.clone());
         for (site, least) in before {
             self.synchronous.entry(site).and_modify(|offset| *offset = least.max(*offset));
@@ -372,6 +382,7 @@ impl Data {
         system.clone_into(&mut self.system);
         (self.last_timeline, self.reached) = (fork.timeline, fork.from.offset);
         (self.ceiling, self.ended, self.accepted) = (ceiling, false, None);
+        self.floor = fork.from.offset;
         self.synchronous.clear();
         Ok(DataEvent::Promoted { fork: fork.clone(), loss })
     }

@@ -6,10 +6,13 @@ fn name(site: &str) -> MemberName {
     site.parse().unwrap()
 }
 
+const NO_LOSS: Loss = Loss { amount: Unit::Bytes.of(0), certainty: Certainty::Bound };
+
 struct Ledger(Data, [MemberName; 3]);
 
 impl Ledger {
-    fn new(max_loss: u64) -> Self {
+    fn new(bytes: u64) -> Self {
+        let max_loss = MaxLoss::Log(Unit::Bytes.of(bytes));
         let mut ledger = Self(Data { max_loss, ..Data::default() }, ["a", "b", "c"].map(name));
         for site in ["a", "b", "c"] {
             ledger.standby(site, 1, 100);
@@ -34,7 +37,7 @@ impl Ledger {
     fn primary(&mut self, site: &str, timeline: u32, offset: u64, synchronous: &[&str]) {
         let synchronous = synchronous.iter().map(|site| (name(site), offset)).collect();
         let ceiling = Ceiling { offset: offset + 10, enforced: false };
-        let lead = Some(Lead { ceiling, synchronous, stalled: false });
+        let lead = Some(Lead { ceiling, floor: offset - 30, synchronous, stalled: false });
         self.report(site, timeline, offset, Report { role: CopyRole::Primary, lead, ..standby() });
     }
 
@@ -63,7 +66,7 @@ fn the_first_promotion_needs_the_newest_copy() {
     let mut l = Ledger::new(50);
     l.standby("b", 1, 120);
     assert_eq!(l.takeover("a"), Err(Unfit::MayBeNewer(name("b"))));
-    assert_eq!(l.takeover("b"), Ok(Some(Loss::NONE)));
+    assert_eq!(l.takeover("b"), Ok(Some(NO_LOSS)));
     l.0.copies.remove(&name("c"));
     assert_eq!(l.takeover("b"), Err(Unfit::MayBeNewer(name("c"))));
 }
@@ -74,8 +77,9 @@ fn a_copy_on_an_abandoned_timeline_has_diverged_by_all_that_it_has_there() {
     l.promote("a", 1, 100).unwrap();
     l.promote("b", 2, 130).unwrap();
     l.promote("c", 2, 120).unwrap();
-    assert_eq!(l.standby("b", 3, 150), DataEvent::Diverged { site: name("b"), own: Some(30) });
-    assert!(matches!(l.takeover("b"), Err(Unfit::Diverged { own: 30, .. })));
+    let own = Some(Unit::Bytes.of(30));
+    assert_eq!(l.standby("b", 3, 150), DataEvent::Diverged { site: name("b"), own });
+    assert!(matches!(l.takeover("b"), Err(Unfit::Diverged { own, .. }) if own.count == 30));
     l.standby("a", 2, 110);
     assert_eq!(l.0.lineage(&name("a")), Some(Lineage::Within { offset: 110 }));
 }
@@ -86,7 +90,7 @@ fn a_restored_backup_is_not_taken_for_the_primary_or_a_synchronous_copy() {
     l.promote("a", 1, 100).unwrap();
     l.primary("a", 2, 200, &["b"]);
     l.standby("b", 2, 300);
-    assert_eq!(l.takeover("b"), Ok(Some(Loss::NONE)));
+    assert_eq!(l.takeover("b"), Ok(Some(NO_LOSS)));
     for site in ["a", "b"] {
         l.standby(site, 2, 250);
         assert!(matches!(l.takeover(site), Err(Unfit::Behind { .. })), "{site}");
@@ -99,7 +103,7 @@ fn an_estimate_never_counts_as_no_loss() {
     let mut l = Ledger::new(0);
     l.promote("a", 1, 100).unwrap();
     l.standby("b", 2, 500);
-    assert!(matches!(l.takeover("b"), Err(Unfit::Behind { loss, .. }) if loss.bytes == 0));
+    assert!(matches!(l.takeover("b"), Err(Unfit::Behind { loss, .. }) if loss.amount.count == 0));
 }
 
 #[test]
@@ -107,7 +111,7 @@ fn an_accepted_loss_counts_for_one_site_its_size_and_one_promotion() {
     let mut l = Ledger::new(5);
     l.promote("a", 1, 100).unwrap();
     l.primary("a", 2, 200, &[]);
-    let accept = |bytes| DataOp::AcceptLoss { site: name("b"), bytes };
+    let accept = |count| DataOp::AcceptLoss { site: name("b"), count };
     assert_eq!(l.apply("a", &accept(110)), Err(DataSkip::HeldElsewhere));
     l.apply("b", &accept(109)).unwrap();
     assert_eq!(l.takeover("b").unwrap_err().price(), Some(110));
@@ -135,12 +139,36 @@ fn another_database_and_writes_on_a_foreign_timeline_are_found() {
 }
 
 #[test]
-fn a_size_is_shown_rounded_up_and_read_back() {
-    for (bytes, text) in [(0, "0B"), (1_025, "1025B"), (1 << 20, "1MiB"), (12_000_000, "12MiB")] {
-        assert_eq!(Bytes(bytes).to_string(), text);
-        assert!(text.parse::<Bytes>().unwrap().0 >= bytes);
+fn a_loss_in_time_is_judged_by_the_primarys_floor() {
+    let mut l = Ledger::new(1_000);
+    l.promote("a", 1, 100).unwrap();
+    l.primary("a", 2, 150, &[]);
+    l.standby("b", 2, 140);
+    let max_loss = Some(MaxLoss::Time(std::time::Duration::from_secs(5), Unit::Transactions));
+    l.apply("a", &DataOp::Configure { max_loss }).unwrap();
+    assert!(l.takeover("b").is_err(), "the primary has not told a floor for this limit");
+    l.primary("a", 2, 200, &[]);
+    l.standby("b", 2, 169);
+    let said =
+        "a takeover would lose up to 41 transactions (estimate), but 5 s of writes may be lost";
+    assert_eq!(l.takeover("b").unwrap_err().to_string().replace("5s", "5 s"), said);
+    l.standby("b", 2, 170);
+    assert!(l.promote("b", 2, 169).is_err(), "the real position counts");
+    l.promote("b", 2, 170).unwrap();
+}
+
+#[test]
+fn an_amount_is_shown_rounded_up_and_read_back() {
+    let bytes = [(0, "0B"), (1_025, "1025B"), (1 << 20, "1MiB"), (12_000_000, "12MiB")];
+    let bytes = bytes.map(|(count, text)| (Unit::Bytes.of(count), text));
+    for (amount, text) in [&bytes[..], &[(Unit::Transactions.of(7), "7tx")]].concat() {
+        assert_eq!(format!("{amount:#}"), text);
+        for text in [text, &amount.to_string()] {
+            let read: Amount = text.parse().unwrap();
+            assert!(read.count >= amount.count && read.unit == amount.unit, "{text}");
+        }
     }
-    for text in ["", "5", "5s", "1.5MiB", "-1B", "99999999999TiB", "16MB"] {
-        assert!(text.parse::<Bytes>().is_err(), "{text}");
+    for text in ["", "5", "5s", "1.5MiB", "-1B", "99999999999TiB", "16MB", "tx"] {
+        assert!(text.parse::<Amount>().is_err(), "{text}");
     }
 }

@@ -203,10 +203,10 @@ impl Member {
     /// first, and the history would call the grant automatic.
     fn data_ops(&self, now: Now, name: &TicketName, op: Box<DataOp>) -> Result<Vec<Op>, Refusal> {
         let (t, mut grant) = (self.ticket(name)?, None);
-        if let DataOp::AcceptLoss { site, bytes } = &*op
+        if let DataOp::AcceptLoss { site, count } = &*op
             && t.holder().is_none()
             && let Err(NotEligible::Data(why)) = self.eligibility(now, t.id, site)
-            && why.price().is_some_and(|price| price <= *bytes)
+            && why.price().is_some_and(|price| price <= *count)
         {
             grant = self.registry().and_then(|registry| registry.session_of(site));
         }

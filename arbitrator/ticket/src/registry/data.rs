@@ -1,9 +1,20 @@
 //! Connects a ticket with the rules of its data (`crate::data`).
 
 use super::{Event, FreeBecause, Holding, Registry, Skip, Ticket};
-use crate::data::{ANY_LOSS, Bytes, Data, DataOp, DataSkip, Loss, Tenure, Unfit};
+use crate::data::{ANY_LOSS, Data, DataOp, DataSkip, Loss, Tenure, Unfit};
 use crate::entry::Proof;
-use crate::ids::{MemberName, SessionId, TicketId};
+use crate::ids::{MemberName, SessionId, Term, TicketId};
+
+/// When a holder whose resources have stopped may release its ticket (D4).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// At once.
+    Now,
+    /// When this successor of a move has all the data.
+    AfterSuccessor(MemberName),
+    /// Preferably when some standby has all the data. No successor is named.
+    AfterAnybody,
+}
 
 impl Registry {
     pub(super) fn apply_to_data(&mut self, ticket: TicketId, op: &DataOp) -> Result<Event, Skip> {
@@ -78,9 +89,28 @@ impl Ticket {
         }
     }
 
-    /// An operator's choices if a takeover would lose so many bytes. It ends with the command.
-    pub fn way_with_loss(&self, to: &MemberName, bytes: u64) -> String {
-        let size = if bytes == ANY_LOSS { "any".to_owned() } else { Bytes(bytes).to_string() };
+    /// What the release of `term` by the site `me` waits for. `leaving`: its agent is shutting down.
+    pub fn release(&self, me: &MemberName, term: Term, leaving: bool) -> Release {
+        let leads = |data: &&Data| data.head().is_some_and(|head| head.site == *me);
+        let (Some(data), Holding::Held { term: held, handover, forced_revoke: false, .. }) =
+            (self.data.as_deref().filter(leads), &self.holding)
+        else {
+            return Release::Now;
+        };
+        match handover.as_ref().map(|handover| &handover.to) {
+            _ if *held != term => Release::Now,
+            Some(Some(to)) if data.has_all(to) => Release::Now,
+            Some(Some(to)) => Release::AfterSuccessor(to.clone()),
+            None if !leaving => Release::Now,
+            _ if data.copies.keys().any(|site| site != me && data.has_all(site)) => Release::Now,
+            _ => Release::AfterAnybody,
+        }
+    }
+
+    /// An operator's choices if a takeover would lose so many units. It ends with the command.
+    pub fn way_with_loss(&self, to: &MemberName, count: u64) -> String {
+        let counted = self.data.as_ref().filter(|_| count != ANY_LOSS);
+        let size = counted.map_or("any".to_owned(), |data| format!("{:#}", data.amount(count)));
         format!(
             "bring the newest copy back; or, to lose its writes: \
              tierce tickets grant {} --to {to} --accept-loss {size}",

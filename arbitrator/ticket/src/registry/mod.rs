@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use alone::SecondCopy;
+pub use data::Release;
 pub use history::{Change, Decision};
 pub(crate) use keys::Denied;
 pub use rejected::{Forgery, Skip};

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tierce_ticket::data::Certainty;
 use tierce_wire::control::{
-    AlarmView, DRILLED, DecisionView, Health, MemberView, ResourceState, ResourceView, Role,
-    RouteFinding, RouteGrade, RoutePeer, RouteView, SiteState, StatusView, TicketState, TicketView,
+    AlarmView, CopyState, CopyView, DRILLED, DecisionView, Health, MemberView, ResourceState,
+    ResourceView, Role, RouteFinding, RouteGrade, RoutePeer, RouteView, SiteState, StatusView,
+    TicketState, TicketView,
 };
 
 use super::overlap::Overlap;
@@ -60,6 +62,14 @@ fn decision(index: u64, minute: u32, what: &str) -> DecisionView {
 pub(crate) fn snapshot(tickets: usize) -> Snapshot {
     let mut tickets: Vec<TicketView> = (0..tickets).map(ticket).collect();
     if let Some(web) = tickets.first_mut() {
+        web.copies = vec![CopyView {
+            site: s("paris"),
+            state: CopyState::Standby,
+            loss: Some(3 << 20),
+            certainty: Some(Certainty::Estimate),
+            detail: s("streaming, 1MiB behind"),
+            ..CopyView::default()
+        }];
         let peer = |name: &str, up: bool, state: &str| RoutePeer {
             name: s(name),
             up,

@@ -225,7 +225,6 @@ fn lost(t: &TicketConfig) -> Vec<(&'static str, &'static str)> {
         ),
         (loss, "loss-policy", "write it into the rsc_ticket constraint"),
         (t.data.is_some(), "data", "booth knows no data: use a promotable clone in Pacemaker"),
-        (t.max_lag.is_some(), "max-lag", "a before-acquire-handler can ask for the lag"),
         (
             t.gates.len() > 1,
             "gate",

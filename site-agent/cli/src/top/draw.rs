@@ -306,6 +306,7 @@ mod tests {
         let board = Board::of(sample::snapshot(3));
         let panel = |panel| seen(&board, &mut Screen { panel, ..Screen::default() }, (100, 24));
         assert!(panel(Panel::Ways).contains("192.0.2.10/32"));
+        assert!(panel(Panel::Copies).contains("a failover loses up to 3MiB (estimate)"));
         assert!(panel(Panel::Drills).contains("2 of 3 never tried"));
         assert!(panel(Panel::Log).contains("released by paris, term 6"));
         let mut screen = Screen { details: Some(0), ..Screen::default() };

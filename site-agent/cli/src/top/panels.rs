@@ -1,4 +1,4 @@
-//! The panels below the tickets: the history of holders, routes and names, nodes, drills, the log.
+//! The panels below the tickets: holders, routes and names, nodes, drills, the log, copies.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,6 +12,7 @@ use super::draw::{Look, panel_title};
 use super::screen::Panel;
 use crate::board::{Board, TicketRow, Window};
 use crate::format::{moment, plain, when};
+use crate::status::{copy_paint, copy_words};
 use crate::table::Paint;
 
 /// Width of a ticket's name beside its lane.
@@ -38,6 +39,7 @@ pub(super) fn draw(
         Panel::Nodes => nodes(board, look),
         Panel::Drills => drills(board, now),
         Panel::Log => log(board, now, look),
+        Panel::Copies => copies(shown, look),
     };
     if lines.len() > height && height > 0 {
         let more = lines.len() - height + 1;
@@ -141,6 +143,18 @@ fn ways(board: &Board, look: Look) -> Vec<Line<'static>> {
         lines.push(Line::from(vec![Span::raw(plain(&text)), look.mark(n.grade, &n.state)]));
     }
     or(lines, "no route and no name follows a ticket here")
+}
+
+fn copies(shown: &[&TicketRow], look: Look) -> Vec<Line<'static>> {
+    let all = shown.iter().flat_map(|t| t.view.copies.iter().map(move |copy| (&t.view.name, copy)));
+    let lines = all.map(|(ticket, copy)| {
+        Line::from(vec![
+            Span::raw(plain(&format!("{ticket} at {}  ", copy.site))),
+            look.mark(copy_paint(copy.state), copy.state.word()),
+            Span::raw(plain(&format!("  {}", copy_words(copy)))),
+        ])
+    });
+    or(lines.collect(), "none of these tickets has data")
 }
 
 fn or(lines: Vec<Line<'static>>, nothing: &'static str) -> Vec<Line<'static>> {

@@ -16,11 +16,12 @@ pub(super) enum Panel {
     Nodes,
     Drills,
     Log,
+    Copies,
 }
 
 impl Panel {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Lanes, Self::Ways, Self::Nodes, Self::Drills, Self::Log];
+    pub(super) const ALL: [Self; 6] =
+        [Self::Lanes, Self::Ways, Self::Nodes, Self::Drills, Self::Log, Self::Copies];
 
     /// Its word in the list of panels.
     pub(super) fn word(self) -> &'static str {
@@ -29,6 +30,7 @@ impl Panel {
             Self::Ways => "routes and names",
             Self::Nodes => "nodes",
             Self::Drills => "drills",
+            Self::Copies => "copies",
             Self::Log => "log",
         }
     }
@@ -88,7 +90,7 @@ impl Screen {
             KeyCode::Char('r') => self.pick.down = !self.pick.down,
             KeyCode::Tab => self.panel = self.panel.step(1),
             KeyCode::BackTab => self.panel = self.panel.step(Panel::ALL.len() - 1),
-            KeyCode::Char(n @ '1'..='5') => {
+            KeyCode::Char(n @ '1'..='6') => {
                 self.panel = Panel::ALL[n as usize - '1' as usize];
             }
             KeyCode::Enter if !board.tickets.is_empty() => self.details = Some(0),
@@ -196,7 +198,7 @@ mod tests {
         assert_eq!(screen.details, None);
         press(&mut screen, &board, "\t");
         assert_eq!(screen.panel, Panel::Ways);
-        press(&mut screen, &board, "5\t");
+        press(&mut screen, &board, "6\t");
         assert_eq!(screen.panel, Panel::Lanes);
         let control = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
         screen.typing = true;

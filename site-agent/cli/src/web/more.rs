@@ -1,4 +1,4 @@
-//! The sections below the tickets: routes and names, the site's nodes, drills, alarms, decisions.
+//! The sections below the tickets: alarms, copies, routes and names, nodes, drills, decisions.
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::page::{mark, text, time};
 use crate::board::Board;
 use crate::format::moment;
+use crate::status::{copy_paint, copy_words};
 use crate::table::Paint;
 
 /// Lines of each list: a wall has room for so many, and the command shows the rest.
@@ -15,6 +16,7 @@ const LINES: usize = 12;
 pub(super) fn html(board: &Board, now: SystemTime) -> String {
     let mut out = String::new();
     alarms(&mut out, board, now);
+    copies(&mut out, board);
     routes(&mut out, board);
     names(&mut out, board);
     nodes(&mut out, board);
@@ -41,6 +43,27 @@ fn alarms(out: &mut String, board: &Board, now: SystemTime) {
         let _ = write!(body, "<li>{}{}</li>", time(&a.at, now), text(&a.text));
     }
     card(out, "To look at", board.alarms.len(), "tierce status", &(body + "</ol>"));
+}
+
+fn copies(out: &mut String, board: &Board) {
+    let views = board.tickets.iter().map(|t| &t.view);
+    let mut all: Vec<_> = views.flat_map(|t| t.copies.iter().map(move |c| (&t.name, c))).collect();
+    if all.is_empty() {
+        return;
+    }
+    all.sort_by_key(|(_, copy)| copy_paint(copy.state) == Paint::Good);
+    let mut body = String::from("<ul class=\"rows\">");
+    for (ticket, copy) in all.iter().take(LINES) {
+        let _ = write!(
+            body,
+            "<li><b>{}</b> at {} {} <span class=\"dim\">{}</span></li>",
+            text(ticket),
+            text(&copy.site),
+            mark(copy_paint(copy.state), copy.state.word()),
+            text(&copy_words(copy))
+        );
+    }
+    card(out, "Copies of data", all.len(), "tierce status", &(body + "</ul>"));
 }
 
 fn routes(out: &mut String, board: &Board) {

@@ -279,6 +279,12 @@ mod tests {
     }
 
     #[test]
+    fn each_copy_has_a_line_with_its_loss() {
+        let page = more::html(&Board::of(sample::snapshot(3)), now());
+        assert!(page.contains("1MiB behind; a failover loses up to 3MiB (estimate)"), "{page}");
+    }
+
+    #[test]
     fn what_comes_from_outside_stays_text_wherever_it_is_shown() {
         let evil = "\"><script>alert(1)</script>'&\u{1b}[31m";
         let mut s = sample::snapshot(3);
@@ -294,6 +300,7 @@ mod tests {
         }
         ticket.site = Some(evil.to_owned());
         ticket.routes[0].peers[0].state = evil.to_owned();
+        ticket.copies[0].detail = evil.to_owned();
         ticket.resources[0].last = evil.to_owned();
         ticket.sites.insert(evil.to_owned(), evil.to_owned());
         s.status.members[0].name = evil.to_owned();

@@ -2,16 +2,18 @@
 //!
 //! - This file starts a task for each copy, and keeps `max-loss` in the ledger equal to the files.
 //! - `task` drives one copy by the steps that the core's `CopyManager` chooses.
+//! - `progress` derives the primary's ceiling and floor from its recent positions.
 //! - `drain` holds a release back until the successor has all the data.
 
 mod drain;
+mod progress;
 mod task;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tierce_ticket::command::Command;
-use tierce_ticket::data::DataOp;
+use tierce_ticket::data::{DataOp, MaxLoss};
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::member::Member;
 use tierce_wire::Version;
@@ -62,7 +64,7 @@ pub(super) async fn supervise(shared: Arc<Shared>) {
 }
 
 /// The commands that give the ledger the `max-loss` of each ticket in the file.
-fn changes(member: &Member, wanted: &BTreeMap<String, u64>) -> Vec<Command> {
+fn changes(member: &Member, wanted: &BTreeMap<String, MaxLoss>) -> Vec<Command> {
     let tickets =
         member.registry().into_iter().flat_map(tierce_ticket::registry::Registry::tickets);
     let change = tickets.filter_map(|t| {

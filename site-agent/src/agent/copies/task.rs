@@ -3,7 +3,6 @@
 //! A request interrupts the observation, so that a slow action does not delay a takeover. Nothing
 //! interrupts a rewind or a seed.
 
-use std::collections::VecDeque;
 use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tierce_ticket::command::{Command, Outcome};
 use tierce_ticket::data::{
-    Bytes, CopyManager, CopyRole, CopyScene, CopyStep, Data, DataOp, Duty, Lineage, Observation,
+    CopyManager, CopyRole, CopyScene, CopyStep, Data, DataOp, Duty, Lineage, MaxLoss, Observation,
     Rejoin,
 };
 use tierce_ticket::holder::Holder;
@@ -21,9 +20,10 @@ use tierce_ticket::registry::Holding;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::progress::Progress;
 use crate::limits::{
-    COPY_ACTION, COPY_COMMIT, COPY_POLL, COPY_POLL_SOON, COPY_STEPS, LEAST_RESERVE, PROMOTE_TRIES,
-    RATE_SAMPLES, REJOIN_AGAIN, REJOIN_LONGEST,
+    COPY_ACTION, COPY_COMMIT, COPY_POLL, COPY_POLL_SOON, COPY_STEPS, PROMOTE_TRIES, REJOIN_AGAIN,
+    REJOIN_LONGEST,
 };
 use crate::report::redactor;
 use crate::runner::{CopyRequest, Driver, Permit, RunPhase};
@@ -38,7 +38,7 @@ pub(super) async fn run(shared: Arc<Shared>, name: String, mut queue: mpsc::Rece
         shared,
         name,
         manager: CopyManager::default(),
-        samples: VecDeque::new(),
+        progress: Progress::default(),
         rejoin_failed: None,
         situation: None,
         changed_at: Instant::now(),
@@ -64,8 +64,7 @@ struct Task {
     shared: Arc<Shared>,
     name: TicketName,
     manager: CopyManager,
-    /// The end of the primary's log at the last polls.
-    samples: VecDeque<(Instant, u64)>,
+    progress: Progress,
     /// When a rewind or a seed has failed, and why.
     rejoin_failed: Option<(Instant, String)>,
     situation: Option<Situation>,
@@ -127,6 +126,10 @@ impl Task {
         Some(Driver::new(&config, self.name.as_str(), data))
     }
 
+    fn max_loss(&self) -> Option<MaxLoss> {
+        Some(self.shared.config().ticket(self.name.as_str())?.data.as_ref()?.max_loss())
+    }
+
     async fn known(&self) -> Option<Known> {
         let phase = self.shared.runner.view_of(self.name.as_str()).await?.phase;
         let name = self.name.clone();
@@ -152,25 +155,10 @@ impl Task {
             alive: &known.alive,
             data: &known.data,
             seen,
-            reserve: self.reserve(known, seen),
+            reserve: self.progress.reserve(known.data.max_loss, known.lease, seen.limit.is_some()),
+            floor: self.progress.floor(Instant::now(), known.data.max_loss, known.lease),
         };
         question(&mut self.manager, &scene)
-    }
-
-    /// The room below the ceiling. An estimate covers what a primary that is cut off writes until
-    /// its lease ends, at the second greatest recent rate. The greatest may be a single jump, as
-    /// when a backup begins a new segment of the log.
-    fn reserve(&self, known: &Known, seen: &Observation) -> u64 {
-        let max_loss = known.data.max_loss;
-        if seen.limit.is_some() && max_loss > 0 {
-            return max_loss.div_ceil(2);
-        }
-        let pairs = self.samples.iter().zip(self.samples.iter().skip(1));
-        let rates = pairs.map(|(a, b)| b.1.saturating_sub(a.1) as f64 / (b.0 - a.0).as_secs_f64());
-        let mut rates: Vec<f64> = rates.collect();
-        rates.sort_by(|a, b| b.total_cmp(a));
-        let written = rates.get(1).unwrap_or(&0.0) * (known.lease + COPY_POLL).as_secs_f64();
-        (written as u64).max(if max_loss == 0 { LEAST_RESERVE } else { max_loss / 4 })
     }
 
     // ----- without a request ---------------------------------------------------------------
@@ -236,11 +224,11 @@ impl Task {
             self.note_trouble(problem);
             failed = true;
         }
-        if seen.role != CopyRole::Primary {
-            self.samples.clear();
-        } else if self.samples.back().is_none_or(|(at, _)| at.elapsed() >= COPY_POLL / 2) {
-            self.samples.push_back((Instant::now(), seen.end()));
-            self.samples.drain(..self.samples.len().saturating_sub(RATE_SAMPLES));
+        match self.max_loss() {
+            Some(limit) if seen.role == CopyRole::Primary => {
+                self.progress.note(Instant::now(), seen.end(), limit);
+            }
+            _ => self.progress = Progress::default(),
         }
         (seen, failed)
     }
@@ -368,7 +356,9 @@ impl Task {
     async fn rejoin(&mut self, driver: &Driver, step: &CopyStep) -> Result<String, String> {
         let known = self.known().await.ok_or(NOT_IN_LEDGER)?;
         let own = match known.data.lineage(&self.shared.name) {
-            Some(Lineage::Diverged { own, .. }) => format!("{} of its own log", Bytes(own)),
+            Some(Lineage::Diverged { own, .. }) => {
+                format!("{} of its own log", known.data.amount(own))
+            }
             _ => "its old copy".to_owned(),
         };
         // The ledger must stop counting on this copy before it changes.

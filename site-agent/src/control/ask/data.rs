@@ -1,7 +1,7 @@
 //! An operator's decisions on a ticket's data.
 
 use tierce_ticket::command::Command;
-use tierce_ticket::data::{Bytes, DataOp, Rejoin};
+use tierce_ticket::data::{ANY_LOSS, Amount, DataOp, Rejoin};
 use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_wire::control::Reply;
 use tokio::time::{Instant, interval_at, sleep};
@@ -18,15 +18,21 @@ fn refused(code: u8, n: &TicketName, what: String, next: impl Into<String>) -> F
 }
 
 impl Client<'_> {
-    /// Records that a takeover by `to` may lose so many bytes, if that is needed and enough.
-    pub(super) async fn accept_loss(&self, n: TicketName, to: MemberName, bytes: u64) -> Answer {
+    /// Records that a takeover by `to` may lose so much, if that is needed and enough.
+    pub(super) async fn accept_loss(
+        &self,
+        n: TicketName,
+        to: MemberName,
+        amount: Option<Amount>,
+    ) -> Answer {
         let (index, _) = self.command(Command::Read, None).await?;
         let scene = self.look(Eligibility::None).await?;
         let t = scene.facts.ticket(n.as_str()).ok_or_else(|| no_such(&scene, n.as_str()))?;
         let grant = format!("tierce tickets grant {n} --to {to}");
-        if t.data.is_none() {
+        let Some(data) = &t.data else {
             return Err(refused(code::NOT_NOW, &n, format!("{n} has no [ticket.data]"), grant));
-        }
+        };
+        let amount = amount.unwrap_or(data.amount(ANY_LOSS));
         if let Some((_, holder, _)) = t.holder().filter(|(_, holder, _)| **holder != to) {
             let next = format!("a move loses nothing: tierce tickets move {n} --to {to}");
             return Err(refused(code::NOT_NOW, &n, format!("{holder} holds {n}"), next));
@@ -38,13 +44,13 @@ impl Client<'_> {
         let what = format!("{to} may not take {n} over: {why}");
         match why.price().filter(|_| scene.facts.alive.contains_key(&to)) {
             None => Err(refused(code::NOT_NOW, &n, what, format!("repair {to}, then: {grant}"))),
-            Some(price) if price > bytes => {
-                let what = format!("{what}; {} does not cover that", Bytes(bytes));
+            Some(price) if price > amount.count || amount.unit != data.max_loss.unit() => {
+                let what = format!("{what}; {amount} does not cover that");
                 Err(refused(code::UNSAFE, &n, what, t.way_with_loss(&to, price)))
             }
             Some(_) => {
                 let text = format!("the loss is accepted for {to}");
-                let op = Box::new(DataOp::AcceptLoss { site: to, bytes });
+                let op = Box::new(DataOp::AcceptLoss { site: to, count: amount.count });
                 self.simple(Command::Data { name: n.clone(), op }, Some(n.as_str()), text).await
             }
         }

@@ -1,5 +1,6 @@
 //! The driver `postgresql`.
 
+use tierce_rig::WallClock;
 use tierce_rig::data::{PARIS, ROME};
 use tierce_wire::control::CopyState::{Diverged, Lagging, Primary, Standby, Synchronous};
 
@@ -80,6 +81,14 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     s.wait_for(PARIS, [Primary, Diverged]);
     s.wait_for_status(PARIS, "at rome: tierce tickets resume db --rejoin rewind");
     assert!(!s.tierce(PARIS, "tickets move db --to rome").0);
+    // The disk has no room for the copy's own writes, so the copy stays as it is.
+    let saved = format!("$DATA.saved-3-{}", s.run(ROME, "select pg_last_wal_replay_lsn() - '0/0'"));
+    let saved = saved.trim();
+    s.sh(ROME, &format!("mkdir {saved} && mount -t tmpfs -o size=1m none {saved}")).unwrap();
+    assert!(!s.tierce(ROME, "tickets resume db --rejoin rewind").0);
+    s.wait_for_status(PARIS, "no room");
+    assert_eq!(s.run(ROME, "select count(*) from big").trim(), "50000");
+    s.sh(ROME, &format!("umount {saved} && rmdir {saved}")).unwrap();
     let said = s.must(ROME, "tickets resume db --rejoin rewind");
     let saved = said.split(" with ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
     assert!(saved.parse::<usize>().unwrap() >= lost, "{lost} were lost: {said}");
@@ -96,4 +105,60 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     // The next timeline skips the one that was made by hand, and the standby follows it.
     s.must(PARIS, "tickets move db --to rome");
     s.wait_for(PARIS, [Standby, Primary]);
+}
+
+/// Waits until both `status` and `doctor` at paris say these words.
+fn wait_for_doctor(s: &Scenario, words: &str) {
+    s.wait_for_status(PARIS, words);
+    let (healthy, said) =
+        s.tierce(PARIS, &format!("doctor --config {}", s.cluster.file(PARIS).display()));
+    assert!(!healthy && said.contains(words), "{said}");
+}
+
+#[test]
+fn a_standby_that_cannot_follow_says_why_and_does_not_take_over() {
+    let Some(mut s) = Scenario::start("postgresql", "max-loss = \"8s\"") else { return };
+    let clock = WallClock::new(s.data(ROME).with_extension("clock")).unwrap();
+    s.cluster.set_environment(ROME, clock.environment());
+    s.wait_for(PARIS, [Primary, Standby]);
+    s.cluster.restart_daemon(ROME).unwrap();
+    s.wait_for(PARIS, [Primary, Standby]);
+    s.sh(ROME, "cp -a $DATA $DATA.backup").unwrap();
+
+    // The password is wrong. The standby's own clock does not decide how old its copy is.
+    s.run(PARIS, "alter role tierce password 'other'");
+    s.run(PARIS, "select pg_terminate_backend(pid) from pg_stat_replication");
+    clock.set(-3_600).unwrap();
+    wait_for_doctor(&s, "password authentication failed");
+    s.wait_for(PARIS, [Primary, Lagging]);
+    assert!(!s.tierce(PARIS, "tickets move db --to rome").0);
+    clock.set(3_600).unwrap();
+    s.run(PARIS, "alter role tierce password 'sesame'");
+    s.wait_for(PARIS, [Primary, Standby]);
+
+    // A backup is restored, and the primary no longer has the log since then.
+    let replace = |s: &mut Scenario, with: &str| {
+        s.cluster.power_off(ROME);
+        s.sh(PARIS, &format!("cd $DATA/.. && rm -r rome && {with}")).unwrap();
+        s.power_on(ROME).unwrap();
+    };
+    s.run(PARIS, "select pg_switch_wal()");
+    s.wait_for_writes(PARIS);
+    s.run(PARIS, "checkpoint");
+    s.sh(PARIS, "cd $DATA/pg_wal && rm $(ls | grep -v '[.]' | grep '^0' | sort | head -n -1)")
+        .unwrap();
+    replace(&mut s, "mv rome.backup rome");
+    wait_for_doctor(&s, "has already been removed");
+    s.wait_for(PARIS, [Primary, Lagging]);
+
+    // The directory holds another database.
+    let initdb = "runuser -u postgres -- $(ls /usr/lib/postgresql/*/bin/initdb | tail -1) -N rome";
+    replace(&mut s, &format!("{initdb} -A trust && cp -p paris/p*ql.conf paris/pg_hba.conf rome"));
+    wait_for_doctor(&s, "it belongs to another database");
+    assert!(!s.tierce(PARIS, "tickets move db --to rome").0);
+
+    s.must(ROME, "tickets resume db --rejoin reseed");
+    s.wait_for(PARIS, [Primary, Standby]);
+    s.cluster.power_off(PARIS);
+    s.wait_for_writes(ROME);
 }

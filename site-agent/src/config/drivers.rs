@@ -1,0 +1,29 @@
+//! The data drivers that are built into the agent. docs/data-drivers.md has their contract.
+
+use tierce_ticket::data::Unit;
+
+/// A shipped driver.
+#[derive(Debug)]
+pub(crate) struct Shipped {
+    /// The values of `driver` that choose it.
+    pub(crate) names: &'static [&'static str],
+    /// The script, for bash.
+    pub(crate) script: &'static str,
+    /// What its offsets count.
+    pub(crate) unit: Unit,
+    /// Whether it can keep the promise of `max-loss = "0"`.
+    pub(crate) synchronous: bool,
+    /// The parameters that must be absolute paths, each with an example.
+    pub(crate) required: &'static [(&'static str, &'static str)],
+    /// Its other parameters.
+    pub(crate) optional: &'static [&'static str],
+}
+
+pub(super) const SHIPPED: &[Shipped] = &[Shipped {
+    names: &["postgresql"],
+    script: include_str!("../../drivers/postgresql.sh"),
+    unit: Unit::Bytes,
+    synchronous: true,
+    required: &[("directory", "/var/lib/postgresql/15/main")],
+    optional: &["user", "log", "config-file", "programs", "wal-keep-size"],
+}];

@@ -4,15 +4,18 @@
 //! order keeps to real time: a command that was asked after another had ended has a later place,
 //! and a read sees everything that had ended before it was asked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::data::{DataEvent, Fork, Loss};
 use tierce_ticket::ids::{LogIndex, RequestId};
 use tierce_ticket::registry::Event;
 
 /// Everything told and decided.
 #[derive(Debug, Default)]
 pub struct History {
+    /// The promotions that nobody has judged yet, each with the loss that the ledger has shown.
+    pub(crate) promotions: VecDeque<(Fork, Option<Loss>)>,
     /// By index: what the entry did.
     decided: BTreeMap<LogIndex, Vec<Event>>,
     asked: BTreeMap<RequestId, Asked>,
@@ -34,6 +37,11 @@ impl History {
     /// # Panics
     /// When another member applied another one at this place (HIST).
     pub fn decided(&mut self, who: &str, index: LogIndex, events: &[Event]) {
+        for event in events.iter().filter(|_| !self.decided.contains_key(&index)) {
+            if let Event::Data { what: DataEvent::Promoted { fork, loss }, .. } = event {
+                self.promotions.push_back((fork.clone(), *loss));
+            }
+        }
         let known = self.decided.entry(index).or_insert_with(|| events.to_vec());
         assert_eq!(known, events, "HIST: {who} applied another entry {index}");
     }

@@ -17,9 +17,10 @@
 //!
 //! A [`plan`] of faults is drawn from the seed; then everything heals and life must go on within
 //! bounded virtual time, with every acknowledged decision still there ([`seed`]). A plan that fails
-//! is made smaller before it is printed ([`shrink`]).
+//! is made smaller before it is printed ([`shrink`]). [`copies`] adds data to the ticket.
 
 pub mod clock;
+pub mod copies;
 pub mod disk;
 pub mod duties;
 mod forge;

@@ -80,7 +80,7 @@ impl World {
         }
         self.push(self.now, What::Alive { node: i, life });
         self.after_step(i);
-        if self.nodes[i].speaks == Version::V3 {
+        if self.nodes[i].speaks >= Version::V3 {
             self.step(i, Input::Upgraded);
         }
         let switches = self.nodes[i].switches.clone();

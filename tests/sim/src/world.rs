@@ -14,7 +14,7 @@ use tierce_ticket::ledger::Ledger;
 use tierce_ticket::member::{Alarm, Effect, Input, Member, Standing};
 use tierce_ticket::message::{Envelope, Lane, Message, Readiness};
 use tierce_ticket::mutants::{Bug, is_active};
-use tierce_ticket::registry::Event as Did;
+use tierce_ticket::registry::{Event as Did, Release};
 use tierce_ticket::replay::{Event, What as Happened, fingerprint};
 use tierce_ticket::time::{HolderTime, Now, VoterTime};
 use tierce_ticket::timing::{Profile, Timing};
@@ -489,7 +489,13 @@ impl World {
                     if n.running.get(&ticket).is_some_and(|r| r.term == term) {
                         n.running.remove(&ticket);
                     }
-                    self.step(node, Input::Stopped { ticket, term });
+                    let t = n.member.as_ref().and_then(|m| m.registry()?.ticket(ticket));
+                    let release = t.map(|t| t.release(&n.name, term, false));
+                    if matches!(release, Some(Release::AfterSuccessor(_))) {
+                        self.push(self.now + 5 * MS, What::StopDone { node, life, ticket, term });
+                    } else {
+                        self.step(node, Input::Stopped { ticket, term });
+                    }
                 } else if n.life == life && n.member.is_some() {
                     let again = self.now + 5 * MS;
                     self.push(again, What::StopDone { node, life, ticket, term });

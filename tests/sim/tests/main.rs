@@ -1,6 +1,7 @@
 //! Whole members on virtual time: stories, seeds, duties, and runs that are played again.
 
 mod alone;
+mod copies;
 mod duties;
 mod hostile;
 mod membership;

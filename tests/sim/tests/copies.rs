@@ -1,0 +1,19 @@
+//! Data follows the ticket through random faults. `TIERCE_SEEDS` asks for more seeds.
+
+use tierce_sim::copies::run;
+
+#[test]
+fn no_promotion_loses_more_than_the_ledger_has_shown() {
+    let seeds = std::env::var("TIERCE_SEEDS").map_or(12, |seeds| seeds.parse().unwrap());
+    let (mut promotions, mut lost, mut rejoins) = (0, 0, 0);
+    for seed in 1..=seeds {
+        print!("seed {seed}: ");
+        let tally = run(seed, 10);
+        println!("{tally:?}");
+        promotions += tally.promotions;
+        lost += tally.lost;
+        rejoins += tally.rejoins;
+    }
+    println!("{promotions} promotions, {lost} writes lost within the bound, {rejoins} rejoins");
+    assert!(promotions > seeds && lost > 0 && rejoins > 0, "the faults are too mild");
+}

@@ -36,6 +36,7 @@ make_machine() { # make_machine NAME ADDRESS
 	mount -t overlay overlay -o "lowerdir=/,upperdir=$lab/$1/new,workdir=$lab/$1/work" "$root"
 	mount -t tmpfs none "$root/run"
 	mkdir "$root/run/lock"
+	systemd-tmpfiles --root "$root" --create --prefix /run/postgresql --prefix /run/mysqld
 	mount --rbind /dev "$root/dev"
 	ip netns add "$1"
 	ip link add "to-$1" type veth peer name eth0 netns "$1"
@@ -51,7 +52,7 @@ make_machine() { # make_machine NAME ADDRESS
 	echo well >"$root/var/www/html/health"
 	# Its first process: it mounts /proc, waits for what others leave, and ends with this test.
 	# shellcheck disable=SC2016 # words for the machine's own shell
-	ip netns exec "$1" unshare --mount --pid --uts --fork --kill-child chroot "$root" \
+	ip netns exec "$1" unshare --mount --pid --uts --ipc --fork --kill-child chroot "$root" \
 		sh -c 'hostname "$1"; mount -t proc none /proc; mount -t sysfs none /sys;
 			echo $$ >/run/first; while sleep 1; do :; done' sh "$1" &
 	until [ -s "$root/run/first" ]; do sleep 0.05; done
@@ -68,7 +69,7 @@ on() { # on NAME WORD..: runs it there
 		return
 	fi
 	first=$(pgrep --parent "$(cat "$lab/$1/pid")")
-	nsenter --target "$first" --mount --pid --net --uts --root \
+	nsenter --target "$first" --mount --pid --net --uts --ipc --root \
 		env -i --chdir=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 "${@:2}"
 }
 

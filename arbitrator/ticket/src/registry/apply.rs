@@ -76,7 +76,7 @@ impl Registry {
     }
 
     fn known(&mut self, ticket: TicketId) -> Result<&mut Ticket, Skip> {
-        self.tickets.get_mut(&ticket).ok_or(Skip::NoSuchTicket(ticket))
+        self.tickets.get_mut(&ticket).map(Box::as_mut).ok_or(Skip::NoSuchTicket(ticket))
     }
 
     fn open_session(
@@ -404,7 +404,7 @@ impl Registry {
             data: None,
         };
         t.remember(entry, Change::Created);
-        self.tickets.insert(id, t);
+        self.tickets.insert(id, Box::new(t));
         self.names.insert(name.clone(), id);
         Ok(Event::TicketSet { ticket: id })
     }

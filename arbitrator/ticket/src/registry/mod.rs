@@ -54,8 +54,9 @@ pub struct Registry {
     configuration: Configuration,
     config_index: ConfigIndex,
     sessions: BTreeMap<SessionId, Session>,
+    /// Boxed, because ascending keys leave the nodes of the map half empty.
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_TICKETS }>")]
-    tickets: BTreeMap<TicketId, Ticket>,
+    tickets: BTreeMap<TicketId, Box<Ticket>>,
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_TICKETS }>")]
     names: BTreeMap<TicketName, TicketId>,
     next_ticket: TicketId,
@@ -101,15 +102,15 @@ impl Registry {
     }
     /// All tickets by number.
     pub fn tickets(&self) -> impl Iterator<Item = &Ticket> {
-        self.tickets.values()
+        self.tickets.values().map(Box::as_ref)
     }
     /// One ticket.
     pub fn ticket(&self, id: TicketId) -> Option<&Ticket> {
-        self.tickets.get(&id)
+        self.tickets.get(&id).map(Box::as_ref)
     }
     /// One ticket by name.
     pub fn ticket_named(&self, name: &TicketName) -> Option<&Ticket> {
-        self.names.get(name).and_then(|id| self.tickets.get(id))
+        self.names.get(name).and_then(|id| self.ticket(*id))
     }
     /// A session that is open, or ended and still of interest.
     pub fn session(&self, id: SessionId) -> Option<&Session> {
@@ -136,7 +137,7 @@ impl Registry {
     }
     /// Tickets that a session holds.
     pub fn held_by(&self, session: SessionId) -> impl Iterator<Item = &Ticket> {
-        self.tickets.values().filter(move |t| t.holder().is_some_and(|h| h.0 == session))
+        self.tickets().filter(move |t| t.holder().is_some_and(|h| h.0 == session))
     }
     /// Tickets of `session` that are being revoked by force, with their terms.
     pub fn forced_revokes(&self, session: SessionId) -> Vec<(TicketId, Term)> {
@@ -146,7 +147,7 @@ impl Registry {
             }
             _ => None,
         };
-        self.revoking.iter().filter_map(|id| self.tickets.get(id)).filter_map(back).collect()
+        self.revoking.iter().filter_map(|id| self.ticket(*id)).filter_map(back).collect()
     }
     /// Tickets and terms that an answer to `session` names as not extended: those that are being
     /// revoked by force, and those that were, which its site may not know yet.
@@ -157,7 +158,7 @@ impl Registry {
     }
     /// Tickets that want a holder or wait out a one-move window.
     pub fn watched(&self) -> impl Iterator<Item = &Ticket> {
-        self.watched.iter().filter_map(|id| self.tickets.get(id))
+        self.watched.iter().filter_map(|id| self.ticket(*id))
     }
 
     /// Bytes for a snapshot.
@@ -260,7 +261,7 @@ impl Registry {
             touched.tickets.iter().copied().collect()
         };
         for id in ids {
-            let t = self.tickets.get(&id);
+            let t = self.tickets.get(&id).map(Box::as_ref);
             put(&mut self.watched, id, t.is_some_and(Ticket::is_watched));
             put(&mut self.revoking, id, t.is_some_and(Ticket::is_in_forced_revoke));
         }
@@ -307,7 +308,7 @@ impl Registry {
             }
         }
         let of = |which: fn(&Ticket) -> bool| {
-            self.tickets.values().filter(move |t| which(t)).map(|t| &t.id)
+            self.tickets().filter(move |t| which(t)).map(|t| &t.id)
         };
         holds(of(Ticket::is_watched).eq(&self.watched), "none is watched but those")?;
         holds(of(Ticket::is_in_forced_revoke).eq(&self.revoking), "none is named but those")?;

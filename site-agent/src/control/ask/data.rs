@@ -59,7 +59,12 @@ impl Client<'_> {
     /// Gives the copies a moment to be reported, as after a reload that has added the data.
     pub(super) async fn await_copies(&self, n: &TicketName, to: &MemberName) {
         let has_data = self.shared.config().ticket(n.as_str()).is_some_and(|t| t.data.is_some());
+        let mut told = false;
         while has_data && self.begun.elapsed() < COPY_ACTION {
+            if self.begun.elapsed() >= PROGRESS_EVERY && !std::mem::replace(&mut told, true) {
+                let text = format!("waiting until the copies of {n} show that {to} has the newest");
+                let _ = self.progress.send(Reply::Progress { text }).await;
+            }
             let (n, to) = (n.clone(), to.clone());
             let waits = self.shared.member.read(move |m, _| {
                 let (t, sites) = (m.registry()?.ticket_named(&n)?, m.registry()?.site_names());

@@ -12,6 +12,8 @@
 # DATA is the data directory, which does not exist before `create`. Other files go to DATA.*.
 # SITE and ADDRESS are this site's, OTHER_SITE and OTHER_ADDRESS the other one's.
 # DRIVERS is the folder with the drivers.
+# This script also takes INITDB (an option), SETTING (a line of postgresql.conf) and PARAMS (more
+# of `params`).
 set -eu
 for bin in /usr/lib/postgresql/*/bin; do PATH=$bin:$PATH; done
 export PGHOST=@pg # an abstract socket belongs to its machine
@@ -22,9 +24,9 @@ as() { setpriv --reuid postgres --regid postgres --init-groups "$@"; }
 create() {
 	as mkdir -m 700 "$DATA"
 	[ "$SITE" = paris ] || return 0
-	as initdb --no-sync -A trust -D "$DATA" >/dev/null
+	as initdb --no-sync -A trust ${INITDB:+"$INITDB"} -D "$DATA" >/dev/null
 	printf '%s\n' "listen_addresses='*'" "unix_socket_directories='@pg'" shared_buffers=16MB \
-		>>"$DATA/postgresql.conf"
+		"${SETTING:-}" >>"$DATA/postgresql.conf"
 	echo 'host postgres,replication tierce all scram-sha-256' >>"$DATA/pg_hba.conf"
 	as postgres --single -j -D "$DATA" postgres >/dev/null <<-'END'
 		create table t (id uuid primary key default gen_random_uuid());
@@ -35,8 +37,8 @@ create() {
 }
 
 table() {
-	echo 'driver = "postgresql"'
-	echo "params = { directory = \"$DATA\" }"
+	echo "driver = \"${DRIVER:-postgresql}\""
+	echo "params = { directory = \"$DATA\"${PARAMS:-} }"
 	echo "sites.$OTHER_SITE = \"host=$OTHER_ADDRESS user=tierce password=sesame\""
 }
 

@@ -8,8 +8,9 @@
 //! Reading order: `row` (what is printed), `facts` (the machine), `ground` (what all share),
 //! `failover` (cut, power-off), `moves`, `fault`, `overlap`, `scale`, `tenants`; then `holes`;
 //! `membership` and `site` (nodes of one site); then `scheduler`, which needs none of these but
-//! `row`; then `switchover`, whose lab is the rig's.
+//! `row`; then `switchover`, whose lab is the rig's; then `data`, whose peer is Patroni.
 
+mod data;
 mod facts;
 mod failover;
 mod fault;
@@ -46,6 +47,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Bench {
+    /// PostgreSQL follows a ticket, beside a stretched Patroni: times, and random faults.
+    Data(data::Options),
     /// Takeover, planned moves, overlap under faults, cost of tickets and tenants, beside booth.
     Failover(Failover),
     /// Twelve ways in which booth has two holders at once, tried on both.
@@ -151,6 +154,7 @@ impl Deref for Run {
 
 fn main() -> ExitCode {
     let done = match Cli::parse().bench {
+        Bench::Data(options) => data::bench(&options),
         Bench::Failover(options) => failover_bench(options),
         Bench::Holes(options) => holes::bench(&options),
         Bench::Membership(options) => membership::bench(&options),

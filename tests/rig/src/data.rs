@@ -12,6 +12,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
+use crate::disk::Disk;
 use crate::error::{Result, RigError};
 use crate::files::directory;
 use crate::net::Net;
@@ -25,14 +26,21 @@ pub const PARIS: usize = 0;
 /// The site that begins without data.
 pub const ROME: usize = 1;
 
-/// The script of a store.
+/// The script of a store, and further variables for it.
 #[derive(Clone, Debug)]
-pub struct Store(PathBuf);
+pub struct Store(PathBuf, Vec<(&'static str, String)>);
 
 impl Store {
     /// The script `tests/stores/NAME.sh` of the repository at `root`.
     pub fn of(root: &Path, name: &str) -> Self {
-        Self(root.join(format!("tests/stores/{name}.sh")))
+        Self(root.join(format!("tests/stores/{name}.sh")), Vec::new())
+    }
+
+    /// The same, with one more variable in its environment.
+    #[must_use]
+    pub fn with(mut self, name: &'static str, value: &str) -> Self {
+        self.1.push((name, value.to_owned()));
+        self
     }
 
     /// The absolute paths of the programs that it needs.
@@ -70,18 +78,29 @@ pub struct Sites {
     /// The members.
     pub cluster: Cluster,
     store: Store,
+    disks: Vec<Disk>,
     folder: TempDir,
 }
 
 impl Sites {
     /// Starts the members, prepares the stores, and adds the ticket by a reload. Nobody holds it
-    /// yet. `settings` are further keys of `[ticket.data]`, such as `max-loss`.
+    /// yet. `settings` are further keys of `[ticket.data]`, such as `max-loss`. With
+    /// `options.disks`, each store gets a disk of its own, too.
     pub fn start(store: Store, settings: &str, options: Options) -> Result<Self> {
         let folder = directory("data-")?;
         let opened = fs::set_permissions(&folder, Permissions::from_mode(0o777));
         opened.map_err(RigError::system("opening the stores' folder"))?;
+        // Before the machines: each has the mounts that were there when it was booted.
+        let disk = |site: usize| {
+            let at = folder.path().join(format!("{}.disk", NAMES[site]));
+            let disk = Disk::new(&at)?;
+            let opened = fs::set_permissions(at, Permissions::from_mode(0o777));
+            opened.map(|()| disk).map_err(RigError::system("opening a store's disk"))
+        };
+        let disks = [PARIS, ROME].into_iter().filter(|_| options.disks).map(disk);
+        let disks = disks.collect::<Result<_>>()?;
         let cluster = Cluster::start(Options { witnessed: Vec::new(), ..options })?;
-        let mut sites = Self { processes: Vec::new(), cluster, store, folder };
+        let mut sites = Self { processes: Vec::new(), cluster, store, disks, folder };
         for site in [PARIS, ROME] {
             sites.call(site, &["create"])?;
             sites.boot(site)?;
@@ -104,12 +123,25 @@ impl Sites {
 
     /// A site's data directory.
     pub fn data(&self, site: usize) -> PathBuf {
-        self.folder.path().join(NAMES[site])
+        self.disk(site).map_or(self.folder.path(), Disk::path).join(NAMES[site])
+    }
+
+    /// The disk of a site's store, if it has one of its own.
+    pub fn disk(&self, site: usize) -> Option<&Disk> {
+        self.disks.get(site)
+    }
+
+    /// Cuts a member's power. Its disks lose what was not on them yet.
+    pub fn power_cut(&mut self, member: usize) -> Result<()> {
+        self.cluster.net().isolate(member);
+        self.disk(member).map_or(Ok(()), Disk::cut)?;
+        self.cluster.power_cut(member)?;
+        self.disk(member).map_or(Ok(()), Disk::again)
     }
 
     fn command(&self, site: usize, program: &Path, arguments: &[&str]) -> Command {
         let mut command = Command::new(program);
-        command.args(arguments).env("DATA", self.data(site));
+        command.args(arguments).env("DATA", self.data(site)).envs(self.store.1.clone());
         command.env("DRIVERS", self.store.0.with_file_name("../../site-agent/drivers"));
         for (prefix, site) in [("", site), ("OTHER_", other(site))] {
             command.env(format!("{prefix}SITE"), NAMES[site]);
@@ -208,7 +240,7 @@ impl Sites {
 
     /// The ends of the logs of the stores and the members, for an error.
     pub fn tails(&self) -> String {
-        let line = format!("tail -n 15 {}/*.log || true", self.folder.path().display());
+        let line = format!("cd {} && tail -n 15 *.log *.disk/*.log", self.folder.path().display());
         let out = Command::new("sh").args(["-c", &line]).output();
         let stores = out.map(|out| String::from_utf8_lossy(&out.stdout).into_owned());
         format!("{}\n{}", stores.unwrap_or_default(), self.cluster.tails())

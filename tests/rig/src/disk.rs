@@ -57,6 +57,11 @@ impl Disk {
         Ok(disk)
     }
 
+    /// Where it is mounted.
+    pub fn path(&self) -> &Path {
+        &self.at
+    }
+
     fn mount(&self) -> Result<()> {
         run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.at))
     }

@@ -25,8 +25,8 @@ for bin in /usr/lib/postgresql/${version:-*}/bin /usr/pgsql-${version:-*}/bin; d
 	[[ ! -d $bin ]] || PATH=$bin:$PATH
 done
 PATH=${TIERCE_PARAM_programs:+$TIERCE_PARAM_programs:}$PATH
-# While this file exists, the data directory is half rewound.
-unfinished=$directory.rewinding
+# While this file exists, the data directory is half rewound or half replaced.
+unfinished=$directory.unfinished
 # A history file with this word only keeps PostgreSQL from choosing its number.
 placeholder="reserved by tierce"
 readonly NO_TICKET="synchronous_standby_names = 'FIRST 1 (\"no-ticket\")'"
@@ -125,13 +125,15 @@ readonly POSITION="select
 
 position() {
 	local said role offset more system timeline
-	[[ ! -e $unfinished ]] || fail "a rewind of $directory has not finished: it must be reseeded"
-	[[ -d $directory ]] || fail "$directory does not exist; for a new standby, create it empty"
+	[[ -d $directory || -e $unfinished ]] ||
+		fail "$directory does not exist; for a new standby, create it empty"
 	if ! running; then
-		[[ -n $(ls -A "$directory") ]] && role=stopped || role=empty
+		# Only a new copy cures a rewind that was interrupted. Its own writes are saved by then.
+		[[ ! -e $unfinished && -n $(ls -A "$directory") ]] && role=stopped || role=empty
 		echo "{\"role\": \"$role\"}"
 		return
 	fi
+	[[ ! -e $unfinished ]] || fail "a server runs in $directory, which is half rewound: stop it"
 	if ! said=$(sql <<<"$POSITION" 2>&1); then
 		read_lock
 		[[ ${lock[7]:-starting} == starting* && -e $directory/standby.signal ]] ||
@@ -274,9 +276,13 @@ save_log() {
 # Keeps this site's own configuration files, which a copy from the primary would replace.
 keep_config() { find "$1" -maxdepth 1 -name '*.conf' -exec cp -p -t "$2" {} +; }
 
-start_following() {
+# Ends a rewind or a seed.
+finish() {
+	mark_standby
 	printf "primary_conninfo = %s\nprimary_slot_name = ''\n" "$(conninfo "$1")" |
 		as_user tee -a "$directory/postgresql.auto.conf" >/dev/null
+	sync "$directory"/*.conf "${directory%/*}/"
+	rm "$unfinished"
 	start
 }
 
@@ -303,9 +309,7 @@ rewind() {
 	fi
 	must "${rewind[@]}"
 	keep_config "$saved" "$directory"
-	mark_standby
-	rm "$unfinished"
-	start_following "$site"
+	finish "$site"
 	echo "{\"saved\": \"$saved\", \"transactions\": $commits}"
 }
 
@@ -316,14 +320,14 @@ seed() {
 	trap 'rm -rf "$directory.seeding"' EXIT
 	must as_user pg_basebackup -w -d "$TIERCE_ADDRESS" -D "$new" --checkpoint fast
 	TIERCE_TIMEOUT_MS=60000 demote
+	touch "$unfinished" && sync -f "$unfinished"
 	if [[ -e $directory ]] && ! rmdir "$directory" 2>/dev/null; then
 		keep_config "$directory" "$new"
 		saved=$directory.saved-$(date -u +%Y%m%dT%H%M%SZ)
 		mv -T "$directory" "$saved"
 	fi
 	mv -T "$new" "$directory"
-	rm -f "$unfinished"
-	start_following "$1"
+	finish "$1"
 	echo "{${saved:+\"saved\": \"$saved\"}}"
 }
 

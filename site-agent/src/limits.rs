@@ -157,7 +157,7 @@ pub const LEAST_RESERVE: u64 = 64 * 1024;
 pub const CATCH_UP: Duration = Duration::from_secs(10);
 /// How long any other release waits for a standby. It must fit into [`LEAVE_GRACE`].
 pub const LAST_REPORT: Duration = Duration::from_secs(3);
-/// The pause after a rewind or a seed has failed.
+/// The longest pause after a rewind or a seed has failed.
 pub const REJOIN_AGAIN: Duration = Duration::from_secs(30);
 /// How long a rewind or a seed may take.
 pub const REJOIN_LONGEST: Duration = Duration::from_hours(72);

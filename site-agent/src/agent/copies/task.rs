@@ -66,8 +66,8 @@ struct Task {
     manager: CopyManager,
     /// The end of the primary's log at the last polls.
     samples: VecDeque<(Instant, u64)>,
-    /// When a rewind or a seed has failed, and why.
-    rejoin_failed: Option<(Instant, String)>,
+    /// When a rewind or a seed has failed, the pause until the next try, and the reason.
+    rejoin_failed: Option<(Instant, Duration, String)>,
     situation: Option<Situation>,
     changed_at: Instant,
 }
@@ -202,8 +202,8 @@ impl Task {
             let known = self.known().await?;
             let mut step = self.ask(&known, &seen, CopyManager::next);
             if let Some(CopyStep::Rewind { .. } | CopyStep::Seed(_)) = step {
-                let recent = |(at, _): &&(Instant, String)| at.elapsed() < REJOIN_AGAIN;
-                let Some((_, why)) = self.rejoin_failed.as_ref().filter(recent) else {
+                let failure = self.rejoin_failed.as_ref();
+                let Some((.., why)) = failure.filter(|(at, pause, _)| at.elapsed() < *pause) else {
                     return step;
                 };
                 (self.manager.trouble, failed, step) = (Some(why.clone()), true, None);
@@ -375,14 +375,12 @@ impl Task {
         let seeding = Observation { role: CopyRole::Seeding, ..Observation::default() };
         self.manager.trouble = None;
         if let Some(report) = self.ask(&known, &seeding, |manager, scene| manager.report(scene)) {
-            self.carry_out(driver, &report).await.inspect_err(|why| {
-                self.rejoin_failed = Some((Instant::now(), why.clone()));
-            })?;
+            self.carry_out(driver, &report).await.inspect_err(|why| self.pause_rejoin(why))?;
         }
         let printed = driver.run(step, REJOIN_LONGEST).await.inspect_err(|why| {
             self.shared.alarm(format!("the copy of {} has not rejoined: {why}", self.name));
             self.note_trouble(why);
-            self.rejoin_failed = self.manager.trouble.clone().map(|why| (Instant::now(), why));
+            self.pause_rejoin(why);
         })?;
         let Saved { saved, transactions } = serde_json::from_str(&printed).unwrap_or_default();
         let how = if matches!(step, CopyStep::Seed(_)) { "seeded" } else { "rewound" };
@@ -393,5 +391,11 @@ impl Task {
         (self.manager.rejoined, self.rejoin_failed) = (Some(note("", &said, "")), None);
         self.changed_at = Instant::now();
         Ok(said)
+    }
+
+    /// The first pauses are short, because the cause is often a primary that was away for a moment.
+    fn pause_rejoin(&mut self, why: &str) {
+        let pause = self.rejoin_failed.as_ref().map_or(COPY_POLL, |(_, pause, _)| *pause * 2);
+        self.rejoin_failed = Some((Instant::now(), pause.min(REJOIN_AGAIN), self.for_others(why)));
     }
 }

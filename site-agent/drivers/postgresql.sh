@@ -169,6 +169,7 @@ start() {
 	done
 	options="-c hot_standby=on -c wal_log_hints=on -c wal_retrieve_retry_interval=1s"
 	options+=" -c wal_receiver_timeout=5s -c wal_keep_size=${TIERCE_PARAM_wal_keep_size:-1GB}"
+	options+=" -c recovery_init_sync_method=syncfs"
 	must as_user pg_ctl start -W -D "$directory" -l "$log" \
 		-o "$options${config:+ -c config_file=\"$config\"}"
 	# A long recovery goes on after this, and `position` says "starting".
@@ -305,10 +306,14 @@ rewind() {
 	if ((checkpointed != timeline)); then
 		rm "$directory/standby.signal"
 		must as_user postgres --single -D "$directory" -c wal_keep_size=1TB -c archive_mode=off \
-			-c wal_log_hints=on ${config:+-c "config_file=$config"} template1 </dev/null
+			-c wal_log_hints=on -c recovery_init_sync_method=syncfs \
+			${config:+-c "config_file=$config"} template1 </dev/null
 	fi
-	must "${rewind[@]}"
+	must "${rewind[@]}" --no-sync
 	keep_config "$saved" "$directory"
+	# One call for each file system is much faster than one for each file.
+	sync -f "$directory" "$directory/pg_wal"
+	find "$directory/pg_tblspc" -mindepth 1 -maxdepth 1 -exec sync -f {} +
 	finish "$site"
 	echo "{\"saved\": \"$saved\", \"transactions\": $commits}"
 }

@@ -134,8 +134,9 @@ position() {
 		return
 	fi
 	[[ ! -e $unfinished ]] || fail "a server runs in $directory, which is half rewound: stop it"
+	# The state before the query counts, because the server may become ready meanwhile.
+	read_lock
 	if ! said=$(sql <<<"$POSITION" 2>&1); then
-		read_lock
 		[[ ${lock[7]:-starting} == starting* && -e $directory/standby.signal ]] ||
 			fail "${said%%$'\n'*}"
 		said=starting

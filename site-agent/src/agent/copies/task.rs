@@ -307,25 +307,26 @@ impl Task {
         let mut tries = 0;
         loop {
             // The replay may take long. The runner's start timeout ends the wait.
-            let mut seen = match driver.run(&CopyStep::Detach, REJOIN_LONGEST).await {
-                Ok(_) => driver.position(COPY_ACTION).await?,
-                Err(why) => match driver.position(COPY_ACTION).await? {
-                    seen if matches!(seen.role, CopyRole::Stopped | CopyRole::Starting) => seen,
-                    _ => return Err(why),
-                },
+            let detached = driver.run(&CopyStep::Detach, REJOIN_LONGEST).await;
+            let done = match (driver.position(COPY_ACTION).await, detached) {
+                (Ok(seen), _) if seen.role == CopyRole::Stopped => {
+                    self.carry_out(driver, &CopyStep::Start).await?;
+                    continue;
+                }
+                (Ok(seen), _) if seen.role == CopyRole::Starting => {
+                    sleep(COPY_POLL_SOON).await;
+                    continue;
+                }
+                (Ok(seen), Ok(_)) => self.fork(driver, &seen).await,
+                (_, Err(why)) | (Err(why), _) => Err(why),
             };
-            match seen.role {
-                CopyRole::Stopped => self.carry_out(driver, &CopyStep::Start).await?,
-                CopyRole::Starting => sleep(COPY_POLL_SOON).await,
-                _ => match self.fork(driver, &std::mem::take(&mut seen)).await {
-                    // An earlier report may have overtaken the operation, or the leader may be new.
-                    Err(_) if tries < PROMOTE_TRIES => {
-                        sleep(COPY_POLL_SOON * (1 << tries)).await;
-                        tries += 1;
-                    }
-                    done => return done,
-                },
+            if done.is_ok() || tries == PROMOTE_TRIES {
+                return done;
             }
+            // The store may have been starting. An earlier report may have overtaken the
+            // operation, or the leader may be new.
+            sleep(COPY_POLL_SOON * (1 << tries)).await;
+            tries += 1;
         }
     }
 

@@ -74,10 +74,12 @@ until_sql() {
 		perform pg_sleep(0.003), pg_stat_clear_snapshot(); end loop; end \$\$;"
 }
 
-# Runs a program. If it fails, its first error is the driver's.
+# Fails with the first error in a program's output.
+fail_with() { fail "$(grep -m 1 -i -E 'error|fatal' <<<"$1" || echo "$1")"; }
+
 must() {
 	local said
-	said=$("$@" 2>&1) || fail "$(grep -m 1 -i -E 'error|fatal' <<<"$said" || echo "$said")"
+	said=$("$@" 2>&1) || fail_with "$said"
 }
 
 # The server's last fatal error since this program began. Refused clients do not count.
@@ -289,7 +291,7 @@ finish() {
 }
 
 rewind() {
-	local site=$1 shared=$2 end size timeline saved commits checkpointed rewind
+	local site=$1 shared=$2 end size timeline saved commits checkpointed said
 	# pg_rewind learns the primary's timeline from its last checkpoint.
 	must sql_there dbname=postgres <<<"checkpoint;"
 	{ IFS='|' read -r end size && IFS='|' read -r _ timeline _; } <<<"$(sql <<<"
@@ -300,8 +302,6 @@ rewind() {
 	keep_config "$directory" "$saved"
 	must as_user pg_ctl stop -m fast -t 600 -D "$directory"
 	checkpointed=$(pg_controldata "$directory" | sed -n "s/^Latest checkpoint's TimeLineID: *//p")
-	rewind=(as_user pg_rewind -D "$directory" --source-server "$TIERCE_ADDRESS dbname=postgres")
-	((checkpointed != timeline)) || must "${rewind[@]}" --dry-run
 	touch "$unfinished" && sync -f "$unfinished"
 	# The same goes for this copy, which may have crashed before its first checkpoint.
 	if ((checkpointed != timeline)); then
@@ -310,7 +310,12 @@ rewind() {
 			-c wal_log_hints=on -c recovery_init_sync_method=syncfs \
 			${config:+-c "config_file=$config"} template1 </dev/null
 	fi
-	must "${rewind[@]}" --no-sync
+	if ! said=$(as_user pg_rewind -D "$directory" --no-sync --progress \
+		--source-server "$TIERCE_ADDRESS dbname=postgres" 2>&1); then
+		# It says how much it will copy before it changes anything.
+		[[ $said == *"need to copy"* || $checkpointed != "$timeline" ]] || rm "$unfinished"
+		fail_with "$said"
+	fi
 	keep_config "$saved" "$directory"
 	# One call for each file system is much faster than one for each file.
 	sync -f "$directory" "$directory/pg_wal"

@@ -205,8 +205,10 @@ demote() {
 # PostgreSQL takes the first free number for its new timeline. The ledger's number is greater if
 # this copy has never seen the last primary.
 promote() {
-	local wanted=$1 now_on n file
-	IFS='|' read -r _ now_on _ <<<"$(sql <<<"IDENTIFY_SYSTEM;")"
+	local wanted=$1 now_on=$1 n file
+	# Mostly the copy knows the timeline before, and clients need not wait for this query.
+	printf -v file '%s/pg_wal/%08X.history' "$directory" $((wanted - 1))
+	[[ -e $file ]] || IFS='|' read -r _ now_on _ <<<"$(sql <<<"IDENTIFY_SYSTEM;")"
 	for ((n = now_on + 1; n < wanted; n++)); do
 		printf -v file '%s/pg_wal/%08X.history' "$directory" "$n"
 		[[ -e $file ]] ||

@@ -208,6 +208,11 @@ impl Task {
                 };
                 (self.manager.trouble, failed, step) = (Some(why.clone()), true, None);
             }
+            // In a move the stream ends because the primary stops. `follow` would wait for it, and
+            // delay the report that the move waits for.
+            let moves = matches!(known.holding, Holding::Held { handover: Some(_), .. });
+            let follows = seen.upstream.clone().map(CopyStep::Follow);
+            step = step.filter(|step| !moves || follows.as_ref() != Some(step));
             step = step.filter(|step| !tried.contains(&discriminant(step)));
             if step.is_none() && seen.role != CopyRole::Primary {
                 step = self.ask(&known, &seen, |manager, scene| manager.report(scene));

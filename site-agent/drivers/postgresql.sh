@@ -25,8 +25,8 @@ for bin in /usr/lib/postgresql/${version:-*}/bin /usr/pgsql-${version:-*}/bin; d
 	[[ ! -d $bin ]] || PATH=$bin:$PATH
 done
 PATH=${TIERCE_PARAM_programs:+$TIERCE_PARAM_programs:}$PATH
-# While this file exists, the data directory is half rewound.
-unfinished=$directory.rewinding
+# While this file exists, the data directory is half rewound or half replaced.
+unfinished=$directory.unfinished
 # A history file with this word only keeps PostgreSQL from choosing its number.
 placeholder="reserved by tierce"
 readonly NO_TICKET="synchronous_standby_names = 'FIRST 1 (\"no-ticket\")'"
@@ -74,10 +74,12 @@ until_sql() {
 		perform pg_sleep(0.003), pg_stat_clear_snapshot(); end loop; end \$\$;"
 }
 
-# Runs a program. If it fails, its first error is the driver's.
+# Fails with the first error in a program's output.
+fail_with() { fail "$(grep -m 1 -i -E 'error|fatal' <<<"$1" || echo "$1")"; }
+
 must() {
 	local said
-	said=$("$@" 2>&1) || fail "$(grep -m 1 -i -E 'error|fatal' <<<"$said" || echo "$said")"
+	said=$("$@" 2>&1) || fail_with "$said"
 }
 
 # The server's last fatal error since this program began. Refused clients do not count.
@@ -125,15 +127,18 @@ readonly POSITION="select
 
 position() {
 	local said role offset more system timeline
-	[[ ! -e $unfinished ]] || fail "a rewind of $directory has not finished: it must be reseeded"
-	[[ -d $directory ]] || fail "$directory does not exist; for a new standby, create it empty"
+	[[ -d $directory || -e $unfinished ]] ||
+		fail "$directory does not exist; for a new standby, create it empty"
 	if ! running; then
-		[[ -n $(ls -A "$directory") ]] && role=stopped || role=empty
+		# Only a new copy cures a rewind that was interrupted. Its own writes are saved by then.
+		[[ ! -e $unfinished && -n $(ls -A "$directory") ]] && role=stopped || role=empty
 		echo "{\"role\": \"$role\"}"
 		return
 	fi
+	[[ ! -e $unfinished ]] || fail "a server runs in $directory, which is half rewound: stop it"
+	# The state before the query counts, because the server may become ready meanwhile.
+	read_lock
 	if ! said=$(sql <<<"$POSITION" 2>&1); then
-		read_lock
 		[[ ${lock[7]:-starting} == starting* && -e $directory/standby.signal ]] ||
 			fail "${said%%$'\n'*}"
 		said=starting
@@ -167,6 +172,7 @@ start() {
 	done
 	options="-c hot_standby=on -c wal_log_hints=on -c wal_retrieve_retry_interval=1s"
 	options+=" -c wal_receiver_timeout=5s -c wal_keep_size=${TIERCE_PARAM_wal_keep_size:-1GB}"
+	options+=" -c recovery_init_sync_method=syncfs"
 	must as_user pg_ctl start -W -D "$directory" -l "$log" \
 		-o "$options${config:+ -c config_file=\"$config\"}"
 	# A long recovery goes on after this, and `position` says "starting".
@@ -199,8 +205,10 @@ demote() {
 # PostgreSQL takes the first free number for its new timeline. The ledger's number is greater if
 # this copy has never seen the last primary.
 promote() {
-	local wanted=$1 now_on n file
-	IFS='|' read -r _ now_on _ <<<"$(sql <<<"IDENTIFY_SYSTEM;")"
+	local wanted=$1 now_on=$1 n file
+	# Mostly the copy knows the timeline before, and clients need not wait for this query.
+	printf -v file '%s/pg_wal/%08X.history' "$directory" $((wanted - 1))
+	[[ -e $file ]] || IFS='|' read -r _ now_on _ <<<"$(sql <<<"IDENTIFY_SYSTEM;")"
 	for ((n = now_on + 1; n < wanted; n++)); do
 		printf -v file '%s/pg_wal/%08X.history' "$directory" "$n"
 		[[ -e $file ]] ||
@@ -274,14 +282,18 @@ save_log() {
 # Keeps this site's own configuration files, which a copy from the primary would replace.
 keep_config() { find "$1" -maxdepth 1 -name '*.conf' -exec cp -p -t "$2" {} +; }
 
-start_following() {
+# Ends a rewind or a seed.
+finish() {
+	mark_standby
 	printf "primary_conninfo = %s\nprimary_slot_name = ''\n" "$(conninfo "$1")" |
 		as_user tee -a "$directory/postgresql.auto.conf" >/dev/null
+	sync "$directory"/*.conf "${directory%/*}/"
+	rm "$unfinished"
 	start
 }
 
 rewind() {
-	local site=$1 shared=$2 end size timeline saved commits checkpointed rewind
+	local site=$1 shared=$2 end size timeline saved commits checkpointed said
 	# pg_rewind learns the primary's timeline from its last checkpoint.
 	must sql_there dbname=postgres <<<"checkpoint;"
 	{ IFS='|' read -r end size && IFS='|' read -r _ timeline _; } <<<"$(sql <<<"
@@ -292,20 +304,25 @@ rewind() {
 	keep_config "$directory" "$saved"
 	must as_user pg_ctl stop -m fast -t 600 -D "$directory"
 	checkpointed=$(pg_controldata "$directory" | sed -n "s/^Latest checkpoint's TimeLineID: *//p")
-	rewind=(as_user pg_rewind -D "$directory" --source-server "$TIERCE_ADDRESS dbname=postgres")
-	((checkpointed != timeline)) || must "${rewind[@]}" --dry-run
 	touch "$unfinished" && sync -f "$unfinished"
 	# The same goes for this copy, which may have crashed before its first checkpoint.
 	if ((checkpointed != timeline)); then
 		rm "$directory/standby.signal"
 		must as_user postgres --single -D "$directory" -c wal_keep_size=1TB -c archive_mode=off \
-			-c wal_log_hints=on ${config:+-c "config_file=$config"} template1 </dev/null
+			-c wal_log_hints=on -c recovery_init_sync_method=syncfs \
+			${config:+-c "config_file=$config"} template1 </dev/null
 	fi
-	must "${rewind[@]}"
+	if ! said=$(as_user pg_rewind -D "$directory" --no-sync --progress \
+		--source-server "$TIERCE_ADDRESS dbname=postgres" 2>&1); then
+		# It says how much it will copy before it changes anything.
+		[[ $said == *"need to copy"* || $checkpointed != "$timeline" ]] || rm "$unfinished"
+		fail_with "$said"
+	fi
 	keep_config "$saved" "$directory"
-	mark_standby
-	rm "$unfinished"
-	start_following "$site"
+	# One call for each file system is much faster than one for each file.
+	sync -f "$directory" "$directory/pg_wal"
+	find "$directory/pg_tblspc" -mindepth 1 -maxdepth 1 -exec sync -f {} +
+	finish "$site"
 	echo "{\"saved\": \"$saved\", \"transactions\": $commits}"
 }
 
@@ -316,14 +333,14 @@ seed() {
 	trap 'rm -rf "$directory.seeding"' EXIT
 	must as_user pg_basebackup -w -d "$TIERCE_ADDRESS" -D "$new" --checkpoint fast
 	TIERCE_TIMEOUT_MS=60000 demote
+	touch "$unfinished" && sync -f "$unfinished"
 	if [[ -e $directory ]] && ! rmdir "$directory" 2>/dev/null; then
 		keep_config "$directory" "$new"
 		saved=$directory.saved-$(date -u +%Y%m%dT%H%M%SZ)
 		mv -T "$directory" "$saved"
 	fi
 	mv -T "$new" "$directory"
-	rm -f "$unfinished"
-	start_following "$1"
+	finish "$1"
 	echo "{${saved:+\"saved\": \"$saved\"}}"
 }
 

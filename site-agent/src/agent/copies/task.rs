@@ -65,8 +65,8 @@ struct Task {
     name: TicketName,
     manager: CopyManager,
     progress: Progress,
-    /// When a rewind or a seed has failed, and why.
-    rejoin_failed: Option<(Instant, String)>,
+    /// When a rewind or a seed has failed, the pause until the next try, and the reason.
+    rejoin_failed: Option<(Instant, Duration, String)>,
     situation: Option<Situation>,
     changed_at: Instant,
 }
@@ -190,12 +190,17 @@ impl Task {
             let known = self.known().await?;
             let mut step = self.ask(&known, &seen, CopyManager::next);
             if let Some(CopyStep::Rewind { .. } | CopyStep::Seed(_)) = step {
-                let recent = |(at, _): &&(Instant, String)| at.elapsed() < REJOIN_AGAIN;
-                let Some((_, why)) = self.rejoin_failed.as_ref().filter(recent) else {
+                let failure = self.rejoin_failed.as_ref();
+                let Some((.., why)) = failure.filter(|(at, pause, _)| at.elapsed() < *pause) else {
                     return step;
                 };
                 (self.manager.trouble, failed, step) = (Some(why.clone()), true, None);
             }
+            // In a move the stream ends because the primary stops. `follow` would wait for it, and
+            // delay the report that the move waits for.
+            let moves = matches!(known.holding, Holding::Held { handover: Some(_), .. });
+            let follows = seen.upstream.clone().map(CopyStep::Follow);
+            step = step.filter(|step| !moves || follows.as_ref() != Some(step));
             step = step.filter(|step| !tried.contains(&discriminant(step)));
             if step.is_none() && seen.role != CopyRole::Primary {
                 step = self.ask(&known, &seen, |manager, scene| manager.report(scene));
@@ -295,25 +300,26 @@ impl Task {
         let mut tries = 0;
         loop {
             // The replay may take long. The runner's start timeout ends the wait.
-            let mut seen = match driver.run(&CopyStep::Detach, REJOIN_LONGEST).await {
-                Ok(_) => driver.position(COPY_ACTION).await?,
-                Err(why) => match driver.position(COPY_ACTION).await? {
-                    seen if matches!(seen.role, CopyRole::Stopped | CopyRole::Starting) => seen,
-                    _ => return Err(why),
-                },
+            let detached = driver.run(&CopyStep::Detach, REJOIN_LONGEST).await;
+            let done = match (driver.position(COPY_ACTION).await, detached) {
+                (Ok(seen), _) if seen.role == CopyRole::Stopped => {
+                    self.carry_out(driver, &CopyStep::Start).await?;
+                    continue;
+                }
+                (Ok(seen), _) if seen.role == CopyRole::Starting => {
+                    sleep(COPY_POLL_SOON).await;
+                    continue;
+                }
+                (Ok(seen), Ok(_)) => self.fork(driver, &seen).await,
+                (_, Err(why)) | (Err(why), _) => Err(why),
             };
-            match seen.role {
-                CopyRole::Stopped => self.carry_out(driver, &CopyStep::Start).await?,
-                CopyRole::Starting => sleep(COPY_POLL_SOON).await,
-                _ => match self.fork(driver, &std::mem::take(&mut seen)).await {
-                    // An earlier report may have overtaken the operation, or the leader may be new.
-                    Err(_) if tries < PROMOTE_TRIES => {
-                        sleep(COPY_POLL_SOON * (1 << tries)).await;
-                        tries += 1;
-                    }
-                    done => return done,
-                },
+            if done.is_ok() || tries == PROMOTE_TRIES {
+                return done;
             }
+            // The store may have been starting. An earlier report may have overtaken the
+            // operation, or the leader may be new.
+            sleep(COPY_POLL_SOON * (1 << tries)).await;
+            tries += 1;
         }
     }
 
@@ -365,14 +371,12 @@ impl Task {
         let seeding = Observation { role: CopyRole::Seeding, ..Observation::default() };
         self.manager.trouble = None;
         if let Some(report) = self.ask(&known, &seeding, |manager, scene| manager.report(scene)) {
-            self.carry_out(driver, &report).await.inspect_err(|why| {
-                self.rejoin_failed = Some((Instant::now(), why.clone()));
-            })?;
+            self.carry_out(driver, &report).await.inspect_err(|why| self.pause_rejoin(why))?;
         }
         let printed = driver.run(step, REJOIN_LONGEST).await.inspect_err(|why| {
             self.shared.alarm(format!("the copy of {} has not rejoined: {why}", self.name));
             self.note_trouble(why);
-            self.rejoin_failed = self.manager.trouble.clone().map(|why| (Instant::now(), why));
+            self.pause_rejoin(why);
         })?;
         let Saved { saved, transactions } = serde_json::from_str(&printed).unwrap_or_default();
         let how = if matches!(step, CopyStep::Seed(_)) { "seeded" } else { "rewound" };
@@ -383,5 +387,11 @@ impl Task {
         (self.manager.rejoined, self.rejoin_failed) = (Some(note("", &said, "")), None);
         self.changed_at = Instant::now();
         Ok(said)
+    }
+
+    /// The first pauses are short, because the cause is often a primary that was away for a moment.
+    fn pause_rejoin(&mut self, why: &str) {
+        let pause = self.rejoin_failed.as_ref().map_or(COPY_POLL, |(_, pause, _)| *pause * 2);
+        self.rejoin_failed = Some((Instant::now(), pause.min(REJOIN_AGAIN), self.for_others(why)));
     }
 }

@@ -42,6 +42,8 @@ pub(super) async fn run(shared: Arc<Shared>, name: String, mut queue: mpsc::Rece
         rejoin_failed: None,
         situation: None,
         changed_at: Instant::now(),
+        last_round: (Instant::now(), u64::MAX),
+        pace: COPY_POLL,
     };
     while let Some(driver) = task.driver() {
         let request = tokio::select! {
@@ -70,6 +72,10 @@ struct Task {
     rejoin_failed: Option<(Instant, String)>,
     situation: Option<Situation>,
     changed_at: Instant,
+    /// When the last round began, and the end of the log then.
+    last_round: (Instant, u64),
+    /// The longest pause between two rounds.
+    pace: Duration,
 }
 
 /// What the member and the runner know of the ticket.
@@ -181,7 +187,7 @@ impl Task {
         if let Some(long) = self.round(driver).await {
             return Some(long);
         }
-        let until = Instant::now() + self.changed_at.elapsed().clamp(COPY_POLL_SOON, COPY_POLL);
+        let until = Instant::now() + self.changed_at.elapsed().clamp(COPY_POLL_SOON, self.pace);
         loop {
             let now = self.known().await.map(Known::situation);
             if now != self.situation {
@@ -195,8 +201,9 @@ impl Task {
     /// Does each kind of action at most once.
     async fn round(&mut self, driver: &Driver) -> Option<CopyStep> {
         // The runner is demoting the store, which answers nothing useful meanwhile.
-        self.known().await.filter(|known| known.phase != RunPhase::Stopping)?;
+        let known = self.known().await.filter(|known| known.phase != RunPhase::Stopping)?;
         let (mut seen, mut failed) = self.observe(driver).await;
+        self.set_pace(&known, &seen);
         let mut tried = Vec::new();
         for _ in 0..COPY_STEPS {
             let known = self.known().await?;
@@ -226,6 +233,16 @@ impl Task {
             }
         }
         None
+    }
+
+    /// A store with a limit is observed whenever it has used about a quarter of the reserve.
+    /// Otherwise a busy primary stalls at its limit, and its standby seems to lag.
+    fn set_pace(&mut self, known: &Known, seen: &Observation) {
+        let (at, offset) = std::mem::replace(&mut self.last_round, (Instant::now(), seen.end()));
+        let written = seen.limit.map_or(0, |_| seen.end().saturating_sub(offset));
+        let rate = written as f64 / at.elapsed().as_secs_f64();
+        let pace = Duration::try_from_secs_f64(self.reserve(known, seen) as f64 / 4.0 / rate);
+        self.pace = pace.unwrap_or(COPY_POLL).clamp(COPY_POLL_SOON, COPY_POLL);
     }
 
     /// The store, and whether its driver has failed.
@@ -311,6 +328,11 @@ impl Task {
                 Ok(_) => driver.position(COPY_ACTION).await?,
                 Err(why) => match driver.position(COPY_ACTION).await? {
                     seen if matches!(seen.role, CopyRole::Stopped | CopyRole::Starting) => seen,
+                    // A start that this request has interrupted may have ended just now.
+                    _ if tries == 0 => {
+                        tries += 1;
+                        continue;
+                    }
                     _ => return Err(why),
                 },
             };

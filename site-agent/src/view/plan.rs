@@ -38,6 +38,12 @@ impl Scene {
             step(&leader, format!("decide to {goal}"), decide, &basis, StepKind::Decision, false);
             let (stop, how, kind) = self.stop_time(t, from);
             step(from.as_str(), "stop its resources".to_owned(), stop, &how, kind, true);
+            if let (Some(to), Some(_)) = (to, &t.data) {
+                // The old primary may have to start as a standby to tell its final position (D4).
+                let (start, how, _) = self.start_time(t, from);
+                let what = format!("wait until {to} has all the data");
+                step(from.as_str(), what, start, &how, StepKind::Decision, true);
+            }
             let what = match to {
                 Some(to) => format!("release it and grant it to {to} in one batch"),
                 None => "release it".to_owned(),

@@ -33,7 +33,10 @@ readonly NO_TICKET="synchronous_standby_names = 'FIRST 1 (\"no-ticket\")'"
 export PGCONNECT_TIMEOUT=2
 cd /
 
-as_user() { setpriv --reuid "$user" --regid "$user" --init-groups "$@"; }
+# Only root can change the user. Any other user must own the data directory.
+as_user() {
+	if ((EUID)); then "$@"; else setpriv --reuid "$user" --regid "$user" --init-groups "$@"; fi
+}
 
 # Sets `pids` to the server's processes. They all work in the data directory. If that was moved or
 # deleted, the postmaster still has its name as an argument. The process number in postmaster.pid

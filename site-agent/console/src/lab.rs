@@ -12,6 +12,7 @@ use tierce_ticket::timing::Profile;
 use tierce_wire::units::parse_share;
 
 use crate::args::duration;
+use crate::program::Store;
 
 /// How many milliseconds later than predicted a phase may be by default: the processes share one
 /// machine with whatever else runs on it.
@@ -20,13 +21,15 @@ pub const ALLOWANCE_MS: u64 = 500;
 const DEMO_HELP: &str = "\
 The demo runs two sites of one machine each and an arbitrator, as real processes on loopback. It
 needs no root and no network, and it cleans up afterwards. A client writes a numbered record to the
-service every 10 ms, and both sites are checked throughout.
+service every 10 ms, and both sites are checked throughout. After each scenario, the demo reads the
+records back, and counts the acknowledged ones that are lost.
 
 The scenarios: healthy, blip (nothing moves), cut (failover), heal, planned move, arbitrator lost,
 agent killed, agent frozen.
 
-The exit code is 0 if the service never ran at two sites and every phase went as predicted.
-Otherwise it is 1, and the demo keeps its folder. It is 130 if you interrupt the demo.";
+The exit code is 0 if the service never ran at two sites, and every phase went as predicted and lost
+no more than max-loss. Otherwise it is 1, and the demo keeps its folder. It is 130 if you interrupt
+the demo.";
 
 /// Runs a test cluster on this machine through eight scenarios, and checks each result.
 #[derive(Args, Clone, Debug)]
@@ -36,9 +39,13 @@ pub struct DemoArgs {
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
     /// The lease times: metro-fast, lan, wan or cautious. With any but metro-fast, the demo takes
-    /// more than a minute.
+    /// more than a minute. With --data postgresql, the default is lan.
     #[arg(long, default_value = "metro-fast", value_parser = profile)]
+    #[arg(default_value_if("data", "postgresql", "lan"))]
     pub profile: Profile,
+    /// Where the service keeps its records.
+    #[arg(long, value_name = "STORE", value_enum, default_value_t)]
+    pub data: Store,
     /// Write report.json and report.html into this folder.
     #[arg(long, value_name = "DIR")]
     pub report: Option<PathBuf>,

@@ -47,6 +47,17 @@ impl Fault {
     }
 }
 
+/// Where the service of the test cluster keeps its records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Store {
+    /// A small store with asynchronous replication. It needs no other software.
+    #[default]
+    BuiltIn,
+    /// Two servers of this machine's PostgreSQL, with synchronous replication.
+    Postgresql,
+}
+
 /// One run of the lab. `tierce drill` hands it to `tierce-lab` as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Program {
@@ -58,6 +69,8 @@ pub struct Program {
     pub seed: u64,
     /// The lease times.
     pub profile: Profile,
+    /// Where the service keeps its records.
+    pub store: Store,
     /// The reports go there.
     pub report: Option<PathBuf>,
     /// The lab's directory stays.
@@ -88,7 +101,8 @@ impl Program {
     pub fn again(&self) -> String {
         let (profile, seed) = (self.profile, self.seed);
         if !self.drill {
-            return format!("tierce demo --profile {profile} --seed {seed}");
+            let data = if self.store == Store::Postgresql { " --data postgresql" } else { "" };
+            return format!("tierce demo{data} --profile {profile} --seed {seed}");
         }
         let mut line = "tierce drill run lab".to_owned();
         for fault in &self.faults {
@@ -116,6 +130,7 @@ mod tests {
             ],
             seed: 7,
             profile: Profile::MetroFast,
+            store: Store::BuiltIn,
             report: None,
             keep: false,
             web: false,

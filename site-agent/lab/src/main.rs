@@ -8,12 +8,14 @@
 //! | `daemons` | this program as one of the daemons |
 //! | `demo` | a cluster on loopback that is broken and held |
 //! | `network` | routers, name servers and sites, built from a file |
+//! | `store` | a small replicated store and its data driver, for both |
 //! | `limits` | every bound |
 
 mod daemons;
 mod demo;
 mod limits;
 mod network;
+mod store;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -120,6 +120,8 @@ fn a_drill_moves_the_web_service_in_every_way_and_tells_the_time_of_each_layer()
     assert_eq!(report["verdict"], "passed", "{aside}");
     assert_eq!((&report["overlap_ms"], &report["stale_answers"]), (&0.0.into(), &0.into()));
     let phases = report["phases"].as_array().unwrap();
+    let counted = |p: &serde_json::Value| p["writes"]["acknowledged"].as_u64() > Some(0);
+    assert!(phases.iter().all(counted) && phases[0]["writes"]["lost"] == 0, "{report:#}");
     let moved: Vec<bool> =
         phases.iter().map(|p| !p["layers"].as_array().unwrap().is_empty()).collect();
     assert_eq!(moved, [true, true, false, true], "{aside}");

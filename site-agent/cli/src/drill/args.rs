@@ -101,7 +101,14 @@ pub(crate) struct SwitchArgs {
     /// address that belongs to one site. May be repeated.
     #[arg(long = "probe", value_name = "[SITE=]URL")]
     probes: Vec<Target>,
-    /// The interval between probes.
+    /// Measure the RPO: a shell command that stores the number in $TIERCE_NUMBER. Exit code 0 means
+    /// that the service has acknowledged it.
+    #[arg(long, value_name = "COMMAND", requires = "read")]
+    write: Option<String>,
+    /// A shell command that prints the stored numbers, at least those from $TIERCE_FIRST on.
+    #[arg(long, value_name = "COMMAND", requires = "write")]
+    read: Option<String>,
+    /// The interval between probes, and between writes.
     #[arg(long, value_name = "DURATION", value_parser = every, default_value = PROBE_EVERY)]
     every: Duration,
     /// A name server that your clients use. The drill also probes the address that this server
@@ -179,6 +186,8 @@ impl SwitchArgs {
             baseline: Some(Span(self.baseline)),
             observers: self.observers,
             probes: self.probes,
+            write: self.write,
+            read: self.read,
             probe_every: Some(Span(self.every)),
             resolvers: self.resolvers,
             abort: Abort {

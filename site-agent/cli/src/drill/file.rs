@@ -53,6 +53,10 @@ pub(super) struct Drill {
     /// What is asked of the service itself.
     #[serde(default)]
     pub(super) probes: Vec<Target>,
+    /// A shell command that stores one number.
+    pub(super) write: Option<String>,
+    /// A shell command that prints the stored numbers.
+    pub(super) read: Option<String>,
     /// How often.
     pub(super) probe_every: Option<Span>,
     /// Name servers that clients elsewhere ask: each probe of the service is done by each of them,
@@ -153,6 +157,8 @@ impl Drill {
             baseline: None,
             observers: Vec::new(),
             probes: Vec::new(),
+            write: None,
+            read: None,
             probe_every: None,
             resolvers: Vec::new(),
             abort: Abort::default(),
@@ -288,6 +294,8 @@ impl Drill {
             ("baseline", self.baseline.is_some(), looks),
             ("observers", !self.observers.is_empty(), looks),
             ("probes", !self.probes.is_empty(), looks),
+            ("write", self.write.is_some(), looks),
+            ("read", self.read.is_some(), looks),
             ("probe-every", self.probe_every.is_some(), looks),
             ("resolvers", !self.resolvers.is_empty(), looks),
             ("abort", self.abort != Abort::default(), looks),
@@ -344,6 +352,10 @@ impl Drill {
         if self.abort.errors.is_some() && !self.probes.iter().any(|p| p.site.is_none()) {
             let what = "there is no probe of the service whose errors could be counted".to_owned();
             found.push(("[abort] errors", what, "add one to probes"));
+        }
+        if self.write.is_some() != self.read.is_some() {
+            let key = if self.write.is_some() { "write" } else { "read" };
+            found.push((key, "the RPO needs both write and read".to_owned(), "add the other one"));
         }
         if self.expect.score.is_some_and(|s| s > 100) {
             found.push(("[expect] score", "100 is the most".to_owned(), "choose 0 to 100"));
@@ -502,6 +514,7 @@ mod tests {
             (SOUND.replace("5m", "2h"), 3, "longer than"),
             (more("name = '../web'"), 4, "name of a folder"),
             (more("resolvers = ['192.0.2.53:53']"), 4, "a probe with a name"),
+            (more("write = 'true'"), 4, "both write and read"),
             (more("[abort]\nerrors = 3"), 5, "no probe"),
             (more("[expect]\nscore = 101"), 5, "100 is the most"),
             (more("[schedule]\nevery = '36h'"), 5, "whole days"),

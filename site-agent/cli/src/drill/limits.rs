@@ -69,3 +69,7 @@ pub(super) const WINDOW: Duration = Duration::from_hours(2);
 pub(super) const LOOK_AHEAD: usize = 731;
 /// Longest name of a drill: it becomes a folder.
 pub(super) const MAX_NAME: usize = 64;
+/// A write command that runs longer is killed, and its write is not acknowledged.
+pub(super) const WRITE_WAIT: Duration = Duration::from_secs(3);
+/// A read command that runs longer is killed, and its phase fails.
+pub(super) const READ_WAIT: Duration = Duration::from_secs(10);

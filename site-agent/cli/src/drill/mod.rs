@@ -22,6 +22,7 @@
 //! | `switch` | L2 to L4: looked at only, or there and back again |
 //! | `switchover` | the steps of a switch-over, and what ends it |
 //! | `watch`, `probe` | what is seen meanwhile |
+//! | `writer` | numbered writes, for the RPO |
 //! | `rollback` | the way home after an abort |
 //! | `limits` | every bound |
 //!
@@ -41,6 +42,7 @@ mod schedule;
 mod switch;
 mod switchover;
 mod watch;
+mod writer;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -49,7 +51,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use tierce_console::evidence::shown::{finish, wrote};
 use tierce_console::lab::{ALLOWANCE_MS, profile};
-use tierce_console::program::{Fault, Program};
+use tierce_console::program::{Fault, Program, Store};
 use tierce_ticket::timing::Profile;
 
 use crate::Ctx;
@@ -251,6 +253,7 @@ fn lab(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {
         faults: if lab.faults.is_empty() { all } else { lab.faults },
         seed: lab.seed.unwrap_or_else(Program::any_seed),
         profile: profile.unwrap_or(Profile::MetroFast),
+        store: Store::BuiltIn,
         report: way.report.clone(),
         keep: way.keep,
         web: false,

@@ -284,6 +284,36 @@ fn a_switch_over_goes_there_and_back_proves_it_and_is_refused_on_a_bad_day() {
 }
 
 #[test]
+fn a_drill_counts_the_acknowledged_writes_that_a_move_loses() {
+    let c = cluster();
+    let dir = text(c.at("").as_path()).to_owned();
+    // The service appends to `file` while it runs. `$site` is the site that runs it.
+    let drill = |file: &str| {
+        let site = format!("cd '{dir}' && site=$(ls runs-*)");
+        let write = format!("{site} && echo $TIERCE_NUMBER >>{file}");
+        let read = format!("{site} && cat {file}");
+        good_day(&c);
+        Drill::begin(&c, &["--hold", "200ms", "--write", &write, "--read", &read]).end()
+    };
+    let lost = |r: &Value, phase: usize| r["phases"][phase]["writes"]["lost"].as_u64().unwrap();
+    let rpo = |r: &Value| r["score"]["parts"][2]["points"].as_f64().unwrap();
+
+    let r = drill("shared").ok().json();
+    assert_eq!(([0, 1, 2, 3].map(|phase| lost(&r, phase)), rpo(&r)), ([0; 4], 15.0), "{r:#}");
+
+    // Nothing replicates these files, so rome lacks all that paris has acknowledged.
+    let run = drill("data-$site");
+    let r = run.json();
+    assert_eq!((run.code, &r["verdict"]), (1, &"failed".into()), "{run:#?}");
+    let at_paris = r["phases"][0]["writes"]["acknowledged"].as_u64().unwrap();
+    assert!(lost(&r, 1) >= at_paris && lost(&r, 2) == 0 && rpo(&r) < 15.0, "{r:#}");
+
+    good_day(&c);
+    let run = Drill::begin(&c, &["--write", "true", "--read", "echo 0 rows"]).end().failed(113);
+    assert!(run.err.contains("read: `rows` is not a number"), "{run:#?}");
+}
+
+#[test]
 fn a_conductor_that_is_killed_leaves_nothing_but_a_ticket_at_one_site() {
     let c = cluster();
     // While it holds at rome.

@@ -315,7 +315,8 @@ fn phases(out: &mut String, r: &Report) {
     }
     *out += "<h2>Phases</h2>\n<div class=\"scroll\"><table><tr><th class=\"n\">#</th><th>phase</th>\
              <th>served by</th><th class=\"n\">without service</th><th class=\"n\">predicted</th>\
-             <th class=\"n\">at most</th><th class=\"n\">allowance</th><th>result</th><th>the \
+             <th class=\"n\">at most</th><th class=\"n\">allowance</th>\
+             <th class=\"n\">writes lost</th><th>result</th><th>the \
              bound is</th></tr>\n";
     for (i, p) in r.phases.iter().enumerate() {
         let (class, word) = if p.passed { ("ok", "ok") } else { ("bad", "FAILED") };
@@ -324,7 +325,8 @@ fn phases(out: &mut String, r: &Report) {
             out,
             "<tr><td class=\"n\">{}</td><td>{}</td><td>{}, term {}</td><td class=\"n\">{:.0} \
              ms</td><td class=\"n\">{:.0} ms</td><td class=\"n\">{:.0} ms</td><td \
-             class=\"n\">{:.0} ms</td><td class=\"{class}\">{word} {}</td><td class=\"dim \
+             class=\"n\">{:.0} ms</td><td class=\"n\">{}</td>\
+             <td class=\"{class}\">{word} {}</td><td class=\"dim \
              w\">{}</td></tr>",
             i + 1,
             escaped(&p.name),
@@ -334,6 +336,7 @@ fn phases(out: &mut String, r: &Report) {
             p.predicted_ms,
             p.most_ms,
             p.allowance_ms,
+            p.writes_lost(),
             escaped(&why),
             escaped(&p.prediction)
         );

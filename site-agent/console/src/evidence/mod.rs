@@ -9,6 +9,7 @@
 //! | `clock` | one clock for everything that is compared |
 //! | `judge` | overlap, stale answers, gaps: pure |
 //! | `phase` | a prediction, and whether it was kept: pure |
+//! | `writes` | acknowledged writes that were lost: pure |
 //! | `score` | points out of a hundred: pure |
 //! | `expectations` | what somebody expected besides: pure |
 //! | `timeline` | what happened, printed and kept |
@@ -34,6 +35,7 @@ pub mod score;
 pub mod shown;
 pub mod text;
 pub mod timeline;
+pub mod writes;
 
 /// Events kept for a report.
 pub const MAX_EVENTS: usize = 10_000;

@@ -1,5 +1,6 @@
 //! One phase: a prediction that is made beforehand, and whether it came true.
 
+use std::fmt::Write as _;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -7,6 +8,7 @@ use tierce_wire::control::{PlanView, StepKind};
 
 use super::clock::{At, ms};
 use super::timeline::{Kind, Timeline};
+use super::writes::Writes;
 
 /// How long the start at the end of a plan takes, if it is known.
 pub fn known_start(plan: &PlanView) -> Option<Duration> {
@@ -88,6 +90,8 @@ pub struct Found {
     pub wrong: Vec<String>,
     /// What happened on the way, in its order.
     pub layers: Vec<Layer>,
+    /// The numbered writes, if there are any.
+    pub writes: Option<Writes>,
 }
 
 /// Something that had to happen before the client was served again.
@@ -134,6 +138,9 @@ pub struct PhaseReport {
     /// What happened on the way, in its order, where that was looked at.
     #[serde(default)]
     pub layers: Vec<Layer>,
+    /// The numbered writes, if there are any.
+    #[serde(default)]
+    pub writes: Option<Writes>,
 }
 
 impl Begun {
@@ -160,6 +167,7 @@ impl Begun {
             let (gap, limit) = (ms(found.gap), ms(limit));
             wrong.push(format!("{gap:.0} ms without service, {limit:.0} ms allowed"));
         }
+        wrong.extend(found.writes.and_then(|writes| writes.wrong()));
         PhaseReport {
             name: self.name,
             start_ms: timeline.at(self.from),
@@ -175,6 +183,7 @@ impl Begun {
             passed: wrong.is_empty(),
             wrong,
             layers: found.layers,
+            writes: found.writes,
         }
     }
 }
@@ -187,11 +196,19 @@ impl PhaseReport {
             "{mark}: {:.0} ms without service (predicted {:.0}, at most {:.0}), {} serves, term {}",
             self.rto_ms, self.predicted_ms, self.most_ms, self.site, self.term
         );
+        if let Some(Writes { lost: Some(lost @ 1..), lost_ms, .. }) = self.writes {
+            let _ = write!(text, "; writes lost: {lost} (RPO {lost_ms:.0} ms)");
+        }
         for why in &self.wrong {
             text += "; ";
             text += why;
         }
         timeline.say(Kind::Phase, text);
+    }
+
+    /// The loss, for a table.
+    pub fn writes_lost(&self) -> String {
+        self.writes.map_or("-".to_owned(), |writes| writes.words())
     }
 
     /// Whether the time without service was within its bound, whatever else went wrong.
@@ -223,7 +240,7 @@ mod tests {
         };
         let (gap, site) = (Duration::from_millis(gap_ms), site.to_owned());
         let (wrong, layers) = (Vec::new(), Vec::new());
-        let found = Found { to: At::now(), gap, site, term, wrong, layers };
+        let found = Found { to: At::now(), gap, site, term, wrong, layers, writes: None };
         begun.end(found, &Timeline::new(Show::Nothing))
     }
 

@@ -408,7 +408,6 @@ pub(crate) mod tests {
             ran_twice: false,
             answers: 3,
             phases: &phases,
-            writes_kept: None,
             switched_back: Some(true),
             places: &[],
         }));

@@ -1,6 +1,9 @@
 //! The score, out of a hundred: safety 40, RTO 20, RPO 15, switch back 10, observability 10,
 //! deviation 5. Any overlap makes it zero.
 //!
+//! RTO and RPO count the phases that have kept their bounds: the outage that was predicted, and the
+//! loss that was allowed.
+//!
 //! A part may not apply: without numbered writes, the RPO cannot be measured. Its weight is then
 //! spread over the other parts, and the score says so. A part that applies but was not observed
 //! gets no points.
@@ -10,6 +13,7 @@ use std::fmt::Write as _;
 use serde::{Deserialize, Serialize};
 
 use super::phase::PhaseReport;
+use super::writes::Writes;
 
 /// One part.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,8 +46,6 @@ pub struct Grounds<'a> {
     pub answers: u64,
     /// The phases.
     pub phases: &'a [PhaseReport],
-    /// Share of acknowledged writes that were kept; none: there are no numbered writes.
-    pub writes_kept: Option<f64>,
     /// Whether it went back as predicted; none: going back is no part of it.
     pub switched_back: Option<bool>,
     /// Places that can see something of it, and whether each was looked from.
@@ -61,10 +63,7 @@ impl Score {
         };
         let kept = g.phases.iter().filter(|p| p.in_time()).count();
         let rto = format!("{kept} of {} phases within prediction and allowance", g.phases.len());
-        let rpo = match g.writes_kept {
-            Some(share) => (Some(share), format!("{:.2} % of the writes kept", share * 100.0)),
-            None => (None, "no numbered writes: its weight is spread".to_owned()),
-        };
+        let rpo = rpo(g.phases);
         let back = match g.switched_back {
             Some(true) => (Some(1.0), "it went back as predicted".to_owned()),
             Some(false) => (Some(0.0), "it did not go back as predicted".to_owned()),
@@ -125,6 +124,21 @@ impl Score {
     }
 }
 
+fn rpo(phases: &[PhaseReport]) -> (Option<f64>, String) {
+    let all: Vec<Writes> = phases.iter().filter_map(|p| p.writes).collect();
+    if all.is_empty() {
+        return (None, "no numbered writes: its weight is spread".to_owned());
+    }
+    let kept = all.iter().filter(|writes| writes.wrong().is_none()).count();
+    let acknowledged: u64 = all.iter().map(|writes| writes.acknowledged).sum();
+    let lost: u64 = all.iter().filter_map(|writes| writes.lost).sum();
+    let why = format!(
+        "{lost} of {acknowledged} acknowledged writes lost; {kept} of {} phases within their bound",
+        all.len()
+    );
+    (Some(share(kept, all.len())), why)
+}
+
 fn share(part: usize, of: usize) -> f64 {
     if of == 0 { 0.0 } else { part as f64 / of as f64 }
 }
@@ -164,18 +178,21 @@ mod tests {
 
     fn phase(rto_ms: f64) -> PhaseReport {
         let (most_ms, allowance_ms) = (100.0, 100.0);
-        PhaseReport { rto_ms, most_ms, allowance_ms, ..PhaseReport::default() }
+        PhaseReport {
+            rto_ms,
+            most_ms,
+            allowance_ms,
+            writes: Some(lost(0)),
+            ..PhaseReport::default()
+        }
+    }
+
+    fn lost(lost: u64) -> Writes {
+        Writes { acknowledged: 10, lost: Some(lost), lost_ms: 0.0, allowed: 3 }
     }
 
     fn grounds<'a>(phases: &'a [PhaseReport], places: &'a [(String, bool)]) -> Grounds<'a> {
-        Grounds {
-            ran_twice: false,
-            answers: 10,
-            phases,
-            writes_kept: Some(1.0),
-            switched_back: Some(true),
-            places,
-        }
+        Grounds { ran_twice: false, answers: 10, phases, switched_back: Some(true), places }
     }
 
     fn places(seen: [bool; 2]) -> [(String, bool); 2] {
@@ -208,14 +225,22 @@ mod tests {
 
     #[test]
     fn what_does_not_apply_is_spread_and_said() {
-        let (phases, places) = ([phase(90.0)], places([true; 2]));
-        let score = Score::new(&Grounds { writes_kept: None, ..grounds(&phases, &places) });
+        let (phases, places) = ([PhaseReport { writes: None, ..phase(90.0) }], places([true; 2]));
+        let score = Score::new(&grounds(&phases, &places));
         assert_eq!(score.total, 100);
         assert_eq!((score.parts[2].of, score.parts[0].of), (0.0, 47.1));
         let sum: f64 = score.parts.iter().map(|p| p.of).sum();
         assert!((sum - 100.0).abs() < 0.3, "{sum}");
         assert!(score.line().contains("RPO n/a"), "{}", score.line());
         assert!(score.parts[2].why.contains("spread"));
+    }
+
+    #[test]
+    fn a_loss_beyond_its_bound_costs_the_rpo_of_its_phase() {
+        let phases = [0, 3, 4].map(|n| PhaseReport { writes: Some(lost(n)), ..phase(0.0) });
+        let score = Score::new(&grounds(&phases, &places([true; 2])));
+        assert_eq!((score.parts[2].points, score.total), (10.0, 95));
+        assert!(score.parts[2].why.starts_with("7 of 30 acknowledged writes lost"));
     }
 
     #[test]

@@ -76,21 +76,24 @@ fn phases(out: &mut String, r: &Report) {
         return;
     }
     let width = r.phases.iter().map(|p| p.name.chars().count()).max().unwrap_or(0).max(16);
+    // The allowance is the same for all phases, so the loss takes its column.
+    let counted = r.phases.iter().any(|p| p.writes.is_some());
+    let last = if counted { "writes lost" } else { "allowance" };
     let _ = writeln!(
         out,
-        "\n{:<width$}  {:<15}  {:>15}  {:>9}  {:>9}  {:>9}  result",
-        "phase", "served by", "without service", "predicted", "at most", "allowance"
+        "\n{:<width$}  {:<15}  {:>15}  {:>9}  {:>9}  {last:>13}  result",
+        "phase", "served by", "without service", "predicted", "at most"
     );
     for p in &r.phases {
         let place = plain(&format!("{}, term {}", p.site, p.term));
+        let last = if counted { p.writes_lost() } else { format!("{:.0} ms", p.allowance_ms) };
         let _ = writeln!(
             out,
-            "{:<width$}  {place:<15}  {:>12.0} ms  {:>6.0} ms  {:>6.0} ms  {:>6.0} ms  {}",
+            "{:<width$}  {place:<15}  {:>12.0} ms  {:>6.0} ms  {:>6.0} ms  {last:>13}  {}",
             plain(&p.name),
             p.rto_ms,
             p.predicted_ms,
             p.most_ms,
-            p.allowance_ms,
             if p.passed { "ok" } else { "FAILED" }
         );
     }

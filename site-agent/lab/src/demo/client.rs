@@ -174,7 +174,7 @@ async fn ask_both(
     for n in 1_u64.. {
         ticks.tick().await;
         for to in ways.services {
-            let _ = socket.send_to(format!("put {n}").as_bytes(), to).await; // refused: it is down
+            let _ = socket.send_to(format!("ask {n}").as_bytes(), to).await; // refused: it is down
         }
         let fresh = {
             let book = shared.book();

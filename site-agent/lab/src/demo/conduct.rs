@@ -6,16 +6,20 @@
 //! what `tierce tickets move --plan` says; where nothing should move it is one period of the
 //! client. The allowance is added to all of them alike: the demo shares its machine with whatever
 //! else runs there.
+//!
+//! After each phase, the records are read back from the site that serves. Only an unplanned loss of
+//! the holder may lose acknowledged ones, and no more than `max-loss`.
 
 mod disaster;
 
 use std::time::Duration;
 
 use tierce_ticket::timing::{Profile, Timing};
-use tierce_wire::control::{Ask, Reply, StatusView, TicketState};
+use tierce_wire::control::{Ask, CopyState, Reply, StatusView, TicketState};
 use tokio::time::sleep;
 
 use super::client::Shared;
+use super::data::Data;
 use super::lab::{Lab, NAMES, SITES, THIRD, Trouble, Wiring};
 use super::limits::{ASK, ASK_EVERY, PERIOD, SETTLE};
 use super::net::Net;
@@ -27,6 +31,7 @@ use tierce_console::evidence::phase::{
     Begun as Phase, Found, PhaseReport, Prediction, known_start, surest, usual_outage,
 };
 use tierce_console::evidence::timeline::{Kind, Timeline};
+use tierce_console::evidence::writes::Audit;
 use tierce_console::program::Fault;
 
 /// What a phase is expected to do with the service.
@@ -41,10 +46,15 @@ enum Expect {
 /// The phase in which the ticket is moved on purpose.
 pub(super) const PLANNED: &str = "planned move";
 
+/// The phase in which the holder is cut off.
+const CUT: &str = "cut";
+
 /// A phase that has begun.
 struct Begun {
     holder: Heard,
     phase: Phase,
+    /// The acknowledged records that it may lose.
+    may_lose: u64,
 }
 
 impl From<Unanswered> for Trouble {
@@ -56,6 +66,8 @@ impl From<Unanswered> for Trouble {
 /// The conductor.
 pub(super) struct Conductor {
     pub(super) lab: Lab,
+    pub(super) data: Data,
+    pub(super) audit: Audit,
     pub(super) net: Net,
     pub(super) shared: Shared,
     pub(super) timeline: Timeline,
@@ -69,6 +81,13 @@ pub(super) struct Conductor {
 
 fn other(site: usize) -> usize {
     1 - site
+}
+
+/// The states of the copies, in the order of the sites.
+fn copies(status: &StatusView) -> Option<[CopyState; 2]> {
+    let copies = &status.tickets.first()?.copies;
+    let state = |site| copies.iter().find(|copy| copy.site == site).map(|copy| copy.state);
+    Some([state(SITES[0])?, state(SITES[1])?])
 }
 
 impl Conductor {
@@ -106,18 +125,20 @@ impl Conductor {
     async fn form(&mut self) -> Result<(), Trouble> {
         let wiring = Wiring {
             fronts: self.net.relay.fronts,
+            stores: self.net.relay.stores,
             dns: self.net.dns,
             bgp: self.net.collector.local_addr(),
             profile: self.profile,
         };
-        self.lab.write(&wiring)?;
+        self.lab.write(&wiring, &self.data)?;
         self.say(Kind::Demo, "certificates, files and resource agents are written");
         for member in [THIRD, 0, 1] {
             self.lab.start(member)?;
         }
         self.say(Kind::Demo, "started: agents paris and rome, arbitrator zurich");
         self.wait("the cluster and its ticket", |all| {
-            all.iter().all(|s| !s.tickets.is_empty() && complete(s))
+            let ready = |state: &CopyState| [CopyState::Standby, CopyState::Empty].contains(state);
+            all.iter().all(|s| complete(s) && copies(s).is_some_and(|c| c.iter().all(ready)))
         })
         .await?;
         self.say(Kind::Demo, "the cluster is formed; its ticket is granted to paris");
@@ -147,11 +168,17 @@ impl Conductor {
     }
 
     async fn blip(&mut self) -> Result<(), Trouble> {
-        let begun = self.begin("blip", Expect::Stay, "a cut within the blip budget")?;
+        let mut begun = self.begin("blip", Expect::Stay, "a cut within the blip budget")?;
         let holder = begun.holder.site;
         let timing = self.timing();
         let budget = timing.blip_budget(timing.stop_budget);
         let length = budget.mul_f64(self.seed.between(0.4, 0.6));
+        if self.data.max_loss == 0 {
+            let why = "commits wait for the standby until the cut ends".to_owned();
+            let usual = length + PERIOD;
+            begun.phase.predicted = Prediction { usual, most: usual + PERIOD, why };
+            self.say(Kind::Demo, begun.phase.predicted.words());
+        }
         sleep(timing.renew_every.mul_f64(self.seed.between(0.0, 1.0))).await;
         let (site, length_ms) = (SITES[holder], length.as_millis());
         let budget = budget.as_millis();
@@ -164,7 +191,7 @@ impl Conductor {
     }
 
     async fn cut(&mut self) -> Result<(), Trouble> {
-        let begun = self.begin_unplanned("cut", "the holder's site is cut off").await?;
+        let begun = self.begin_unplanned(CUT, "the holder's site is cut off").await?;
         self.jitter().await;
         self.cut_off(begun.holder.site, true, "from everybody");
         self.taken_over(&begun).await;
@@ -317,7 +344,7 @@ impl Conductor {
             predicted: Prediction { usual: PERIOD, most: PERIOD, why },
             allowance: self.allowance,
         };
-        Ok(Begun { holder, phase })
+        Ok(Begun { holder, phase, may_lose: 0 })
     }
 
     /// Begins a phase in which the holder is lost without a word.
@@ -336,10 +363,15 @@ impl Conductor {
             None => (self.first_start, "as at the first site"),
         };
         let mut begun = self.begin(name, Expect::Move, what)?;
+        begun.may_lose = self.data.max_loss;
         // Both count from the last renewal: until when it serves there,
         // and when it is granted here.
         let timing = self.timing();
-        let serves = timing.blip_budget(timing.stop_budget) + timing.renew_every + timing.rtt_max;
+        let serves = if name == CUT && self.data.max_loss == 0 {
+            timing.renew_every / 2 // its commits wait from the cut on
+        } else {
+            timing.blip_budget(timing.stop_budget) + timing.renew_every + timing.rtt_max
+        };
         begun.phase.predicted = Prediction {
             usual: worst.saturating_sub(serves) + start + PERIOD / 2,
             most: worst + start + PERIOD,
@@ -366,16 +398,17 @@ impl Conductor {
     /// Measures and judges.
     fn end(&mut self, begun: Begun) {
         let to = At::now();
-        let (gap, last) = {
-            let book = self.shared.book();
-            let gap = judge::longest_gap(&book.client, begun.phase.from, to);
-            (gap, book.client.last().copied().unwrap_or(begun.holder))
-        };
+        let answers = self.shared.book().client.clone();
+        let gap = judge::longest_gap(&answers, begun.phase.from, to);
+        let last = answers.last().unwrap_or(&begun.holder);
+        let acknowledged: Vec<_> = answers.iter().map(|answer| (answer.n, answer.at)).collect();
+        let stored = self.data.database(last.site).numbers();
+        let writes = Some(self.audit.count(&acknowledged, stored.as_ref().ok(), begun.may_lose));
+        let wrong = stored.err().iter().map(ToString::to_string).collect();
         let (site, term) = (SITES[last.site].to_owned(), last.term);
-        let report = begun.phase.end(
-            Found { to, gap, site, term, wrong: Vec::new(), layers: Vec::new() },
-            &self.timeline,
-        );
+        let report = begun
+            .phase
+            .end(Found { to, gap, site, term, wrong, layers: Vec::new(), writes }, &self.timeline);
         report.say(&self.timeline);
         self.phases.push(report);
     }
@@ -392,7 +425,11 @@ impl Conductor {
                     t.state == TicketState::Held && t.site.as_deref() == Some(SITES[holder]) && free
                 })
             };
-            all.iter().all(|s| complete(s) && held(s))
+            let follows = |copies: [CopyState; 2]| {
+                copies[holder] == CopyState::Primary
+                    && [CopyState::Standby, CopyState::Synchronous].contains(&copies[other(holder)])
+            };
+            all.iter().all(|s| complete(s) && held(s) && copies(s).is_some_and(follows))
         })
         .await
     }

@@ -21,6 +21,7 @@ use tierce_link::pki::MemberDir;
 use tierce_link::{Ca, Name, Role, Tenant};
 use tierce_ticket::timing::Profile;
 
+use super::data::Data;
 use super::limits::{END, OWNER_LOOK};
 use super::relay::MEMBERS;
 use super::service::alive;
@@ -43,8 +44,8 @@ pub(super) const ZONE: &str = "demo.test.";
 pub(super) const PREFIX: &str = "192.0.2.10/32";
 /// Number of the collector's AS.
 pub(super) const COLLECTOR_AS: u32 = 64_512;
-/// What this program acts as in the demo.
-const ROLES: [&str; 4] = ["agent", "arbitrator", "guard", "demo-service"];
+/// What this program acts as in the demo. The last one is the built-in store.
+const ROLES: [&str; 5] = ["agent", "arbitrator", "guard", "demo-service", "serve"];
 /// The caretaker's mark: whether the directory is removed at last.
 const TIDY: &str = "tidy";
 const KEEP: &str = "keep";
@@ -65,10 +66,17 @@ pub(super) fn trouble<E: std::fmt::Display>(what: &str) -> impl FnOnce(E) -> Tro
     move |e| Trouble(format!("{what}: {e}"))
 }
 
+/// A path as a string of TOML.
+pub(super) fn quoted(path: &Path) -> String {
+    toml::Value::from(path.to_string_lossy().as_ref()).to_string()
+}
+
 /// What the files need to know.
 pub(super) struct Wiring {
     /// Where the members are reached: the relay.
     pub(super) fronts: [SocketAddr; MEMBERS],
+    /// Where the stores are reached: the relay.
+    pub(super) stores: [SocketAddr; 2],
     /// The name server.
     pub(super) dns: SocketAddr,
     /// The route collector.
@@ -130,7 +138,7 @@ impl Lab {
     // ---- files --------------------------------------------------------------------------------
 
     /// Certificates, the resource agent, one file per site, and the arbitrator's tenant.
-    pub(super) fn write(&self, wiring: &Wiring) -> Result<(), Trouble> {
+    pub(super) fn write(&self, wiring: &Wiring, data: &Data) -> Result<(), Trouble> {
         let tenant = Tenant::new(&self.tenant).map_err(trouble("the tenant"))?;
         Ca::init(&self.authority(0), &tenant).map_err(trouble("the authority"))?;
         for member in 0..MEMBERS {
@@ -140,7 +148,7 @@ impl Lab {
         self.write_agent().map_err(trouble("the resource agent"))?;
         for (site, name) in SITES.iter().enumerate() {
             let path = self.path(&format!("{name}.toml"));
-            fs::write(&path, self.file(site, wiring)).map_err(trouble("a site's file"))?;
+            fs::write(&path, self.file(site, wiring, data)).map_err(trouble("a site's file"))?;
         }
         Ok(())
     }
@@ -220,9 +228,8 @@ impl Lab {
         )
     }
 
-    fn file(&self, site: usize, w: &Wiring) -> String {
+    fn file(&self, site: usize, w: &Wiring, data: &Data) -> String {
         let name = SITES[site];
-        let quoted = |path: &Path| toml::Value::from(path.to_string_lossy().as_ref()).to_string();
         let mut text = format!(
             "# Written by tierce demo.\n\
              tenant = \"{tenant}\"\nsite = \"{name}\"\ndata = {data}\nlisten = \"{listen}\"\n\
@@ -244,13 +251,14 @@ impl Lab {
             );
             text.push_str(&member);
         }
-        let service = self.services[site];
+        let (service, database) = (self.services[site], data.database(site));
+        let postgresql = database.postgresql.map(|at| format!("postgresql = {}\n", quoted(&at)));
         let ticket = format!(
             "\n[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"0s\"\n\n\
              [[ticket.resource]]\nid = \"{TICKET}\"\nagent = \"ocf:tierce:demo-service\"\n\
              monitor-interval = \"1s\"\n\n\
              [ticket.resource.params]\nprogram = {exe}\nlisten = \"{service}\"\n\
-             pidfile = {pidfile}\nowner = \"{owner}\"\n\n\
+             pidfile = {pidfile}\nowner = \"{owner}\"\nstore = \"{store}\"\n{postgresql}\n\
              [ticket.dns]\nserver = \"{dns}\"\nzone = \"{ZONE}\"\nname = \"{SERVICE_NAME}\"\n\
              addresses = [\"{ip}\"]\nttl = 1\n\n\
              [ticket.bgp]\nlocal-as = {own_as}\nrouter-id = \"10.0.0.{number}\"\n\
@@ -260,6 +268,8 @@ impl Lab {
             exe = quoted(&self.exe),
             pidfile = quoted(&self.path(&format!("{name}.pid"))),
             owner = std::process::id(),
+            store = database.address,
+            postgresql = postgresql.unwrap_or_default(),
             dns = w.dns,
             ip = service.ip(),
             own_as = 64_513 + site,
@@ -267,7 +277,7 @@ impl Lab {
             bgp = w.bgp,
             ticket = self.ticket,
         );
-        text + &ticket
+        text + &ticket + &data.table(site, w.stores[1 - site])
     }
 
     // ---- processes ----------------------------------------------------------------------------
@@ -464,7 +474,7 @@ pub(super) fn take_care(owner: i32, mark: &Path) {
     }
 }
 
-/// SIGKILL to every process of the directory, until none is left or a second has gone.
+/// Kills every process of the directory, until none is left or a second has gone.
 fn end_all_of(dir: &Path) {
     let until = Instant::now() + Duration::from_secs(1);
     loop {
@@ -473,14 +483,22 @@ fn end_all_of(dir: &Path) {
             return;
         }
         for pid in left {
-            let _ = kill(pid, Signal::SIGKILL);
+            // After SIGKILL, PostgreSQL would leave a segment of shared memory behind.
+            let signal = if is_postgres(pid, dir) { Signal::SIGQUIT } else { Signal::SIGKILL };
+            let _ = kill(pid, signal);
         }
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
+/// PostgreSQL's processes work in their data directory.
+fn is_postgres(pid: Pid, dir: &Path) -> bool {
+    fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(dir))
+        && fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"postgres\n")
+}
+
 /// Processes of this program that have a path below this directory among their words; but for the
-/// caretaker and ourselves.
+/// caretaker and ourselves. Also the directory's PostgreSQL.
 fn of_directory(dir: &Path) -> Vec<Pid> {
     let mut prefix = dir.as_os_str().as_encoded_bytes().to_vec();
     prefix.push(b'/');
@@ -495,7 +513,7 @@ fn of_directory(dir: &Path) -> Vec<Pid> {
             && words.get(2) != Some(&&b"tidy"[..])
             && words.iter().any(|word| word.starts_with(&prefix))
     };
-    pids.filter(|pid| *pid != own && ours(pid))
+    pids.filter(|pid| *pid != own && (ours(pid) || is_postgres(Pid::from_raw(*pid), dir)))
         .map(Pid::from_raw)
         .filter(|pid| alive(*pid))
         .collect()

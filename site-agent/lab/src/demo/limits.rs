@@ -29,3 +29,8 @@ pub(super) const SERVICE_STOP: Duration = Duration::from_millis(150);
 pub(super) const SERVICE_MONITOR: Duration = Duration::from_millis(500);
 /// Service and caretaker look this often whether the demo is still there.
 pub(super) const OWNER_LOOK: Duration = Duration::from_millis(500);
+/// Records that wait for the store. The service drops further ones unanswered.
+pub(super) const WAITING_RECORDS: usize = 4;
+/// The agent may raise the store's limit this much later than an election ends. It looks once a
+/// second, and waits two seconds for the ledger.
+pub(super) const CEILING_LATE: Duration = Duration::from_secs(3);

@@ -8,7 +8,7 @@
 //! What it shows is judged and not narrated: every phase has a prediction that was made before the
 //! fault, the outage is what the client measured, and *overlap*, the service at two sites at once,
 //! is looked for by a witness that asks both sites all the time. The exit code is 0 only if
-//! overlap was zero and every phase kept its prediction.
+//! overlap was zero, and every phase kept its prediction and lost no more records than it may.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -16,6 +16,7 @@
 //! | `relay` | lines between the members that can be cut without root |
 //! | `net` | relay, name server and route collector on their own thread |
 //! | `service` | the service that moves, and its resource agent |
+//! | `data`, `postgresql` | where the service keeps its records |
 //! | `client` | the client and the witness |
 //! | `conduct` | the phases |
 //! | `seed` | numbers that look random |
@@ -33,9 +34,11 @@
 
 mod client;
 mod conduct;
+mod data;
 mod lab;
 mod limits;
 mod net;
+mod postgresql;
 mod relay;
 mod report;
 mod seed;
@@ -49,6 +52,7 @@ use tierce_console::codes;
 use tierce_console::evidence::expectations::Expectations;
 use tierce_console::evidence::text;
 use tierce_console::evidence::timeline::{Kind, Show, Timeline};
+use tierce_console::evidence::writes::Audit;
 use tierce_console::lab::DemoArgs;
 use tierce_console::program::{Fault, Program};
 use tokio::signal::unix::{SignalKind, signal};
@@ -57,6 +61,7 @@ pub(crate) use service::{ServiceArgs, run as run_service};
 
 use client::{Shared, Ways};
 use conduct::Conductor;
+use data::Data;
 use lab::{Lab, SERVICE_NAME, SITES, Trouble, trouble};
 use net::Net;
 use seed::Seed;
@@ -69,6 +74,7 @@ pub(crate) fn run(args: &DemoArgs, json: bool) -> ExitCode {
         faults: faults(seed),
         seed,
         profile: args.profile,
+        store: args.data,
         report: args.report.clone(),
         keep: args.keep,
         web: args.web,
@@ -142,12 +148,14 @@ type Keeps = (tokio::sync::oneshot::Sender<()>, tokio::task::JoinHandle<()>);
 async fn set_up(program: &Program, timeline: &Timeline) -> Result<(Conductor, Keeps), Trouble> {
     let seed = program.seed;
     let mut lab = Lab::new(program.keep)?;
-    let net = Net::start(lab.listens).await?;
+    let data = Data::create(program.store, program.profile, &lab.path(""))?;
+    let net = Net::start(lab.listens, data.listens).await?;
     let text = format!(
         "two sites (one node each) and an arbitrator on loopback; profile {}, seed {seed}",
         program.profile
     );
     timeline.say(Kind::Demo, text);
+    timeline.say(Kind::Demo, data.words());
     if program.web {
         timeline.say(Kind::Demo, format!("on a page: {}", lab.show_page()?));
     }
@@ -168,6 +176,8 @@ async fn set_up(program: &Program, timeline: &Timeline) -> Result<(Conductor, Ke
     let client = net::start_client(ways, shared.clone(), timeline.clone())?;
     let conductor = Conductor {
         lab,
+        data,
+        audit: Audit::default(),
         net,
         shared,
         timeline: timeline.clone(),

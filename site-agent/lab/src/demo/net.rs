@@ -23,7 +23,10 @@ pub(super) struct Net {
 
 impl Net {
     /// Starts it; it ends when the value is dropped.
-    pub(super) async fn start(members: [SocketAddr; MEMBERS]) -> Result<Self, Trouble> {
+    pub(super) async fn start(
+        members: [SocketAddr; MEMBERS],
+        stores: [SocketAddr; 2],
+    ) -> Result<Self, Trouble> {
         let (ready, started) = oneshot::channel();
         let (keep, ended) = oneshot::channel::<()>();
         let build = std::thread::Builder::new().name("demo-net".to_owned());
@@ -34,7 +37,7 @@ impl Net {
                 Err(e) => return drop(ready.send(Err(trouble("a runtime")(e)))),
             };
             runtime.block_on(async {
-                let parts = parts(members).await;
+                let parts = parts(members, stores).await;
                 let whole = parts.map(|(relay, dns, collector)| Self {
                     relay,
                     dns,
@@ -53,8 +56,9 @@ impl Net {
 
 async fn parts(
     members: [SocketAddr; MEMBERS],
+    stores: [SocketAddr; 2],
 ) -> Result<(Relay, SocketAddr, CollectorHandle), Trouble> {
-    let relay = Relay::start(members).await.map_err(trouble("the lines"))?;
+    let relay = Relay::start(members, stores).await.map_err(trouble("the lines"))?;
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let zone = Name::from_ascii(ZONE).map_err(trouble("the zone"))?;
     let authority = Authority::bind(any, &zone, &[]).await.map_err(trouble("the name server"))?;

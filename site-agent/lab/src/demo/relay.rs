@@ -4,14 +4,18 @@
 //! sends to the front of `b` leaves towards `b` from a socket that belongs to the pair (a, b), so
 //! that `b` sees one unchanging address per peer, answers to it, and the answer leaves the front
 //! again towards `a`. A cut drops both directions at once, without a word: as a line does.
+//!
+//! The stores replicate over TCP, on the line between the sites. A cut holds their bytes back.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use tokio::net::UdpSocket;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use super::limits::DATAGRAM;
+use super::limits::{DATAGRAM, PERIOD};
 
 /// Members: two sites and an arbitrator.
 pub(super) const MEMBERS: usize = 3;
@@ -27,6 +31,8 @@ struct Line {
 pub(super) struct Relay {
     /// Where each member is reached.
     pub(super) fronts: [SocketAddr; MEMBERS],
+    /// Where each site's store is reached by the other site.
+    pub(super) stores: [SocketAddr; 2],
     lines: Arc<[Line; MEMBERS]>,
 }
 
@@ -36,8 +42,11 @@ fn line(a: usize, b: usize) -> usize {
 }
 
 impl Relay {
-    /// Starts it on the present runtime; `members`: where they listen.
-    pub(super) async fn start(members: [SocketAddr; MEMBERS]) -> std::io::Result<Self> {
+    /// Starts it on the present runtime; `members`, `stores`: where they listen.
+    pub(super) async fn start(
+        members: [SocketAddr; MEMBERS],
+        mut stores: [SocketAddr; 2],
+    ) -> std::io::Result<Self> {
         let lines = Arc::new([Line::default(), Line::default(), Line::default()]);
         let mut fronts = members;
         for to in 0..MEMBERS {
@@ -56,7 +65,17 @@ impl Relay {
             let lines = lines.clone();
             tokio::spawn(async move { questions(&front, &backs, &members, to, &lines).await });
         }
-        Ok(Self { fronts, lines })
+        for store in &mut stores {
+            let front = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+            let (to, lines) = (std::mem::replace(store, front.local_addr()?), lines.clone());
+            tokio::spawn(async move {
+                while let Ok((from, _)) = front.accept().await {
+                    let lines = lines.clone();
+                    tokio::spawn(async move { connection(from, to, &lines[line(0, 1)]).await });
+                }
+            });
+        }
+        Ok(Self { fronts, stores, lines })
     }
 
     /// Cuts a member off from all others, or ends the cut.
@@ -117,6 +136,32 @@ async fn answers(back: &UdpSocket, front: &UdpSocket, to: SocketAddr, line: &Lin
     }
 }
 
+/// Carries one TCP connection until either end closes it.
+async fn connection(mut from: TcpStream, to: SocketAddr, line: &Line) -> std::io::Result<()> {
+    let mut to = TcpStream::connect(to).await?;
+    from.set_nodelay(true)?;
+    to.set_nodelay(true)?;
+    let (from, to) = (from.split(), to.split());
+    tokio::select! {
+        ended = stream(from.0, to.1, line) => ended,
+        ended = stream(to.0, from.1, line) => ended,
+    }
+}
+
+async fn stream(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, line: &Line) -> std::io::Result<()> {
+    let mut buffer = vec![0; DATAGRAM];
+    loop {
+        let length = from.read(&mut buffer).await?;
+        while line.cut.load(Ordering::SeqCst) {
+            tokio::time::sleep(PERIOD).await;
+        }
+        if length == 0 {
+            return Ok(());
+        }
+        to.write_all(&buffer[..length]).await?;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,7 +174,7 @@ mod tests {
             sockets.push(UdpSocket::bind("127.0.0.1:0").await.unwrap());
         }
         let members = std::array::from_fn(|i| sockets[i].local_addr().unwrap());
-        let relay = Relay::start(members).await.unwrap();
+        let relay = Relay::start(members, [members[0]; 2]).await.unwrap();
         let mut buffer = [0; 16];
         let hears = async |socket: &UdpSocket, buffer: &mut [u8]| {
             let heard = socket.recv_from(buffer);

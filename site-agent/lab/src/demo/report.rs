@@ -73,8 +73,6 @@ fn score(r: &Report) -> Score {
         ran_twice: r.overlap_ms > 0.0 || r.stale_answers > 0,
         answers: records.witnessed,
         phases: &r.phases,
-        // The demo's service keeps nothing: an answer is no write that could be lost.
-        writes_kept: None,
         switched_back: back,
         places: &[place("paris"), place("rome"), ("client".to_owned(), records.answered > 0)],
     })

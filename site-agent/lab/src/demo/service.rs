@@ -5,7 +5,8 @@
 //! numbered record with site, term and time. It takes its term from `TIERCE_TERM`, as any resource
 //! may (R18), so every answer says by which grant it was given.
 //!
-//! A question is `put N`, an answer `ok N SITE TERM BEGAN NOW PID` with times of
+//! `put N` is answered when this site's store has acknowledged the record. `ask N` writes nothing,
+//! and is answered at once. An answer is `ok N SITE TERM BEGAN NOW PID`, with times of
 //! `CLOCK_MONOTONIC`. The server ends by itself when the demo is gone.
 
 use std::ffi::OsString;
@@ -15,6 +16,8 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -22,8 +25,9 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::data::{Database, Writer};
 use super::lab::take_care;
-use super::limits::{OWNER_LOOK, SERVICE_MONITOR, SERVICE_START, SERVICE_STOP};
+use super::limits::{OWNER_LOOK, SERVICE_MONITOR, SERVICE_START, SERVICE_STOP, WAITING_RECORDS};
 use tierce_console::evidence::clock::At;
 
 /// Exit codes of OCF.
@@ -44,6 +48,8 @@ const META_DATA: &str = r#"<?xml version="1.0"?>
 <parameter name="listen" required="1"><content type="string"/></parameter>
 <parameter name="pidfile" required="1"><content type="string"/></parameter>
 <parameter name="owner" required="1"><content type="integer"/></parameter>
+<parameter name="store" required="1"><content type="string"/></parameter>
+<parameter name="postgresql"><content type="string"/></parameter>
 </parameters>
 <actions>
 <action name="start" timeout="5s"/><action name="stop" timeout="1s"/>
@@ -67,6 +73,12 @@ pub(crate) struct ServiceArgs {
     /// The demo's process: the service ends with it.
     #[arg(long, env = "OCF_RESKEY_owner")]
     owner: Option<i32>,
+    /// Where this site's store listens.
+    #[arg(long, env = "OCF_RESKEY_store")]
+    store: Option<SocketAddr>,
+    /// The folder of the servers, if the store is PostgreSQL.
+    #[arg(long, env = "OCF_RESKEY_postgresql")]
+    postgresql: Option<PathBuf>,
     /// The site in the answers.
     #[arg(long, env = "TIERCE_SITE", default_value = "?")]
     site: String,
@@ -196,7 +208,7 @@ impl Service<'_> {
         let socket = UdpSocket::bind((self.listen.ip(), 0)).ok()?;
         socket.connect(self.listen).ok()?;
         socket.set_read_timeout(Some(wait)).ok()?;
-        if socket.send(b"put 0").is_err() {
+        if socket.send(b"ask 0").is_err() {
             std::thread::sleep(wait.min(Duration::from_millis(5)));
             return None;
         }
@@ -219,6 +231,26 @@ impl Service<'_> {
         let socket = UdpSocket::bind(self.listen)?;
         socket.set_read_timeout(Some(OWNER_LOOK))?;
         let (began, own) = (At::now(), std::process::id());
+        let (site, term, answers) = (self.args.site.clone(), self.args.term, socket.try_clone()?);
+        let answer = Arc::new(move |n: u64, to: SocketAddr| {
+            let answer = format!("ok {n} {site} {term} {} {} {own}", began.0, At::now().0);
+            let _ = answers.send_to(answer.as_bytes(), to); // a client that left needs none
+        });
+        let address = self.args.store.ok_or(ErrorKind::InvalidInput)?;
+        let database = Database { address, postgresql: self.args.postgresql.clone() };
+        // The witness must get its answers while a commit waits.
+        let (queue, records) = sync_channel(WAITING_RECORDS);
+        let acknowledge = answer.clone();
+        std::thread::spawn(move || {
+            let mut writer: Option<Writer> = None;
+            for (n, from) in records {
+                writer = writer.or_else(|| database.writer().ok());
+                match writer.as_mut().map(|write| write(n)) {
+                    Some(Ok(())) => acknowledge(n, from),
+                    _ => writer = None,
+                }
+            }
+        });
         let mut buffer = [0; 256];
         let mut looked = Instant::now();
         loop {
@@ -229,10 +261,11 @@ impl Service<'_> {
                 }
             }
             let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
-            let Some(n) = question(&buffer[..length]) else { continue };
-            let (site, term, now) = (&self.args.site, self.args.term, At::now());
-            let answer = format!("ok {n} {site} {term} {} {} {own}", began.0, now.0);
-            let _ = socket.send_to(answer.as_bytes(), from); // a client that left needs none
+            match question(&buffer[..length]) {
+                Some(("put", n)) => drop(queue.try_send((n, from))),
+                Some(("ask", n)) => answer(n, from),
+                _ => {}
+            }
         }
     }
 }
@@ -267,8 +300,9 @@ impl Answer {
     }
 }
 
-fn question(bytes: &[u8]) -> Option<u64> {
-    std::str::from_utf8(bytes).ok()?.strip_prefix("put ")?.parse().ok()
+fn question(bytes: &[u8]) -> Option<(&str, u64)> {
+    let (word, n) = std::str::from_utf8(bytes).ok()?.split_once(' ')?;
+    Some((word, n.parse().ok()?))
 }
 
 /// Whether a process lives; one that has ended and was not collected yet does not.
@@ -300,8 +334,8 @@ mod tests {
 
     #[test]
     fn a_question_is_a_number() {
-        assert_eq!(question(b"put 12"), Some(12));
+        assert_eq!(question(b"put 12"), Some(("put", 12)));
         assert_eq!(question(b"put -1"), None);
-        assert_eq!(question(b"get 1"), None);
+        assert_eq!(question(b"ask"), None);
     }
 }

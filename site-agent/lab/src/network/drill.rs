@@ -17,10 +17,11 @@ use tierce_rig::lab::{Fault, FaultKind, Kind as Node, Lab, Probe, Reply as Answe
 use tierce_rig::{Mono, Programs, RigError, tidy_on_signals, until};
 use tierce_ticket::timing::Profile;
 use tierce_trace::{Entry, Recording, Value};
-use tierce_wire::control::{Ask, Reply, StatusView, TicketState};
+use tierce_wire::control::{Ask, CopyState, Reply, StatusView, TicketState};
 
 use super::failure;
 use super::up::topology;
+use super::writer::{self, Writer};
 use crate::limits::{LAB_MOVED, LAB_SETTLED};
 use tierce_console::Ctx;
 use tierce_console::client::Client;
@@ -33,6 +34,7 @@ use tierce_console::evidence::report::{DRILL, ProbeReport, Records, Report};
 use tierce_console::evidence::score::{Grounds, Score};
 use tierce_console::evidence::shown::{finish, wrote};
 use tierce_console::evidence::timeline::{Kind, Show, Timeline};
+use tierce_console::evidence::writes::Writes;
 use tierce_console::failure::Failure;
 use tierce_console::lab::{Act, DrillArgs};
 
@@ -56,7 +58,8 @@ fn moves(act: Act) -> bool {
 }
 
 pub(super) fn run(ctx: &Ctx, args: &DrillArgs) -> Result<Exit, Failure> {
-    let topology = topology(args.file.as_deref())?;
+    let mut topology = topology(args.file.as_deref())?;
+    topology.service.store = Some(writer::store(topology.service.port));
     tidy_on_signals().map_err(failure)?;
     let timeline = Timeline::new(if ctx.out.is_json() { Show::Aside } else { Show::Text });
     let say = |step: &str| timeline.say(Kind::Drill, step);
@@ -91,6 +94,7 @@ fn worst_takeover(views: &[StatusView; 2]) -> Duration {
 struct Drill {
     // The clients end before their network.
     browser: Probe,
+    writer: Writer,
     lab: Lab,
     ctx: Ctx,
     timeline: Timeline,
@@ -118,11 +122,12 @@ impl Drill {
         };
         let sites: [String; 2] = names(Node::Site).try_into().map_err(|_| lacks())?;
         let arbitrator = names(Node::Arbitrator).into_iter().next().ok_or_else(lacks)?;
-        lab.probe().map_err(|_| lacks())?;
+        let client = names(Node::Client).into_iter().next().ok_or_else(lacks)?;
         let mut report = Report::begin(DRILL, "lab-switch-over", 1);
         report.sites = sites.to_vec();
         Ok(Self {
             browser: lab.browse().map_err(failure)?,
+            writer: Writer::start(&lab, &client).map_err(failure)?,
             ctx: ctx.clone(),
             ticket: lab.plan().service.ticket.clone(),
             begun: Mono::now(),
@@ -151,9 +156,11 @@ impl Drill {
     fn settled(&self) -> Result<[StatusView; 2], Failure> {
         let well = |site: &String| {
             let view = self.agent(site).ok()?.status(false).ok()?;
-            let held =
-                view.tickets.iter().any(|t| t.name == self.ticket && t.state == TicketState::Held);
-            (complete(&view) && held).then_some(view)
+            let ticket = view.tickets.iter().find(|t| t.name == self.ticket)?;
+            let has = |state| ticket.copies.iter().any(|copy| copy.state == state);
+            let held = ticket.state == TicketState::Held;
+            (complete(&view) && held && has(CopyState::Primary) && has(CopyState::Standby))
+                .then_some(view)
         };
         let [a, b] = &self.sites;
         until(LAB_SETTLED, || Some([well(a)?, well(b)?])).ok_or_else(|| {
@@ -248,11 +255,12 @@ impl Drill {
         }
         let wrong = if moves(act) { Vec::new() } else { self.hears_arbitrator(&old)? };
         let layers = self.layers(&begun, [&old, &new]);
+        let writes = self.writer.count(&self.lab, matches!(act, Act::PowerOff | Act::Isolated));
         if let Some(mend) = mended {
             self.say(Kind::Fault, format!("{} is mended", mend.target));
             self.lab.fault(&mend).map_err(failure)?;
         }
-        self.end(begun, layers, wrong)
+        self.end(begun, layers, wrong, writes)
     }
 
     /// A holder that has not lost the arbitrator proves nothing by going on.
@@ -285,13 +293,19 @@ impl Drill {
         Ok(Some(Fault { kind: mend, target }))
     }
 
-    fn end(&mut self, begun: Begun, layers: Vec<Layer>, wrong: Vec<String>) -> Result<(), Failure> {
+    fn end(
+        &mut self,
+        begun: Begun,
+        layers: Vec<Layer>,
+        wrong: Vec<String>,
+        writes: Writes,
+    ) -> Result<(), Failure> {
         let to = At::now();
         let answers = self.answers(self.lab.probe().map_err(failure)?, Mono(begun.from.0));
         let gap = judge::longest_gap(&answers, begun.from, to);
         let last = self.last()?;
         let (site, term) = (last.site.to_string(), last.term);
-        let found = Found { to, gap, site, term, wrong, layers };
+        let found = Found { to, gap, site, term, wrong, layers, writes: Some(writes) };
         let phase = begun.end(found, &self.timeline);
         phase.say(&self.timeline);
         self.report.phases.push(phase);
@@ -399,7 +413,6 @@ impl Drill {
             ran_twice: r.overlap_ms > 0.0 || r.stale_answers > 0,
             answers: answers.len() as u64,
             phases: &r.phases,
-            writes_kept: None,
             switched_back: None,
             places: &[place("client", &answers), place("browser", &pages)],
         }));

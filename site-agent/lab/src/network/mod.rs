@@ -7,6 +7,7 @@
 
 mod drill;
 mod up;
+mod writer;
 
 use std::ffi::OsString;
 use std::fmt::Write as _;

@@ -48,7 +48,7 @@ pub use fault::{Fault, FaultKind};
 pub use plan::{Address, LabPlace, Plan, Port};
 pub use probe::{Handover, Probe, Reply, handovers};
 pub use serve::{Answer, Ask, Client, No, Server, running};
-pub use topology::{BUILT_IN, Daemon, Kind, Link, Node, Service, Topology};
+pub use topology::{BUILT_IN, Daemon, Kind, Link, Node, Service, ServiceStore, Topology};
 pub use view::{HandoverView, LinkView, NodeView, ServiceView, Status};
 
 use crate::build::Programs;

@@ -109,12 +109,26 @@ pub struct Service {
     pub port: u16,
     /// Its ticket, and its name in the lab's zone.
     pub ticket: String,
+    /// The store that follows the ticket. Only a drill adds one.
+    #[serde(skip)]
+    pub store: Option<ServiceStore>,
+}
+
+/// The built-in store of `tierce-lab`, with a copy at each site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServiceStore {
+    /// The name under which `tierce-lab` is its data driver.
+    pub driver: &'static str,
+    /// Its TCP port, on all addresses of a site.
+    pub port: u16,
+    /// The bytes that a failover may lose.
+    pub max_loss: u64,
 }
 
 impl Default for Service {
     fn default() -> Self {
         let address = Ipv4Addr::new(192, 0, 2, 10);
-        Self { address, port: 80, ticket: "web".to_owned() }
+        Self { address, port: 80, ticket: "web".to_owned(), store: None }
     }
 }
 

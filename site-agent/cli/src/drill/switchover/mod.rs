@@ -24,12 +24,14 @@ use super::preflight::Scene;
 use super::rollback::{End, Rollback, linear};
 use super::switch::{predict, say};
 use super::watch::{Plan, Watch};
+use super::writer::Writer;
 use crate::codes;
 use crate::evidence::ask::{Unanswered, ask, unfit};
 use crate::evidence::clock::{At, ms};
 use crate::evidence::phase::{Begun, Found, Prediction, known_start, surest};
 use crate::evidence::report::{Check, Report};
 use crate::evidence::timeline::{Kind, Timeline};
+use crate::evidence::writes::Writes;
 use crate::format::span;
 
 /// How it ended.
@@ -70,6 +72,7 @@ pub(super) struct Switchover<'a> {
     timeline: &'a Timeline,
     report: &'a mut Report,
     watch: Watch,
+    writer: Option<Writer>,
     signals: Signals,
     socket: PathBuf,
     /// Members by their names: the holder is asked for plans, all of them on the way back.
@@ -110,12 +113,14 @@ impl<'a> Switchover<'a> {
         })?;
         let note = format!("tierce drill {} by {}", drill.level.word(), report.operator);
         let note = note.chars().filter(|c| !c.is_control()).take(200).collect();
+        let commands = drill.write.as_ref().zip(drill.read.as_ref());
         runtime.block_on(async {
             let mut course = Switchover {
                 drill,
                 timeline,
                 report,
                 watch,
+                writer: commands.map(|(write, read)| Writer::start(write, read, drill.every())),
                 signals: listen()?,
                 socket: scene.first().socket.clone(),
                 planners: scene
@@ -159,13 +164,13 @@ impl<'a> Switchover<'a> {
         if !self.drill.level.moves() {
             self.begin(&format!("watch at {home}"), &home, self.still());
             self.guarded(sleep(hold)).await?;
-            self.end(Vec::new());
+            self.count_and_end(Vec::new()).await?;
             return self.cleanup().await;
         }
         self.travel(&away).await?;
         self.begin(&format!("hold at {away}"), &away, self.still());
         self.guarded(sleep(hold)).await?;
-        self.end(Vec::new());
+        self.count_and_end(Vec::new()).await?;
         self.travel(&home).await?;
         self.cleanup().await
     }
@@ -188,7 +193,7 @@ impl<'a> Switchover<'a> {
         }
         self.begin("baseline", &home, self.still());
         self.guarded(sleep(self.drill.baseline())).await?;
-        self.end(Vec::new());
+        self.count_and_end(Vec::new()).await?;
         let last = self.report.phases.last().filter(|p| !p.passed);
         match last.map(|p| p.wrong.join("; ")) {
             Some(wrong) => Err(Why::new(codes::NOT_NOW, wrong)),
@@ -213,7 +218,7 @@ impl<'a> Switchover<'a> {
         self.order(&name, &from, to).await?;
         let wrong = self.arrive(to).await?;
         self.guarded(sleep(SETTLE + self.drill.grain())).await?;
-        self.end(wrong);
+        self.count_and_end(wrong).await?;
         let after = self.ticket().await?;
         let found = self.validate(&before, &after, &from, to);
         say(&found, self.timeline);
@@ -389,7 +394,7 @@ impl<'a> Switchover<'a> {
     async fn aborted(&mut self, why: &Why) -> Ended {
         self.timeline.say(Kind::Drill, format!("ABORTED: {}", why.text));
         self.report.stopped_early = Some(why.text.clone());
-        self.end(vec![format!("aborted: {}", why.text)]);
+        self.end(vec![format!("aborted: {}", why.text)], None);
         if !self.drill.level.moves() {
             // If the ticket has moved, that was no doing of this drill, and is not undone by it.
             self.report.left = Some("nothing: it was only looked at".to_owned());
@@ -427,15 +432,16 @@ impl<'a> Switchover<'a> {
                     [] => format!("nothing: the ticket {how} {home}, and it runs"),
                     wrong => format!("the ticket {how} {home}, but {}", wrong.join("; ")),
                 };
-                self.end(wrong);
+                let (writes, failed) = count(&mut self.writer).await;
+                self.end([wrong, failed].concat(), writes);
                 (left, why.code)
             }
             End::Left(what) => {
-                self.end(vec![what.clone()]);
+                self.end(vec![what.clone()], None);
                 (format!("the ticket is not at {home}: {what}"), why.code)
             }
             End::Unknown(what) => {
-                self.end(vec![what.clone()]);
+                self.end(vec![what.clone()], None);
                 (format!("nobody can tell where the ticket is: {what}"), codes::OUTCOME_UNKNOWN)
             }
         };
@@ -495,16 +501,32 @@ impl<'a> Switchover<'a> {
         });
     }
 
-    fn end(&mut self, wrong: Vec<String>) {
+    /// The writes are read back after each phase. A later move could bring a lost one back.
+    async fn count_and_end(&mut self, wrong: Vec<String>) -> Result<(), Why> {
+        let mut writer = self.writer.take();
+        let counted = self.guarded(count(&mut writer)).await;
+        self.writer = writer;
+        let (writes, failed) = counted?;
+        self.end([wrong, failed].concat(), writes);
+        Ok(())
+    }
+
+    fn end(&mut self, wrong: Vec<String>, writes: Option<Writes>) {
         let Some(begun) = self.begun.take() else { return };
         let to = At::now();
         let gap = self.watch.book().gap(begun.from, to);
         let (site, term) = self.serving();
-        let report =
-            begun.end(Found { to, gap, site, term, wrong, layers: Vec::new() }, self.timeline);
+        let found = Found { to, gap, site, term, wrong, layers: Vec::new(), writes };
+        let report = begun.end(found, self.timeline);
         report.say(self.timeline);
         self.report.phases.push(report);
     }
+}
+
+async fn count(writer: &mut Option<Writer>) -> (Option<Writes>, Vec<String>) {
+    let Some(writer) = writer else { return (None, Vec::new()) };
+    let (writes, failed) = writer.count().await;
+    (Some(writes), failed)
 }
 
 fn refused(what: &str, e: &Unanswered) -> Why {

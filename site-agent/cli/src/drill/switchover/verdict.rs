@@ -96,7 +96,6 @@ impl Switchover<'_> {
             ran_twice: twice,
             answers,
             phases: &r.phases,
-            writes_kept: None,
             switched_back: self.drill.level.moves().then_some(back == Some(true)),
             places: &places,
         }));

@@ -12,7 +12,7 @@ use crate::build::Programs;
 use crate::error::{Result, RigError};
 use crate::files::until;
 use crate::lab::plan::Plan;
-use crate::lab::topology::Kind;
+use crate::lab::topology::{Kind, ServiceStore};
 use crate::limits::FORM;
 use crate::machine::Machine;
 
@@ -35,6 +35,10 @@ pub(in crate::lab) fn certificates(plan: &Plan, lab: &Path, programs: &Programs)
             issue.args(["pki", "issue", "--role", kind.word(), "--name", &place.name, "--ca"]);
             run(issue.arg(&ca).arg("--dir").arg(lab.join(&place.name).join("pki")))?;
         }
+    }
+    if let Some(store) = plan.service.store {
+        let made = std::os::unix::fs::symlink(programs.path("tierce-lab")?, lab.join(store.driver));
+        made.map_err(RigError::system("the data driver"))?;
     }
     let agents = lab.join("ocf/resource.d/lab");
     let made = std::fs::create_dir_all(&agents);
@@ -111,6 +115,18 @@ fn ticket(site: &Site<'_>, place: &LabPlace) -> String {
          [ticket.address]\nip = \"{address}\"\ninterface = \"{interface}\"\ngate = \"preferred\"\n",
         place.name, service.port
     );
+    if let Some(ServiceStore { driver, port, max_loss }) = service.store {
+        let _ = write!(
+            text,
+            "\n[ticket.data]\ndriver = \"{}\"\nmax-loss = \"{max_loss}B\"\nrejoin = \"rewind\"\n\
+             params = {{ file = \"{}\", listen = \"0.0.0.0:{port}\" }}\n",
+            site.lab.join(driver).display(),
+            site.path("records")
+        );
+        for other in site.plan.of_kind(Kind::Site) {
+            let _ = writeln!(text, "sites.\"{}\" = \"{}:{port}\"", other.name, other.ip());
+        }
+    }
     if let Some(primary) = site.authorities().first() {
         let _ = write!(
             text,

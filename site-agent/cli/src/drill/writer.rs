@@ -1,0 +1,117 @@
+//! Numbered writes to the real service, by the operator's own two commands. They measure the RPO.
+//!
+//! The numbers begin with the time in milliseconds, and at most one is used per millisecond. So the
+//! rows of an earlier drill cannot hide a loss.
+
+use std::collections::BTreeSet;
+use std::process::Stdio;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use tokio::process::Command;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::limits::{GUARD_EVERY, READ_WAIT, SEEN, WRITE_WAIT};
+use crate::evidence::clock::At;
+use crate::evidence::writes::{Audit, Writes};
+use crate::format::span;
+
+#[derive(Default)]
+struct Written {
+    acknowledged: Vec<(u64, At)>,
+    last_error: Option<String>,
+}
+
+fn lock(written: &Mutex<Written>) -> MutexGuard<'_, Written> {
+    written.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Writes until it is dropped.
+pub(super) struct Writer {
+    read: String,
+    first: u64,
+    written: Arc<Mutex<Written>>,
+    audit: Audit,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Writer {
+    /// Runs one `write` at a time, with a pause of `every` between them.
+    pub(super) fn start(write: &str, read: &str, every: Duration) -> Self {
+        let first = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let (first, written) = (first as u64, Arc::<Mutex<Written>>::default());
+        let (write, notes) = (write.to_owned(), written.clone());
+        let task = tokio::spawn(async move {
+            for n in first.. {
+                match shell(&write, ("TIERCE_NUMBER", n), WRITE_WAIT).await {
+                    Ok(_) => lock(&notes).acknowledged.push((n, At::now())),
+                    Err(why) => lock(&notes).last_error = Some(why),
+                }
+                sleep(every).await;
+            }
+        });
+        Self { read: read.to_owned(), first, written, audit: Audit::default(), task }
+    }
+
+    /// Ends a phase: waits until the service takes a write, and reads all of them back. Also
+    /// returns why a command has failed. A drill only moves on purpose, so no write may be lost.
+    pub(super) async fn count(&mut self) -> (Writes, Vec<String>) {
+        let (before, until) = (lock(&self.written).acknowledged.len(), Instant::now() + SEEN);
+        let mut wrong = Vec::new();
+        while lock(&self.written).acknowledged.len() == before {
+            if Instant::now() >= until {
+                let why = lock(&self.written).last_error.clone();
+                wrong.push(format!("write: {}", why.as_deref().unwrap_or("it is still running")));
+                break;
+            }
+            sleep(GUARD_EVERY).await;
+        }
+        let acknowledged = lock(&self.written).acknowledged.clone();
+        let printed = shell(&self.read, ("TIERCE_FIRST", self.first), READ_WAIT).await;
+        let stored = printed.and_then(|printed| numbers(&printed));
+        wrong.extend(stored.as_ref().err().map(|why| format!("read: {why}")));
+        (self.audit.count(&acknowledged, stored.as_ref().ok(), 0), wrong)
+    }
+}
+
+/// Other words are an error, because a count such as "(3 rows)" could pass for a write.
+fn numbers(printed: &str) -> Result<BTreeSet<u64>, String> {
+    let number = |word: &str| word.parse().map_err(|_| format!("`{word:.40}` is not a number"));
+    printed.split_whitespace().map(number).collect()
+}
+
+/// Kills a command with all that it has started, unless it has ended.
+struct Group(Option<u32>);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let _ = self.0.map(|pid| killpg(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL));
+    }
+}
+
+/// The output of a line of the shell, or the last line of its error.
+async fn shell(line: &str, variable: (&str, u64), most: Duration) -> Result<String, String> {
+    let mut command = Command::new("sh");
+    command.args(["-c", line]).env(variable.0, variable.1.to_string()).process_group(0);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = command.spawn().map_err(|e| e.to_string())?;
+    let mut group = Group(child.id());
+    let out = timeout(most, child.wait_with_output()).await;
+    let out = out.map_err(|_| format!("it was still running after {}", span(most)))?;
+    group.0 = None;
+    let out = out.map_err(|e| e.to_string())?;
+    if out.status.success() {
+        return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
+    }
+    let said = String::from_utf8_lossy(&out.stderr);
+    Err(format!("{:.200} ({})", said.trim().lines().last().unwrap_or("it failed"), out.status))
+}

@@ -155,7 +155,9 @@ impl Data {
         let shared = rules::d5_shared(copy.offset, primary.offset);
         let tainted = self.copies.get(site).is_some_and(|copy| copy.tainted);
         Some(match at.offset - shared {
-            _ if tainted || copy.timeline != primary.timeline => Lineage::Unrelated,
+            _ if tainted || at.timeline == 0 || copy.timeline != primary.timeline => {
+                Lineage::Unrelated
+            }
             0 => Lineage::Within { offset: shared },
             own => Lineage::Diverged { shared, own },
         })

@@ -30,7 +30,7 @@ use crate::{bounded, limits, rules};
 /// How far a copy has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
-    /// Each promotion begins a timeline with a greater number.
+    /// Each promotion begins a timeline with a greater number. 0: the copy's history is unknown.
     pub timeline: u32,
     /// Bytes of the log. A new timeline goes on counting from its fork.
     pub offset: u64,

@@ -81,6 +81,16 @@ fn a_copy_on_an_abandoned_timeline_has_diverged_by_all_that_it_has_there() {
 }
 
 #[test]
+fn two_copies_of_unknown_history_have_nothing_in_common() {
+    let mut l = Ledger::new(1_000);
+    l.promote("a", 1, 100).unwrap();
+    l.apply("a", &DataOp::AcceptLoss { site: name("a"), bytes: ANY_LOSS }).unwrap();
+    l.promote("a", 0, 0).unwrap();
+    l.standby("b", 0, 0);
+    assert_eq!(l.takeover("b"), Err(Unfit::Unrelated));
+}
+
+#[test]
 fn a_restored_backup_is_not_taken_for_the_primary_or_a_synchronous_copy() {
     let mut l = Ledger::new(0);
     l.promote("a", 1, 100).unwrap();

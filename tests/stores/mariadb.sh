@@ -1,0 +1,85 @@
+#!/bin/bash
+# MariaDB for the rig, set up as docs/mariadb.md says. postgresql.sh has the contract.
+set -eu
+PATH=$PATH:/usr/sbin
+cd /
+
+sql() { mariadb --no-defaults --socket "$DATA.sock" -BN "$@"; }
+
+# Starts the server without Tierce's options, as Debian's unit does.
+server() { exec mariadbd --defaults-file="$DATA.cnf" "$@"; }
+
+create() {
+	local id=2
+	[ "$SITE" != paris ] || id=1
+	cat "$DRIVERS/../../deploy/data/mariadb/90-tierce.cnf" - >"$DATA.cnf" <<-END
+		server_id = $id
+		report_host = $SITE
+		user = mysql
+		datadir = $DATA
+		socket = $DATA.sock
+		log_error = $DATA.log
+		skip_name_resolve
+		innodb_buffer_pool_size = 16M
+		innodb_log_file_size = 8M
+	END
+	printf '%s\n' '[client]' 'user = tierce' "password = \"it's sesame\"" >"$DATA.credentials"
+	install -d -o mysql -g mysql -m 700 "$DATA"
+	[ "$SITE" = paris ] || return 0
+	mariadb-install-db --defaults-file="$DATA.cnf" --skip-test-db --skip-log-bin \
+		--skip-transaction-read-only --auth-root-socket-user=mysql --debug-no-sync >/dev/null
+	server --skip-log-bin --skip-transaction-read-only &
+	until sql -e '' 2>/dev/null; do kill -0 $! && sleep 0.05; done
+	sql <<-'END'
+		create user tierce identified by 'it''s sesame';
+		grant replication slave, binlog monitor, reload, select, show view, trigger, event
+			on *.* to tierce;
+		create database tierce;
+		create table tierce.copy (identity uuid primary key default uuid(),
+			timeline int unsigned default 1, began bigint unsigned default 0,
+			server int unsigned, proof text) engine InnoDB;
+		insert into tierce.copy () values ();
+
+		create database app;
+		create table app.t (id uuid primary key default uuid());
+		shutdown;
+	END
+	wait
+}
+
+table() {
+	echo "driver = \"$DRIVERS/mariadb.sh\""
+	echo "params.directory = \"$DATA\""
+	echo "params.socket = \"$DATA.sock\""
+	echo "params.config-file = \"$DATA.cnf\""
+	echo "params.credentials = \"$DATA.credentials\""
+	echo "sites.$OTHER_SITE = \"$OTHER_ADDRESS\""
+}
+
+# The client is root, whom read_only does not stop. It prints a key only after its commit.
+write() {
+	local one="set @id = uuid(), @timeline = (select timeline from tierce.copy);
+		insert into app.t values (@id);
+		select concat_ws('|', unix_timestamp(now(6)), @timeline, @id); do sleep(0.02);"
+	while :; do
+		yes "$one" | sql --unbuffered --skip-reconnect 2>/dev/null || true
+		sleep 0.1
+	done
+}
+
+case $1 in
+needs) echo /usr/sbin/mariadbd /usr/bin/mariadb-dump /usr/bin/mariadb-binlog ;;
+create | table | write) "$1" ;;
+boot) ;; # the agent starts the server
+unit) # starts the server without Tierce
+	setsid "$0" server </dev/null &>/dev/null &
+	until sql -e '' 2>/dev/null; do kill -0 $! && sleep 0.05; done
+	;;
+server) server ;;
+stall) # stops a standby's applier, but not its receiver
+	setsid "$0" run 'flush local tables with read lock; do sleep(600)' </dev/null &>/dev/null &
+	until sql -e 'show processlist' | grep -q 'Waiting for backup lock'; do sleep 0.05; done
+	;;
+keys) sql -e 'select id from app.t' ;;
+run) sql -e "$2" ;;
+esac

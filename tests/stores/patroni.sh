@@ -1,0 +1,94 @@
+#!/bin/bash
+# Patroni and etcd for the rig, set up as docs/patroni.md says. postgresql.sh has the contract, but
+# here Patroni copies the database to rome before the agent has the ticket. Further actions:
+#   database DIR   makes a new database
+#   member TAGS    runs a second member of the site's cluster
+# RIG_PATRONI is a folder with other programs `patroni` and `patronictl` than Debian's.
+set -eu
+for bin in /usr/lib/postgresql/*/bin; do PATH=$bin:$PATH; done
+PATH=${RIG_PATRONI:+$RIG_PATRONI:}$PATH
+export PGHOST=@pg # an abstract socket belongs to its machine
+cd /
+
+as() { setpriv --reuid postgres --regid postgres --init-groups "$@"; }
+
+database() {
+	local DATA=$1
+	as initdb --no-sync -A trust -D "$DATA" >/dev/null
+	echo "unix_socket_directories='@pg'" >>"$DATA/postgresql.conf"
+	as postgres --single -j -D "$DATA" postgres >/dev/null <<-'END'
+		create table t (id uuid primary key default gen_random_uuid());
+		create role replicator login replication password 'sesame';
+		alter role postgres password 'sesame';
+	END
+}
+
+# The arguments are the member's name, its data directory, and the last digit of its ports.
+configure() {
+	cat <<-END
+		scope: orders-$SITE
+		name: $1
+		restapi: {listen: "127.0.0.1:800$3", connect_address: "127.0.0.1:800$3"}
+		etcd3: {host: "127.0.0.1:2379"}
+		watchdog: {mode: "off"}
+		bootstrap:
+		  dcs:
+		    failsafe_mode: true
+		    loop_wait: 2
+		    standby_cluster: {host: $OTHER_ADDRESS, port: 5432}
+		    postgresql:
+		      parameters: {wal_keep_size: 1GB, wal_retrieve_retry_interval: 1s,
+		        wal_receiver_timeout: 5s, wal_sender_timeout: 5s, shared_buffers: 16MB}
+		postgresql:
+		  listen: "*:$((5424 + $3))"
+		  connect_address: $ADDRESS:$((5424 + $3))
+		  data_dir: $2
+		  pgpass: $2.pgpass
+		  pre_promote: $DATA.pre-promote $2.yml $2
+		  use_pg_rewind: false
+		  remove_data_directory_on_diverged_timelines: false
+		  basebackup: [no-sync, checkpoint: fast]
+		  authentication:
+		    superuser: {username: postgres, password: sesame}
+		    replication: {username: replicator, password: sesame}
+		  pg_hba: [local all all trust, "host all,replication all all scram-sha-256"]
+	END
+}
+
+create() {
+	install "$DRIVERS/../../deploy/data/patroni/pre-promote" "$DATA.pre-promote"
+	configure "$SITE" "$DATA" 8 >"$DATA.yml"
+	[ "$SITE" != paris ] || database "$DATA"
+}
+
+boot() {
+	etcd --data-dir "$DATA.etcd" --heartbeat-interval 20 --election-timeout 100 &>"$DATA.etcd.out" &
+	echo $! >"$DATA.etcd.pid"
+	until curl -fs --noproxy '*' 127.0.0.1:2379/health >/dev/null; do sleep 0.1; done
+	# Patroni exits if it cannot make its first copy.
+	until [ -e "$DATA" ] || pg_isready -q -h "$OTHER_ADDRESS"; do sleep 0.1; done
+	echo $$ >"$DATA.patroni.pid"
+	exec setpriv --reuid postgres --regid postgres --init-groups patroni "$DATA.yml"
+}
+
+member() {
+	{ configure second "$DATA.second" 9 && echo "tags: {$1}"; } >"$DATA.second.yml"
+	as setsid -f patroni "$DATA.second.yml" &>"$DATA.second.log"
+}
+
+table() {
+	local n
+	for ((n = 0; n < 400; n++)); do
+		! curl -fs --noproxy '*' 127.0.0.1:8008/standby-leader | grep -q '"running"' || break
+		sleep 0.1
+	done
+	echo "driver = \"$DRIVERS/patroni.sh\""
+	echo "params = { directory = \"$DATA\", config-file = \"$DATA.yml\" }"
+	echo "sites.$OTHER_SITE = \"$OTHER_ADDRESS\""
+}
+
+case $1 in
+needs) echo /usr/bin/{psql,pg_ctlcluster,patroni,etcd,curl,jq} ;;
+create | boot | table | database | member) "$@" ;;
+write | keys | run) exec "${0%/*}/postgresql.sh" "$@" ;;
+esac

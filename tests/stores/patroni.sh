@@ -77,10 +77,9 @@ member() {
 }
 
 table() {
-	local n
-	for ((n = 0; n < 400; n++)); do
-		! curl -fs --noproxy '*' 127.0.0.1:8008/standby-leader | grep -q '"running"' || break
-		sleep 0.1
+	until curl -fs -m 2 --noproxy '*' 127.0.0.1:8008/standby-leader | grep -q '"running"'; do
+		((SECONDS < 60)) || { tail "$DATA.boot.log" >&2 && exit 1; }
+		sleep 0.2
 	done
 	echo "driver = \"$DRIVERS/patroni.sh\""
 	echo "params = { directory = \"$DATA\", config-file = \"$DATA.yml\" }"

@@ -1,6 +1,7 @@
 //! Real data stores follow the ticket between two sites. This file has what all their tests use.
 
 mod mariadb;
+mod patroni;
 mod postgresql;
 
 use std::ops::{Deref, DerefMut};

@@ -48,7 +48,7 @@ create() {
 }
 
 table() {
-	echo "driver = \"$DRIVERS/mariadb.sh\""
+	echo 'driver = "mariadb"'
 	echo "params.directory = \"$DATA\""
 	echo "params.socket = \"$DATA.sock\""
 	echo "params.config-file = \"$DATA.cnf\""

@@ -19,11 +19,29 @@ pub(crate) struct Shipped {
     pub(crate) optional: &'static [&'static str],
 }
 
-pub(super) const SHIPPED: &[Shipped] = &[Shipped {
-    names: &["postgresql"],
-    script: include_str!("../../drivers/postgresql.sh"),
-    unit: Unit::Bytes,
-    synchronous: true,
-    required: &[("directory", "/var/lib/postgresql/15/main")],
-    optional: &["user", "log", "config-file", "programs", "wal-keep-size"],
-}];
+pub(super) const SHIPPED: &[Shipped] = &[
+    Shipped {
+        names: &["postgresql"],
+        script: include_str!("../../drivers/postgresql.sh"),
+        unit: Unit::Bytes,
+        synchronous: true,
+        required: &[("directory", "/var/lib/postgresql/15/main")],
+        optional: &["user", "log", "config-file", "programs", "wal-keep-size"],
+    },
+    Shipped {
+        names: &["patroni"],
+        script: include_str!("../../drivers/patroni.sh"),
+        unit: Unit::Bytes,
+        synchronous: false,
+        required: &[("directory", "/var/lib/postgresql/15/main")],
+        optional: &["config-file", "url", "curl-config", "user", "programs"],
+    },
+    Shipped {
+        names: &["mariadb"],
+        script: include_str!("../../drivers/mariadb.sh"),
+        unit: Unit::Transactions,
+        synchronous: true,
+        required: &[("directory", "/var/lib/mysql")],
+        optional: &["socket", "credentials", "config-file", "master-options", "user", "log"],
+    },
+];

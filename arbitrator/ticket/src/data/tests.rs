@@ -88,7 +88,7 @@ fn a_copy_on_an_abandoned_timeline_has_diverged_by_all_that_it_has_there() {
 fn two_copies_of_unknown_history_have_nothing_in_common() {
     let mut l = Ledger::new(1_000);
     l.promote("a", 1, 100).unwrap();
-    l.apply("a", &DataOp::AcceptLoss { site: name("a"), bytes: ANY_LOSS }).unwrap();
+    l.apply("a", &DataOp::AcceptLoss { site: name("a"), count: ANY_LOSS }).unwrap();
     l.promote("a", 0, 0).unwrap();
     l.standby("b", 0, 0);
     assert_eq!(l.takeover("b"), Err(Unfit::Unrelated));

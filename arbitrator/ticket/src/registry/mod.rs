@@ -307,9 +307,8 @@ impl Registry {
                 holds(term.index() <= self.applied, "a term comes from an applied entry")?;
             }
         }
-        let of = |which: fn(&Ticket) -> bool| {
-            self.tickets().filter(move |t| which(t)).map(|t| &t.id)
-        };
+        let of =
+            |which: fn(&Ticket) -> bool| self.tickets().filter(move |t| which(t)).map(|t| &t.id);
         holds(of(Ticket::is_watched).eq(&self.watched), "none is watched but those")?;
         holds(of(Ticket::is_in_forced_revoke).eq(&self.revoking), "none is named but those")?;
         holds(self.tickets.len() <= limits::MAX_TICKETS, "the tickets are bounded")?;

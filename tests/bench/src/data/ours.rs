@@ -23,7 +23,7 @@ pub(super) fn store() -> Store {
 /// What a site says that a failover to it would lose, while it does not have the ticket.
 pub(super) fn shown_loss(status: &StatusView, site: usize) -> Option<u64> {
     let ticket = status.tickets.first().filter(|t| t.site.as_deref() != Some(NAMES[site]))?;
-    ticket.copies.get(site)?.loss_bytes
+    ticket.copies.get(site)?.loss
 }
 
 impl Ours {

@@ -55,7 +55,7 @@ fn a_synchronous_database_loses_nothing_and_heals_by_itself() {
 
 #[test]
 fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
-    let Some(mut s) = Scenario::start("mariadb", "max-loss = \"600B\"") else { return };
+    let Some(mut s) = Scenario::start("mariadb", "max-loss = \"600tx\"") else { return };
     s.wait_for(PARIS, [Primary, Standby]);
 
     s.run(PARIS, &format!("{UNLOGGED} alter user tierce identified by 'other'; kill user tierce"));

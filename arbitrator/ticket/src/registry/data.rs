@@ -89,7 +89,7 @@ impl Ticket {
         }
     }
 
-    /// What the release of `term` by the site `me` waits for. `leaving`: its agent is shutting down.
+    /// What the release of `term` by the site `me` waits for. `leaving`: its agent ends.
     pub fn release(&self, me: &MemberName, term: Term, leaving: bool) -> Release {
         let leads = |data: &&Data| data.head().is_some_and(|head| head.site == *me);
         let (Some(data), Holding::Held { term: held, handover, forced_revoke: false, .. }) =

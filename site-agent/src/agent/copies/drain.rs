@@ -23,7 +23,8 @@ pub(in crate::agent) async fn drain(shared: Arc<Shared>, ticket: TicketId, term:
             let (registry, me) = (m.registry()?, &m.settings().name);
             let t = registry.ticket(ticket)?;
             let release = t.release(me, term, leaving);
-            let alive = matches!(&release, Release::AfterSuccessor(to) if registry.session_of(to).is_some());
+            let lives = |site| registry.session_of(site).is_some();
+            let alive = matches!(&release, Release::AfterSuccessor(to) if lives(to));
             Some((release, t.name.clone(), alive))
         });
         match read.await.flatten() {

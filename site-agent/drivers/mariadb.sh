@@ -82,7 +82,10 @@ declare -A is
 look() {
 	local line name value variable
 	is=()
-	said=$(sql --vertical <<<"$1" 2>&1) || { said=${said##*$'\n'} && return 1; }
+	said=$(sql --vertical <<<"$1" 2>&1) || {
+		said=$(grep -m 1 -o 'ERROR [0-9].*' <<<"$said" || echo "$said")
+		return 1
+	}
 	while read -r line; do
 		[[ $line =~ ^([[:alnum:]_]+):\ ?(.*)$ ]] || continue
 		name=${BASH_REMATCH[1]} value=${BASH_REMATCH[2]}
@@ -114,7 +117,7 @@ readonly WAITING="state like 'Waiting for semi-sync ACK%'"
 
 # The order matters. Each value is read before those that must not be older than it.
 readonly STATE="show all slaves status;
-	select @@read_only read_only, @@gtid_binlog_pos logged, @@gtid_slave_pos applied,
+	select @@read_only + 0 read_only, @@gtid_binlog_pos logged, @@gtid_slave_pos applied,
 		is_used_lock('tierce') is not null locked;
 	select count(if(state = 'Commit' or $WAITING, 1, null)) committing,
 		count(if(state like 'Master has sent all binlog%', 1, null)) caught_up,
@@ -151,7 +154,8 @@ locate() {
 	local writer applied=$((10#0${is[applied]##*-}))
 	timeline=${is[timeline]} written=$((10#0${is[logged]##*-}))
 	IFS=- read -r _ writer _ <<<"${is[logged]}"
-	offset=$((written - is[committing]))
+	# This may count too many. That is harmless at a primary, but a standby's offset may be final.
+	offset=$((is[read_only] ? written : written - is[committing]))
 	if [[ $writer == "${is[me]}" && ${is[server]} != "$writer" ]] &&
 		((is[began] > 0 && written > is[began] && written > applied)); then
 		# Somebody has written on this standby. No promotion has timeline 0.
@@ -186,7 +190,7 @@ position() {
 	fi
 	[[ ${is[datadir]:-} ]] || fail "the table tierce.copy must have one row"
 	[[ ${is[datadir]} -ef $directory ]] || fail "the server at $socket has another data directory"
-	[[ ${is[read_only]} != 0 && ${is[read_only]} != OFF ]] || role=primary
+	((is[read_only])) || role=primary
 	locate
 	proof
 	problem=${is[problem]}
@@ -240,8 +244,8 @@ last_complaint() {
 server() {
 	[[ -e $log ]] || install -o "$user" -m 640 /dev/null "$log"
 	exec "$@" mariadbd "${defaults[@]}" --user="$user" --datadir="$directory" --socket="$socket" \
-		--log-error="$log" --read-only --transaction-read-only --skip-slave-start --init-rpl-role=MASTER \
-		"${extra[@]}" </dev/null &>>"$log"
+		--log-error="$log" --read-only --transaction-read-only --skip-slave-start \
+		--init-rpl-role=MASTER "${extra[@]}" </dev/null &>>"$log"
 }
 
 start() {
@@ -375,9 +379,8 @@ search_relay_log() {
 				place = $1 " " $2
 			}
 		}
-		$3 == "Xid" || $3 == "XA_prepare" || $3 ~ /^Query/ && (alone || $6 ~ /^(COMMIT|ROLLBACK)$/) {
-			last = gtid[3]
-		}
+		$3 == "Xid" || $3 == "XA_prepare" { last = gtid[3] }
+		$3 ~ /^Query/ && (alone || $6 ~ /^(COMMIT|ROLLBACK)$/) { last = gtid[3] }
 		END { print (last ? last : 0), place }'
 }
 
@@ -428,12 +431,16 @@ follow() {
 	name=$(credential user)
 	password=$(credential password)
 	detach
-	must sql <<<"set global rpl_semi_sync_master_enabled = 0, global rpl_semi_sync_slave_enabled = 1,
-			global rpl_semi_sync_slave_kill_conn_timeout = 1;
-		set @at = @@gtid_current_pos; set global gtid_slave_pos = @at;
+	must sql <<<"set global rpl_semi_sync_master_enabled = 0;
+		set global rpl_semi_sync_slave_enabled = 1;
+		set global rpl_semi_sync_slave_kill_conn_timeout = 1;
+		set @at = if($(number @@gtid_binlog_pos) > $(number @@gtid_slave_pos),
+			@@gtid_binlog_pos, @@gtid_slave_pos);
+		set global gtid_slave_pos = @at;
 		change master '$1' to master_host = '$host', master_port = $port, master_user = $name,
 			master_password = $password, master_use_gtid = slave_pos, master_connect_retry = 1,
-			master_heartbeat_period = 1${TIERCE_PARAM_master_options:+, $TIERCE_PARAM_master_options};"
+			master_heartbeat_period = 1
+			${TIERCE_PARAM_master_options:+, $TIERCE_PARAM_master_options};"
 	# Without these files, the server would not find its relay log after a power failure.
 	sync "$directory"/*.info "$directory"
 	must sql <<<"start slave '$1';"
@@ -472,7 +479,7 @@ check_seed() {
 dump() {
 	echo "set sql_log_bin = 0;"
 	there mariadb-dump --all-databases --single-transaction --gtid --master-data --routines \
-		--events --dump-history --hex-blob --max-allowed-packet 1G
+		--events --dump-history --hex-blob --max-allowed-packet 1G || return
 	# The server hangs if one system variable is assigned straight to this one.
 	echo "reset slave all; set @at = @@gtid_slave_pos; set global gtid_binlog_state = @at;"
 }
@@ -484,7 +491,8 @@ readonly HASTY=(--debug-no-sync --innodb-flush-log-at-trx-commit=0)
 
 # Loads a dump of the primary into a new data directory, with a server that no client can reach.
 load() (
-	extra=(--skip-networking --pid-file="$directory/seed.pid" --max-allowed-packet=1G "${HASTY[@]}")
+	extra=(--skip-networking --pid-file="$directory/seed.pid" --max-allowed-packet=1G)
+	extra+=("${HASTY[@]}")
 	install -d -o "$user" -g "$user" -m 700 "$directory"
 	must mariadb-install-db "${defaults[@]}" --user="$user" --datadir="$directory" \
 		--auth-root-socket-user="$user" --skip-test-db --skip-name-resolve --skip-log-bin \

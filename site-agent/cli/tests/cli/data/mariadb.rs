@@ -74,8 +74,8 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     s.wait_for(ROME, [Diverged, Primary]);
     s.must(PARIS, "tickets resume db --rejoin rewind");
     s.wait_for(ROME, [Standby, Primary]);
-    s.sh(ROME, "cat $DATA/../paris.saved-*.sql | grep -v -E 'SET @@session.(gtid_seq_no|server_id)' > $DATA.sql")
-        .unwrap();
+    let renumber = "grep -a -v -E 'SET @@session.(gtid_seq_no|server_id)'";
+    s.sh(ROME, &format!("{renumber} $DATA/../paris.saved-*.sql > $DATA.sql")).unwrap();
     s.run(ROME, &format!("source {}", s.data(ROME).with_extension("sql").display()));
     assert_eq!(s.count_lost(ROME), 0);
 
@@ -95,6 +95,12 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
 
     s.run(PARIS, &format!("{UNLOGGED} update tierce.copy set identity = uuid()"));
     s.wait_for_status(ROME, "another database");
+    // A dump that breaks off does not replace the copy.
+    s.run(ROME, "revoke event on *.* from tierce");
+    let (done, said) = s.tierce(PARIS, "tickets resume db --rejoin reseed");
+    assert!(!done && said.contains("Access denied"), "{said}");
+    s.wait_for(ROME, [Diverged, Primary]);
+    s.run(ROME, "grant event on *.* to tierce");
     assert!(s.must(PARIS, "tickets resume db --rejoin reseed").contains("is saved in"));
     s.wait_for(ROME, [Standby, Primary]);
 

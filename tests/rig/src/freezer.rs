@@ -53,10 +53,13 @@ impl Frozen {
 impl Drop for Frozen {
     fn drop(&mut self) {
         let _ = self.set("THAWED");
-        let Ok(pids) = fs::read_to_string(self.group.join("cgroup.procs")) else { return };
-        for pid in pids.lines() {
-            let _ = fs::write(Path::new(PLACE).join("cgroup.procs"), pid);
-        }
-        until(SETTLES, || fs::remove_dir(&self.group).ok());
+        // A process that runs again may start another one in the group.
+        until(SETTLES, || {
+            let pids = fs::read_to_string(self.group.join("cgroup.procs")).unwrap_or_default();
+            for pid in pids.lines() {
+                let _ = fs::write(Path::new(PLACE).join("cgroup.procs"), pid);
+            }
+            fs::remove_dir(&self.group).ok()
+        });
     }
 }

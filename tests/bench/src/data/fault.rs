@@ -85,6 +85,13 @@ impl Fault {
         Self { kind, member, begins, ends, much: random.fraction() }
     }
 
+    /// Puts it off, so that it can meet the takeover or the rejoin after another fault. A member
+    /// has one fault at a time.
+    pub(super) fn following(self, first: &Self, delay: Duration) -> Self {
+        let delay = if self.member == first.member { first.ends } else { delay };
+        Self { begins: self.begins + delay, ends: self.ends + delay, ..self }
+    }
+
     /// Does it. A frozen machine goes on when the result is dropped.
     pub(super) fn begin(
         &self,

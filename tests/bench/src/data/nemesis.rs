@@ -31,8 +31,8 @@ const LEASE: Lease = Lease::THREE_SECONDS;
 pub(super) const SOME_LOSS: &str = "4MiB";
 /// How often each site's status is read.
 const LOOK: Duration = Duration::from_millis(200);
-/// The chance of a second fault in a round. It is left out if it has the same victim.
-const PAIRS: f64 = 0.7;
+/// The chance of a second fault in a round.
+const PAIRS: f64 = 0.5;
 
 /// What all rounds have found.
 #[derive(Debug, Default)]
@@ -46,6 +46,7 @@ struct Tally {
     unequal_copies: usize,
     rejoins: Vec<f64>,
     manual_steps: usize,
+    failed_starts: usize,
 }
 
 impl Tally {
@@ -90,6 +91,7 @@ impl Lab {
         let (tell, statuses) = mpsc::channel();
         for site in [ROME, PARIS] {
             whole(&mut ours, &clients)?;
+            ours.0.sh(site, "sync -f \"$DATA\"")?; // the set-up must survive a loss of power
             ours.0.cluster.set_environment(site, clocks[site].environment());
             ours.0.cluster.restart_daemon(site)?;
             let (socket, tell) = (ours.0.cluster.socket(site), tell.clone());
@@ -117,6 +119,7 @@ impl Lab {
         eprintln!("    in order after {took:.0} ms, on timeline {}", last.timeline);
         tally.rejoins.extend((last.site != self.last.site).then_some(took));
         self.judge(last, thawed, tally)?;
+        tally.failed_starts += usize::from(self.ours.forget_failed_start());
         // Tierce never deletes what it has saved, and the disks are small.
         for site in [PARIS, ROME] {
             self.ours.0.sh(site, "rm -rf \"$DATA\".saved-*")?;
@@ -211,13 +214,16 @@ impl Lab {
 fn put_servers_under(clock: &WallClock, folder: &Path) -> anyhow::Result<()> {
     let settings = clock.environment().into_iter();
     let settings: Vec<_> = settings.map(|(k, v)| format!("{k}={}", v.display())).collect();
-    let script = format!(
-        "#!/bin/sh\nPATH=${{PATH#*:}}\nexec env {} FAKETIME_TIMESTAMP_FILE={}/$TIERCE_SITE pg_ctl \"$@\"\n",
-        settings.join(" "),
-        folder.display()
-    );
-    fs::write(folder.join("pg_ctl"), script)?;
-    Ok(fs::set_permissions(folder.join("pg_ctl"), Permissions::from_mode(0o755))?)
+    let (settings, at) = (settings.join(" "), folder.display());
+    let clock = format!("{settings} FAKETIME_TIMESTAMP_FILE={at}/$TIERCE_SITE");
+    for (name, line) in [
+        ("pg_ctl", format!("PATH=${{PATH#*:}} exec pg_ctl -p {at}/server")),
+        ("server", format!("{clock} exec postgres")),
+    ] {
+        fs::write(folder.join(name), format!("#!/bin/bash\n{line} \"$@\"\n"))?;
+        fs::set_permissions(folder.join(name), Permissions::from_mode(0o755))?;
+    }
+    Ok(())
 }
 
 /// Notes what a site's status shows, until its files are gone.
@@ -251,7 +257,12 @@ pub(super) fn run(
     let count = |tally: &Tally| tally.fired.values().sum::<usize>();
     let wrong = |t: &Tally| {
         let slow = t.rejoins.iter().filter(|ms| **ms > REJOIN_MS).count();
-        t.beyond_bound() + t.second_writes + t.unequal_copies + t.manual_steps + slow
+        t.beyond_bound()
+            + t.second_writes
+            + t.unequal_copies
+            + t.manual_steps
+            + t.failed_starts
+            + slow
     };
     while count(&tally) < options.faults
         || tally.fired.values().any(|fired| *fired < options.fired)
@@ -264,7 +275,8 @@ pub(super) fn run(
         let any = kinds[(random.fraction() * kinds.len() as f64) as usize];
         let [first, second] =
             [turn, any].map(|kind| Fault::draw(kind, &mut random, lab.last.site, LEASE.promise));
-        let second = (random.chance(PAIRS) && second.member != first.member).then_some(second);
+        let second = second.following(&first, random.up_to(first.ends));
+        let second = random.chance(PAIRS).then_some(second);
         let faults: Vec<_> = [first].into_iter().chain(second).collect();
         for fault in &faults {
             *tally.fired.entry(fault.kind).or_default() += 1;
@@ -272,7 +284,7 @@ pub(super) fn run(
             eprintln!("  {n} at {:.0?}, primary {primary}: {fault}", begun.elapsed());
         }
         let before = wrong(&tally);
-        let in_order = lab.round(&faults, &mut tally).with_context(|| lab.ours.story())?;
+        let in_order = lab.round(&faults, &mut tally)?;
         if wrong(&tally) > before {
             eprintln!("    the logs are in {}", lab.keep_logs()?.display());
         }
@@ -307,6 +319,8 @@ fn report(name: &str, synchronous: bool, tally: &Tally, table: &mut Table) {
     row("two-writers.after-thaw", "ms", longest, zero.filter(|_| synchronous), note);
     row("unequal-copies", "rounds", tally.unequal_copies as f64, zero, none());
     row("manual-steps", "rounds", tally.manual_steps as f64, zero, none());
+    let note = "status kept the finding after the site was ready again".to_owned();
+    row("failed-starts", "rounds", tally.failed_starts as f64, None, note);
     for (figure, q, bar) in [("rejoin.median", 0.5, None), ("rejoin.max", 1.0, Some(REJOIN_MS))] {
         let note = format!("of {} changes of the site", tally.rejoins.len());
         row(figure, "ms", quantile(&tally.rejoins, q).unwrap_or(0.0), bar, note);

@@ -7,10 +7,12 @@ use tierce_rig::data::{PARIS, ROME, Sites, Store, TICKET};
 use tierce_rig::net::Net;
 use tierce_rig::tierce::{NAMES, Options, THIRD, other};
 use tierce_rig::{Mono, mono_of_utc};
-use tierce_wire::control::{CopyState, CopyView, Health, StatusView};
+use tierce_wire::control::{CopyState, CopyView, Health, StatusView, TicketView};
 
 use super::client::patiently;
 use super::times::Product;
+
+const FAILED_START: &str = "the last time";
 
 /// See the module.
 pub(super) struct Ours(pub(super) Sites);
@@ -50,12 +52,29 @@ impl Ours {
         Some(last("ready to accept connections")?.ms_since(last("received promote request")?))
     }
 
+    /// Clears the finding of a failed start, and says whether there was one.
+    pub(super) fn forget_failed_start(&self) -> bool {
+        let findings = self.0.cluster.status(PARIS).map(|status| status.findings);
+        let found = findings.into_iter().flatten().find(|f| f.text.contains(FAILED_START));
+        found.inspect(|finding| eprintln!("    {}", finding.text)).is_some()
+            && self.typed(PARIS, "tickets resume db").is_some()
+    }
+
     fn typed(&self, site: usize, words: &str) -> Option<String> {
         let mut tierce = self.0.cluster.tierce().ok()?;
         tierce.arg("--socket").arg(self.0.cluster.socket(site)).args(words.split(' '));
         let out = tierce.output().ok()?;
         String::from_utf8([out.stdout, out.stderr].concat()).ok()
     }
+}
+
+/// The finding of a failed start stays until an operator has seen it. It needs no repair once the
+/// site accepts the ticket again.
+fn is_in_order(status: &StatusView) -> bool {
+    let accept = |ticket: &TicketView| ticket.sites.values().all(String::is_empty);
+    status.verdict == Health::Ok
+        || status.findings.iter().all(|finding| finding.text.contains(FAILED_START))
+            && status.tickets.iter().all(accept)
 }
 
 fn states(status: &StatusView) -> Option<Vec<CopyState>> {
@@ -76,7 +95,7 @@ impl Product for Ours {
             }
         }
         let seen_at = |site| {
-            let states = states(&cluster.status(site).filter(|s| s.verdict == Health::Ok)?)?;
+            let states = states(&cluster.status(site).filter(is_in_order)?)?;
             let primary = states.iter().position(|state| *state == CopyState::Primary)?;
             let standby = states.get(other(primary))?;
             matches!(standby, CopyState::Standby | CopyState::Synchronous).then_some(primary)

@@ -49,7 +49,7 @@ impl Ours {
             let mut fields = log.lines().rfind(|line| line.contains(words))?.split(' ');
             mono_of_utc(&format!("{}T{}Z", fields.next()?, fields.next()?))
         };
-        Some(last("ready to accept connections")?.ms_since(last("received promote request")?))
+        Some(last("archive recovery complete")?.ms_since(last("received promote request")?))
     }
 
     /// Clears the finding of a failed start, and says whether there was one.

@@ -4,7 +4,7 @@
 #
 # Patroni starts, reconfigures and promotes PostgreSQL, as this driver tells it over REST. The
 # driver reads positions from PostgreSQL and stops it by signals, because both must work while
-# Patroni or etcd hangs. deploy/data/patroni/pre-promote keeps Patroni from promoting by itself.
+# Patroni or etcd hangs. The script pre-promote keeps Patroni from promoting by itself.
 set -euo pipefail
 
 fail() {

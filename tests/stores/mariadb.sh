@@ -12,7 +12,7 @@ server() { exec mariadbd --defaults-file="$DATA.cnf" "$@"; }
 create() {
 	local id=2
 	[ "$SITE" != paris ] || id=1
-	cat "$DRIVERS/../../deploy/data/mariadb/90-tierce.cnf" - >"$DATA.cnf" <<-END
+	cat "$DRIVERS/../../deploy/files/usr/share/tierce/mariadb/90-tierce.cnf" - >"$DATA.cnf" <<-END
 		server_id = $id
 		report_host = $SITE
 		user = mysql

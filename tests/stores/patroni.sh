@@ -56,7 +56,7 @@ configure() {
 }
 
 create() {
-	install "$DRIVERS/../../deploy/data/patroni/pre-promote" "$DATA.pre-promote"
+	install "$DRIVERS/../../deploy/files/usr/share/tierce/patroni/pre-promote" "$DATA.pre-promote"
 	configure "$SITE" "$DATA" 8 >"$DATA.yml"
 	[ "$SITE" != paris ] || database "$DATA"
 }

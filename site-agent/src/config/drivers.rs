@@ -32,7 +32,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         names: &["patroni"],
         script: include_str!("../../drivers/patroni.sh"),
         unit: Unit::Bytes,
-        synchronous: false,
+        synchronous: true,
         required: &[("directory", "/var/lib/postgresql/15/main")],
         optional: &["config-file", "url", "curl-config", "user", "programs"],
     },

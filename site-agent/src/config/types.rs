@@ -218,7 +218,7 @@ pub struct TicketConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct DataConfig {
-    /// "postgresql", or the absolute path of your own driver.
+    /// "postgresql", "patroni", "mariadb", or the absolute path of your own driver.
     pub driver: String,
     /// What a failover may lose without an operator: an amount in the driver's unit, such as
     /// "16MiB" or "1000tx", or a time, such as "30s". With "0", commits wait for the standbys. It

@@ -210,7 +210,7 @@ impl Lab {
     }
 }
 
-/// The driver gets a clean environment. So a `pg_ctl` of our own gives the server its site's clock.
+/// The driver gets a clean environment. So our own `pg_ctl` gives the server its site's clock.
 fn put_servers_under(clock: &WallClock, folder: &Path) -> anyhow::Result<()> {
     let settings = clock.environment().into_iter();
     let settings: Vec<_> = settings.map(|(k, v)| format!("{k}={}", v.display())).collect();

@@ -159,7 +159,7 @@ pub const LEAST_RESERVE_TRANSACTIONS: u64 = 100;
 /// each up to one poll old, and the standby needs some room to lag.
 pub const LOSS_TIME_MARGIN: Duration = Duration::from_secs(4);
 /// The longest `max-loss` in time. The primary's agent keeps a sample for each second of it.
-pub const LOSS_TIME_LONGEST: Duration = Duration::from_secs(3_600);
+pub const LOSS_TIME_LONGEST: Duration = Duration::from_hours(1);
 /// How long a planned move waits for the successor's copy before it is called off (D4).
 pub const CATCH_UP: Duration = Duration::from_secs(10);
 /// How long any other release waits for a standby. It must fit into [`LEAVE_GRACE`].

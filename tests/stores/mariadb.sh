@@ -9,6 +9,13 @@ sql() { mariadb --no-defaults --socket "$DATA.sock" -BN "$@"; }
 # Starts the server without Tierce's options, as Debian's unit does.
 server() { exec mariadbd --defaults-file="$DATA.cnf" "$@"; }
 
+await() {
+	until sql -e '' 2>/dev/null; do
+		kill -0 $!
+		sleep 0.05
+	done
+}
+
 create() {
 	local id=2
 	[ "$SITE" != paris ] || id=1
@@ -18,18 +25,19 @@ create() {
 		user = mysql
 		datadir = $DATA
 		socket = $DATA.sock
+		tmpdir = $DATA.tmp
 		log_error = $DATA.log
 		skip_name_resolve
 		innodb_buffer_pool_size = 16M
 		innodb_log_file_size = 8M
 	END
 	printf '%s\n' '[client]' 'user = tierce' "password = \"it's sesame\"" >"$DATA.credentials"
-	install -d -o mysql -g mysql -m 700 "$DATA"
+	install -d -o mysql -g mysql -m 700 "$DATA" "$DATA.tmp" # the rig's machines share /tmp
 	[ "$SITE" = paris ] || return 0
 	mariadb-install-db --defaults-file="$DATA.cnf" --skip-test-db --skip-log-bin \
-		--skip-transaction-read-only --auth-root-socket-user=mysql --debug-no-sync >/dev/null
+		--skip-transaction-read-only --auth-root-socket-user=mysql --debug-no-sync >&2
 	server --skip-log-bin --skip-transaction-read-only &
-	until sql -e '' 2>/dev/null; do kill -0 $! && sleep 0.05; done
+	await
 	sql <<-'END'
 		create user tierce identified by 'it''s sesame';
 		grant replication slave, binlog monitor, reload, select, show view, trigger, event
@@ -73,7 +81,7 @@ create | table | write) "$1" ;;
 boot) ;; # the agent starts the server
 unit) # starts the server without Tierce
 	setsid "$0" server </dev/null &>/dev/null &
-	until sql -e '' 2>/dev/null; do kill -0 $! && sleep 0.05; done
+	await
 	;;
 server) server ;;
 stall) # stops a standby's applier, but not its receiver

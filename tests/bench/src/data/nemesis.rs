@@ -1,7 +1,7 @@
 //! Random faults under load. After each round, the copies must come into order by themselves, and
 //! the clients' notes are compared with both of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,6 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use clap::ValueEnum as _;
 use tempfile::TempDir;
 use tierce_rig::data::{PARIS, ROME};
@@ -105,20 +104,28 @@ impl Lab {
     fn round(&mut self, faults: &[Fault], tally: &mut Tally) -> anyhow::Result<bool> {
         let thawed = self.inflict(faults)?;
         let ended = Mono::now();
-        let last = match whole(&mut self.ours, &self.clients) {
-            Ok(last) => last,
-            Err(why) => {
-                eprintln!("    MANUAL STEP: {why}");
-                tally.manual_steps += 1;
-                let writes = self.clients.writes();
-                tally.second_writes += of_second_writers(&writes).len();
-                return Ok(false);
+        let (last, took, keys) = loop {
+            let last = match whole(&mut self.ours, &self.clients) {
+                Ok(last) => last,
+                Err(why) => {
+                    eprintln!("    MANUAL STEP: {why}");
+                    tally.manual_steps += 1;
+                    let mut late = of_second_writers(&self.clients.writes());
+                    late.retain(|write| write.key > self.last.key);
+                    tally.second_writes += late.len();
+                    return Ok(false);
+                }
+            };
+            let took = Mono::now().ms_since(ended);
+            // On a busy machine, a lease can end at any time.
+            let keys = |site| self.clients.keys(site, last.key);
+            if let Some(keys) = keys(last.site).zip(keys(other(last.site))) {
+                break (last, took, keys);
             }
         };
-        let took = Mono::now().ms_since(ended);
         eprintln!("    in order after {took:.0} ms, on timeline {}", last.timeline);
         tally.rejoins.extend((last.site != self.last.site).then_some(took));
-        self.judge(last, thawed, tally)?;
+        self.judge(last, keys, thawed, tally);
         tally.failed_starts += usize::from(self.ours.forget_failed_start());
         // Tierce never deletes what it has saved, and the disks are small.
         for site in [PARIS, ROME] {
@@ -154,11 +161,10 @@ impl Lab {
     fn judge(
         &mut self,
         last: Write,
+        (keys, standbys): (BTreeSet<u64>, BTreeSet<u64>),
         thawed: [Option<Mono>; 2],
         tally: &mut Tally,
-    ) -> anyhow::Result<()> {
-        let keys = |site| self.clients.keys(site, last.key).context("a copy does not answer");
-        let (keys, standbys) = (keys(last.site)?, keys(other(last.site))?);
+    ) {
         if keys != standbys {
             eprintln!("    THE COPIES DIFFER in {} keys", (&keys ^ &standbys).len());
             tally.unequal_copies += 1;
@@ -191,7 +197,6 @@ impl Lab {
         // Each loss counts once.
         self.clients.writes().retain(|write| write.key > last.key || keys.contains(&write.key));
         self.last = last;
-        Ok(())
     }
 
     /// Copies the logs of the members and the servers into a folder that stays.

@@ -91,7 +91,7 @@ impl Patroni {
     fn rest(&self, site: usize, path: &str, body: Option<Value>) -> anyhow::Result<Vec<u8>> {
         let mut curl = Command::new("curl");
         curl.args(["-sSf", "-m", "60", "--noproxy", "*", &format!("127.0.0.1:8008/{path}")]);
-        curl.args(body.iter().flat_map(|body| ["-d".to_owned(), body.to_string()]));
+        curl.args(body.into_iter().flat_map(|body| ["-d".to_owned(), body.to_string()]));
         Ok(self.machines[site].run(curl)?.stdout)
     }
 }

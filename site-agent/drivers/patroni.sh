@@ -6,6 +6,7 @@
 # driver reads positions from PostgreSQL and stops it by signals, because both must work while
 # Patroni or etcd hangs. The script pre-promote keeps Patroni from promoting by itself.
 set -euo pipefail
+shopt -s inherit_errexit
 
 fail() {
 	echo "$*" >&2
@@ -373,8 +374,10 @@ save_log() {
 		printf -v name '%08X%08X' $((segment * size >> 32)) $((segment % ((1 << 32) / size)))
 		files=("$directory"/pg_wal/????????"$name")
 		[[ -e ${files[0]} ]] || fail "the log since the fork is gone, so it must be reseeded"
-		as_user cp "${files[@]}" "$saved" ||
-			{ rm -r "$saved" && fail "there is no room to save its own writes in $saved"; }
+		if ! as_user cp "${files[@]}" "$saved"; then
+			rm -r "$saved" || true
+			fail "there is no room to save its own writes in $saved"
+		fi
 	done
 	sync -f "$saved"
 	printf -v from '%X/%X' $((from >> 32)) $((from & 0xFFFFFFFF))

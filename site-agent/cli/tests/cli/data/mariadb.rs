@@ -82,9 +82,11 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     // The primary purges a binary log that the standby has not received.
     s.run(ROME, &format!("{UNLOGGED} alter user tierce account lock; kill user tierce"));
     s.wait_for_writes(ROME);
+    let status = s.run(ROME, "show master status");
+    let file = status.split('\t').next().unwrap();
     s.wait(ROME, "the log is purged", || {
         let purge = "flush local binary logs; purge binary logs before now() + interval 1 day";
-        (!s.run(ROME, &format!("{purge}; show binary logs")).contains(".000001")).then_some(())
+        (!s.run(ROME, &format!("{purge}; show binary logs")).contains(file)).then_some(())
     });
     s.run(ROME, &format!("{UNLOGGED} alter user tierce account unlock"));
     s.wait_for_status(ROME, "it must be reseeded");

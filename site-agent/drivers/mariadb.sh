@@ -499,7 +499,7 @@ load() (
 		--skip-transaction-read-only "${HASTY[@]}"
 	server &
 	pid=$!
-	trap 'kill -s KILL $pid 2>/dev/null; wait' EXIT
+	trap '{ kill -s KILL $pid; wait; } 2>/dev/null' EXIT
 	until sql <<<"" 2>/dev/null; do
 		kill -0 $pid 2>/dev/null || fail "MariaDB does not start: $(last_complaint)"
 		sleep 0.05

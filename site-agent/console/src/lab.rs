@@ -58,8 +58,10 @@ pub struct DemoArgs {
     /// Print the events and the report as JSON, one object per line.
     #[arg(long)]
     pub json: bool,
-    /// How many milliseconds longer than predicted a phase may take.
+    /// How many milliseconds longer than predicted a phase may take. With --data postgresql, the
+    /// default is 2000.
     #[arg(long, value_name = "MS", default_value_t = ALLOWANCE_MS)]
+    #[arg(default_value_if("data", "postgresql", "2000"))]
     pub allowance: u64,
 }
 

@@ -61,14 +61,19 @@ create() {
 	[ "$SITE" != paris ] || database "$DATA"
 }
 
+# Starts a daemon as init does, and notes its process number in DATA.NAME.pid.
+daemon() {
+	setsid "${@:2}" &
+	echo $! >"$DATA.$1.pid"
+}
+
 boot() {
-	etcd --data-dir "$DATA.etcd" --heartbeat-interval 20 --election-timeout 100 &>"$DATA.etcd.out" &
-	echo $! >"$DATA.etcd.pid"
-	until curl -fs --noproxy '*' 127.0.0.1:2379/health >/dev/null; do sleep 0.1; done
+	daemon etcd etcd --data-dir "$DATA.etcd" --heartbeat-interval 50 --election-timeout 250 \
+		&>"$DATA.etcd.out"
+	until curl -fs --noproxy '*' 127.0.0.1:2379/health >/dev/null; do sleep 0.2; done
 	# Patroni exits if it cannot make its first copy.
-	until [ -e "$DATA" ] || pg_isready -q -h "$OTHER_ADDRESS"; do sleep 0.1; done
-	echo $$ >"$DATA.patroni.pid"
-	exec setpriv --reuid postgres --regid postgres --init-groups patroni "$DATA.yml"
+	until [ -e "$DATA" ] || pg_isready -q -h "$OTHER_ADDRESS"; do sleep 0.2; done
+	daemon patroni setpriv --reuid postgres --regid postgres --init-groups patroni "$DATA.yml"
 }
 
 member() {

@@ -64,8 +64,11 @@ fn a_synchronous_cluster_loses_nothing_and_heals_by_itself() {
     s.wait_for_status(ROME, "does not answer");
     s.cluster.net().isolate(PARIS);
     s.wait_for_writes(ROME);
-    s.sh(PARIS, "! test -e $DATA/postmaster.pid || ! test -e /proc/$(head -1 $DATA/postmaster.pid)")
-        .unwrap();
+    s.sh(
+        PARIS,
+        "! test -e $DATA/postmaster.pid || ! test -e /proc/$(head -1 $DATA/postmaster.pid)",
+    )
+    .unwrap();
     signal(&s, PARIS, "CONT", "etcd");
     signal(&s, PARIS, "CONT", "patroni");
     s.cluster.net().rejoin(PARIS);

@@ -36,7 +36,7 @@ make_machine() { # make_machine NAME ADDRESS
 	mount -t overlay overlay -o "lowerdir=/,upperdir=$lab/$1/new,workdir=$lab/$1/work" "$root"
 	mount -t tmpfs none "$root/run"
 	mkdir "$root/run/lock"
-	systemd-tmpfiles --root "$root" --create --prefix /run/postgresql --prefix /run/mysqld
+	systemd-tmpfiles --root "$root" --create --prefix /run/postgresql
 	mount --rbind /dev "$root/dev"
 	ip netns add "$1"
 	ip link add "to-$1" type veth peer name eth0 netns "$1"

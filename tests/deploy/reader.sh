@@ -13,6 +13,13 @@ tierce() {
 	esac
 }
 
+# The machines have no systemd. This starts the two units of docs/patroni.md as they are written.
+systemctl() {
+	[ "$*" = "enable --now etcd patroni" ] || return 1
+	setsid -f runuser -u etcd -- etcd --data-dir /var/lib/etcd/default >/var/log/etcd.log 2>&1
+	cd / && setsid -f runuser -u postgres -- patroni /etc/patroni/config.yml >/var/log/patroni.log 2>&1
+}
+
 has_drill() {
 	mkdir -p /etc/tierce/drills
 	cat >/etc/tierce/drills/web-monthly.toml <<-END

@@ -4,7 +4,7 @@ use tierce_ticket::data::{Amount, MaxLoss, Rejoin, Unit, WhenAlone};
 use tierce_ticket::timing::show;
 
 use super::Span;
-use super::drivers::{SHIPPED, Shipped};
+use super::drivers::{SHIPPED, Shipped, Waits};
 use super::types::{Config, DataConfig, TicketConfig};
 use crate::limits::{LOSS_TIME_LONGEST, LOSS_TIME_MARGIN};
 
@@ -55,6 +55,33 @@ impl DataConfig {
     pub(super) fn errors(&self, c: &Config, t: &TicketConfig) -> Vec<(&str, String, String)> {
         let mut all = Vec::new();
         let mut error = |key, what: &str, next: &str| all.push((key, what.into(), next.into()));
+        self.check_driver(&mut error);
+        self.check_loss(c, t, &mut error);
+        if let Some(Err(why)) = self.rejoin.as_deref().map(str::parse::<Rejoin>) {
+            error("rejoin", &why.to_string(), "correct it");
+        }
+        let sites = c.members.iter().filter(|m| m.role == "site").map(|m| &m.name);
+        for site in sites.clone().filter(|site| t.prefer.is_empty() || t.prefer.contains(site)) {
+            if *site != c.site && !self.sites.contains_key(site) {
+                let next = "add it, or name the sites that have a copy in `prefer`";
+                error("sites", &format!("the address of the copy at {site} is missing"), next);
+            }
+        }
+        for site in self.sites.keys().filter(|site| !sites.clone().any(|s| s == *site)) {
+            error("sites", &format!("`{site}` is not a site"), "correct it");
+        }
+        if c.cluster.is_some() {
+            let next = "use a promotable clone with an rsc_ticket constraint";
+            error("driver", "a site with a [cluster] cannot have [ticket.data] yet", next);
+        }
+        if t.freezes() {
+            let what = "with loss policy freeze, a primary would accept writes without the ticket";
+            error("driver", what, "remove loss-policy");
+        }
+        all
+    }
+
+    fn check_driver(&self, error: &mut impl FnMut(&'static str, &str, &str)) {
         if let Some(driver) = self.shipped() {
             for (name, example) in driver.required {
                 if !self.params.get(*name).is_some_and(|path| path.starts_with('/')) {
@@ -79,6 +106,17 @@ impl DataConfig {
         } else if let Some(Err(why)) = self.unit.as_deref().map(str::parse::<Unit>) {
             error("unit", &why.to_string(), "correct it");
         }
+    }
+
+    fn check_loss(
+        &self,
+        c: &Config,
+        t: &TicketConfig,
+        error: &mut impl FnMut(&'static str, &str, &str),
+    ) {
+        let waits = self.shipped().map_or(Waits::ForAll, |driver| driver.waits);
+        let sites = c.members.iter().filter(|m| m.role == "site").count();
+        let copies = if t.prefer.is_empty() { sites } else { t.prefer.len() };
         let example = if self.unit() == Unit::Bytes { "16MiB" } else { "1000tx" };
         let least = c.timing().promise + LOSS_TIME_MARGIN;
         match self.read_max_loss() {
@@ -91,41 +129,27 @@ impl DataConfig {
                 let next = format!("write at most {}", show(LOSS_TIME_LONGEST));
                 error("max-loss", "the time is too long", &next);
             }
-            Ok(loss) if loss.is_zero() && self.shipped().is_some_and(|d| !d.synchronous) => {
+            Ok(loss) if loss.is_zero() && waits == Waits::Never => {
                 let what = format!("the driver {} cannot promise to lose nothing", self.driver);
                 error("max-loss", &what, &format!("write \"{example}\", or a time"));
             }
+            Ok(loss) if loss.is_zero() && waits == Waits::ForOne && copies > 2 => {
+                let what = format!("the driver {} can wait for only one standby", self.driver);
+                error("max-loss", &what, "name two sites in `prefer`, or allow a loss");
+            }
             Ok(_) => {}
-        }
-        if let Some(Err(why)) = self.rejoin.as_deref().map(str::parse::<Rejoin>) {
-            error("rejoin", &why.to_string(), "correct it");
         }
         match self.when_alone.as_deref().map(str::parse::<WhenAlone>) {
             Some(Err(why)) => error("when-alone", &why.to_string(), "correct it"),
             Some(Ok(WhenAlone::Wait)) if !self.max_loss().is_zero() => {
                 error("when-alone", "only a synchronous primary waits", "set max-loss = \"0\"");
             }
+            Some(Ok(WhenAlone::Wait)) if waits == Waits::ForOne => {
+                let what = "this store's commits could wait for ever after the standby is back";
+                error("when-alone", what, "remove it");
+            }
             _ => {}
         }
-        let sites = c.members.iter().filter(|m| m.role == "site").map(|m| &m.name);
-        for site in sites.clone().filter(|site| t.prefer.is_empty() || t.prefer.contains(site)) {
-            if *site != c.site && !self.sites.contains_key(site) {
-                let next = "add it, or name the sites that have a copy in `prefer`";
-                error("sites", &format!("the address of the copy at {site} is missing"), next);
-            }
-        }
-        for site in self.sites.keys().filter(|site| !sites.clone().any(|s| s == *site)) {
-            error("sites", &format!("`{site}` is not a site"), "correct it");
-        }
-        if c.cluster.is_some() {
-            let next = "use a promotable clone with an rsc_ticket constraint";
-            error("driver", "a site with a [cluster] cannot have [ticket.data] yet", next);
-        }
-        if t.freezes() {
-            let what = "with loss policy freeze, a primary would accept writes without the ticket";
-            error("driver", what, "remove loss-policy");
-        }
-        all
     }
 }
 
@@ -172,6 +196,7 @@ mod tests {
             (postgresql, "2h", Err("too long")),
             (postgresql, "16MB", Err("neither an amount nor a time")),
             ("driver = 'postgresql'", "0", Err("`directory` must be an absolute path")),
+            ("driver = 'mariadb', params.directory = '/m', when-alone = 'wait'", "0", Err("ever")),
             ("driver = 'oracle'", "0", Err("there is no driver")),
             ("driver = '/own', unit = 'rows'", "0", Err("transactions")),
         ] {

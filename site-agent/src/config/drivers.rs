@@ -2,6 +2,17 @@
 
 use tierce_ticket::data::Unit;
 
+/// Whom a store's commits can wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Waits {
+    /// Nobody.
+    Never,
+    /// One standby, and only while that stays connected.
+    ForOne,
+    /// Any set of standbys.
+    ForAll,
+}
+
 /// A shipped driver.
 #[derive(Debug)]
 pub(crate) struct Shipped {
@@ -11,8 +22,8 @@ pub(crate) struct Shipped {
     pub(crate) script: &'static str,
     /// What its offsets count.
     pub(crate) unit: Unit,
-    /// Whether it can keep the promise of `max-loss = "0"`.
-    pub(crate) synchronous: bool,
+    /// How far it can keep the promise of `max-loss = "0"`.
+    pub(crate) waits: Waits,
     /// The parameters that must be absolute paths, each with an example.
     pub(crate) required: &'static [(&'static str, &'static str)],
     /// Its other parameters.
@@ -24,7 +35,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         names: &["postgresql"],
         script: include_str!("../../drivers/postgresql.sh"),
         unit: Unit::Bytes,
-        synchronous: true,
+        waits: Waits::ForAll,
         required: &[("directory", "/var/lib/postgresql/15/main")],
         optional: &["user", "log", "config-file", "programs", "wal-keep-size"],
     },
@@ -32,7 +43,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         names: &["patroni"],
         script: include_str!("../../drivers/patroni.sh"),
         unit: Unit::Bytes,
-        synchronous: true,
+        waits: Waits::ForAll,
         required: &[("directory", "/var/lib/postgresql/15/main")],
         optional: &["config-file", "url", "curl-config", "user", "programs"],
     },
@@ -40,7 +51,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         names: &["mariadb"],
         script: include_str!("../../drivers/mariadb.sh"),
         unit: Unit::Transactions,
-        synchronous: true,
+        waits: Waits::ForOne,
         required: &[("directory", "/var/lib/mysql")],
         optional: &["socket", "credentials", "config-file", "master-options", "user", "log"],
     },

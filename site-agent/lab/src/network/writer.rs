@@ -56,7 +56,7 @@ fn write(store: SocketAddr, notes: &Weak<Acknowledged>) {
         connection = connection.or_else(|| Connection::open(store, LAB_WRITE).ok());
         match connection.as_mut().map(|connection| connection.put(n)) {
             Some(Ok(())) => {
-                notes.lock().unwrap_or_else(PoisonError::into_inner).push((n, At::now()))
+                notes.lock().unwrap_or_else(PoisonError::into_inner).push((n, At::now()));
             }
             _ => connection = None,
         }

@@ -78,13 +78,7 @@ struct Run {
 /// # Panics
 /// When an invariant breaks, or nobody accepts writes after the faults have ended.
 pub fn run(seed: u64, rounds: usize) -> Tally {
-    let setting = Setting { wide: false, untrusted: false, ..Setting::of(seed) };
-    let w =
-        World::build(seed, setting.sites, setting.arbitrators, setting.timing(), setting.fair());
-    let sites = (0..setting.sites).map(|_| Site { timeline: 1, ..Site::default() }).collect();
-    let max_loss = if seed % 2 == 1 { 0 } else { 100 };
-    let mut run = Run { w, sites, max_loss, acknowledged: Vec::new(), tally: Tally::default() };
-    run.found();
+    let (mut run, setting) = Run::new(seed);
     for _ in 0..rounds {
         run.round(&setting);
     }
@@ -93,7 +87,38 @@ pub fn run(seed: u64, rounds: usize) -> Tally {
     run.tally
 }
 
+/// Cuts only the link between the sites, and expects that the primary goes on.
+///
+/// # Panics
+/// When it does not.
+pub fn cut_between_sites(seed: u64) {
+    let (mut run, setting) = Run::new(seed);
+    run.run_for(6_000);
+    let others = 1..setting.sites;
+    run.w.weather.cut.extend(others.flat_map(|site| [(0, site), (site, 0)]));
+    run.run_for(4_000);
+    run.until_served();
+    assert!(run.sites[0].primary.is_some(), "the ticket has moved\n{}", tail(&run.w.log));
+}
+
 impl Run {
+    fn new(seed: u64) -> (Self, Setting) {
+        let setting = Setting { wide: false, untrusted: false, ..Setting::of(seed) };
+        let w = World::build(
+            seed,
+            setting.sites,
+            setting.arbitrators,
+            setting.timing(),
+            setting.fair(),
+        );
+        let sites = (0..setting.sites).map(|_| Site { timeline: 1, ..Site::default() }).collect();
+        let max_loss = if seed % 2 == 1 { 0 } else { 100 };
+        let mut run =
+            Self { w, sites, max_loss, acknowledged: Vec::new(), tally: Tally::default() };
+        run.found();
+        (run, setting)
+    }
+
     fn found(&mut self) {
         let w = &mut self.w;
         w.logging = true;

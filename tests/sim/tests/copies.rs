@@ -1,6 +1,6 @@
 //! Data follows the ticket through random faults. `TIERCE_SEEDS` asks for more seeds.
 
-use tierce_sim::copies::run;
+use tierce_sim::copies::{cut_between_sites, run};
 
 #[test]
 fn no_promotion_loses_more_than_the_ledger_has_shown() {
@@ -16,4 +16,10 @@ fn no_promotion_loses_more_than_the_ledger_has_shown() {
     }
     println!("{promotions} promotions, {lost} writes lost within the bound, {rejoins} rejoins");
     assert!(promotions > seeds && lost > 0 && rejoins > 0, "the faults are too mild");
+}
+
+/// The standby's site wins the first election in some of these seeds.
+#[test]
+fn the_primary_goes_on_when_only_the_link_between_the_sites_is_cut() {
+    (1..=8).for_each(cut_between_sites);
 }

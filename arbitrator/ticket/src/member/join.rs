@@ -496,13 +496,20 @@ impl Member {
 
     /// A member that may restart on another machine at any time (R19) leaves the leadership to an
     /// arbitrator. Otherwise its site's lease could end before there is a new leader.
+    ///
+    /// So does any site if a ticket has data. A primary needs the ledger to stop waiting for its
+    /// standby, so it must reach the leader while the link between the sites is down.
     pub(super) fn leave_the_lead(&mut self, now: Now) {
         let rests = self.commands.is_idle() && now.voter >= self.next_hand_over;
-        if self.until.is_none() || !rests || !self.leads() {
+        if self.settings.role != Role::Site || !rests || !self.leads() {
             return;
         }
         let Some(f) = &self.formed else { return };
         let (commit, pause) = (f.ledger.commit(), f.config_seen.timing.election * 4);
+        if self.until.is_none() && f.registry.tickets().all(|t| t.data.is_none()) {
+            self.next_hand_over = now.voter + pause; // there may be thousands of tickets
+            return;
+        }
         let heir = self.heirs().find(|(has, _, role)| *role == Role::Arbitrator && *has >= commit);
         if let (Some((_, heir, _)), Some(f)) = (heir, &mut self.formed) {
             self.next_hand_over = now.voter + pause;

@@ -78,6 +78,12 @@ pub(crate) fn starts_of(resources: &BTreeSet<&str>) -> BTreeSet<i32> {
     found.values().flatten().map(|process| process.group).collect()
 }
 
+/// Whether a data driver has marked this process as a store that keeps its data in memory.
+pub(crate) fn keeps_data(pid: i32) -> bool {
+    let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    environment.split(|b| *b == 0).any(|variable| variable == b"TIERCE_IN_MEMORY=1")
+}
+
 /// Whether a process with such a name runs on this machine.
 pub(crate) fn any(named: impl Fn(&str) -> bool) -> bool {
     pids().any(|pid| {

@@ -5,7 +5,7 @@
 //!
 //! 1. shuts the gate;
 //! 2. stops all resources in reverse order;
-//! 3. kills the ticket's remaining processes;
+//! 3. kills the ticket's remaining processes, except a demoted store that keeps its data in memory;
 //! 4. probes every resource.
 //!
 //! It exits with 0 only if no resource runs, and the guard takes that as "stopped". If a live agent
@@ -130,7 +130,15 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
             return Err(still(&spec.id, outcome.to_string()));
         }
     }
-    sweep(config, name);
+    // A store may have writes only in its memory (D7). A promotion that was under way may have
+    // overtaken the demotion, so the store is demoted once more.
+    if sweep(config, name, |pid| not_demoted.is_none() && processes::keeps_data(pid))
+        && let Some(data) = config.ticket(name).and_then(|ticket| ticket.data.as_ref())
+        && let driver = Driver::new(config, name, data)
+        && driver.run(&CopyStep::Demote, setting.plan.stop_budget).await.is_err()
+    {
+        sweep(config, name, |_| false);
+    }
     for (work, plan) in setting.specs.iter().zip(&setting.plan.parts).rev() {
         let Work::Resource(spec) = work else { continue };
         let timeout = Some(plan.monitor_timeout.min(setting.plan.stop_budget));
@@ -169,11 +177,15 @@ pub(super) fn left_over(executor: &Executor, ticket: &str, known: &[Work]) -> Ve
 }
 
 /// Kills what was left behind, an action of the dead agent that is still under way included.
-fn sweep(config: &Config, name: &str) {
+/// Returns whether it has spared a process.
+fn sweep(config: &Config, name: &str, spares: impl Fn(i32) -> bool) -> bool {
     let own = nix::unistd::getpid().as_raw();
     let found = processes::of_tickets(config, &BTreeSet::from([name.to_owned()]));
-    for process in found.values().flatten().filter(|p| p.pid != own) {
+    let others = found.into_values().flatten().filter(|p| p.pid != own);
+    let (spared, left): (Vec<_>, Vec<_>) = others.partition(|p| spares(p.pid));
+    for process in left {
         tracing::warn!(ticket = name, pid = process.pid, "left behind: killed");
         let _ = kill(Pid::from_raw(process.pid), Signal::SIGKILL); // gone already is as good
     }
+    !spared.is_empty()
 }

@@ -1,0 +1,74 @@
+#!/bin/bash
+# Valkey for the rig, set up as docs/valkey.md says. postgresql.sh has the contract.
+#
+# Under the name redis.sh, it uses Debian's Redis with snapshots only. Valkey has the AOF, too.
+# A further action `serve [OPTIONS]` starts the server as a systemd unit would.
+set -eu
+product=$(basename "$0" .sh)
+if [ "$product" = redis ]; then
+	programs=/usr/bin user=redis appendonly=no
+else
+	cd "$(dirname "$0")/../.."
+	# Other users may not be able to read this folder.
+	programs=$(realpath -m "${CARGO_TARGET_DIR:-target}/peers/valkey/bin") user=root appendonly=yes
+fi
+export REDISCLI_AUTH=sesame
+cd /
+
+cli() { "$programs/$product-cli" "$@"; }
+
+serve() {
+	setpriv --reuid $user --regid $user --init-groups \
+		"$programs/$product-server" "$DATA.conf" --daemonize yes "$@"
+	for _ in {1..500}; do
+		[ "$(cli ping 2>&1)" != PONG ] || return 0
+		sleep 0.01
+	done
+	return 1
+}
+
+create() {
+	install -d -o $user -m 750 "$DATA"
+	echo sesame >"$DATA.password"
+	printf '%s\n' "dir $DATA" "logfile $DATA.log" "pidfile $DATA.pid" "appendonly $appendonly" \
+		"requirepass sesame" >"$DATA.conf"
+	if [ "$SITE" = paris ]; then
+		serve --loglevel warning
+		cli <<<$'set hello world\nshutdown' >/dev/null
+	fi
+	echo "replicaof 127.0.0.1 0" >>"$DATA.conf"
+	mkdir "$DATA.driver"
+	ln -s "$DRIVERS/valkey.sh" "$DATA.driver/$product"
+}
+
+table() {
+	cat <<-END
+		driver = "$DATA.driver/$product"
+		sites.$OTHER_SITE = "$OTHER_ADDRESS:6379"
+		params.password-file = "$DATA.password"
+		params.config-file = "$DATA.conf"
+		params.directory = "$DATA"
+		params.programs = "$programs"
+		params.user = "$user"
+	END
+}
+
+# The client keeps its connection for as long as the server lets it.
+write() {
+	local key line acknowledged='^"OK","tierce \w+ ([0-9]+) [0-9 ]+","(.+)","([0-9]+)","([0-9]+)"$'
+	while sleep 0.02; do
+		key=$SITE-$EPOCHREALTIME
+		printf '%s\n' multi "set $key 1" "fcall_ro tierce 0" "echo $key" time exec
+	done | cli --csv 2>/dev/null | while read -r line; do
+		[[ $line =~ $acknowledged ]] || continue
+		printf '%s.%06d|%s|%s\n' "${BASH_REMATCH[@]:3:2}" "${BASH_REMATCH[@]:1:2}"
+	done
+}
+
+case $1 in
+needs) echo "$programs/$product-server" "$programs/$product-cli" ;;
+create | table | write | serve) "$@" ;;
+boot) ;; # the agent starts the server
+keys) cli keys '*' ;;
+run) cli <<<"$2" ;;
+esac

@@ -1,6 +1,8 @@
 //! Real data stores follow the ticket between two sites. This file has what all their tests use.
 
+mod clients;
 mod postgresql;
+mod valkey;
 
 use std::ops::{Deref, DerefMut};
 use std::path::Path;

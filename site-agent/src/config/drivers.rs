@@ -55,4 +55,12 @@ pub(super) const SHIPPED: &[Shipped] = &[
         required: &[("directory", "/var/lib/mysql")],
         optional: &["socket", "credentials", "config-file", "master-options", "user", "log"],
     },
+    Shipped {
+        names: &["valkey", "redis"],
+        script: include_str!("../../drivers/valkey.sh"),
+        unit: Unit::Bytes,
+        waits: Waits::Never,
+        required: &[],
+        optional: &["directory", "config-file", "password-file", "port", "user", "programs"],
+    },
 ];

@@ -1,8 +1,10 @@
 //! Real data stores follow the ticket between two sites. This file has what all their tests use.
 
+mod clients;
 mod mariadb;
 mod patroni;
 mod postgresql;
+mod valkey;
 
 use std::ops::{Deref, DerefMut};
 use std::path::Path;

@@ -122,7 +122,8 @@ stand_by() {
 	fi
 	keys+=${2:+", \"host\": \"$2\", \"port\": $3"}
 	# A rewound copy is behind its own last position, which must not keep it from the leader key.
-	patch "{\"standby_cluster\": {$keys}, \"pause\": null, \"maximum_lag_on_failover\": $((1 << 62))}"
+	patch "{\"standby_cluster\": {$keys}, \"pause\": null,
+		\"maximum_lag_on_failover\": $((1 << 62))}"
 }
 
 paused() { rest 3 "$url/patroni" && [[ $answer == *'"pause": true'* ]]; }
@@ -162,7 +163,7 @@ check() {
 		others=$(jq -rs --arg me "$TIERCE_SITE" '[.[1].members[]
 			| select(.name != $me and .tags.nofailover != true).name] | join(", ")' <<<"$answer")
 		[[ -z $others ]] ||
-			problem="Tierce cannot stop a primary on Patroni member $others; tag it nofailover: true"
+			problem="Tierce cannot stop a primary on member $others; tag it nofailover: true"
 	fi
 }
 
@@ -181,7 +182,8 @@ there() (
 		users = yaml.safe_load(open(sys.argv[1]))["postgresql"]["authentication"]
 		for key, value in (users.get(sys.argv[2]) or users["superuser"]).items():
 			name = "PG" + key.upper().replace("USERNAME", "USER").replace("_", "")
-			print("export", shlex.quote(name + "=" + str(value or "")))' "$config" "$1" 2>/dev/null) ||
+			print("export", shlex.quote(name + "=" + str(value or "")))
+		' "$config" "$1" 2>/dev/null) ||
 		fail "python3 cannot read postgresql.authentication from $config"
 	eval "$login"
 	PGHOST=$host PGPORT=$port PGDATABASE=postgres as_user "${@:2}"
@@ -239,7 +241,8 @@ position() {
 	if ! said=$(sql -v "problem=$problem" <<<"$POSITION" 2>&1); then
 		read_lock
 		# Patroni recovers from a crash in single-user mode, which has a negative process number.
-		[[ ${lock[0]:-} == -* || ${lock[7]:-starting} == starting* && -e $directory/standby.signal ]] ||
+		[[ ${lock[0]:-} == -* ]] ||
+			[[ ${lock[7]:-starting} == starting* && -e $directory/standby.signal ]] ||
 			fail "${said%%$'\n'*}"
 		said=starting
 	fi
@@ -379,7 +382,7 @@ save_log() {
 	sync -f "$saved"
 	printf -v from '%X/%X' $((from >> 32)) $((from & 0xFFFFFFFF))
 	printf -v to '%X/%X' $((to >> 32)) $((to & 0xFFFFFFFF))
-	{ pg_waldump -p "$saved" -t "$timeline" -s "$from" -e "$to" -r Transaction 2>/dev/null || true; } |
+	pg_waldump -p "$saved" -t "$timeline" -s "$from" -e "$to" -r Transaction 2>/dev/null |
 		grep -c 'desc: COMMIT' || true
 }
 

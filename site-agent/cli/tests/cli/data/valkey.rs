@@ -10,6 +10,19 @@ use super::Scenario;
 const CRASH: &str = "kill -9 $(cat $DATA.pid)";
 
 impl Scenario {
+    /// The primary's keys, after its standby has confirmed them. A crash may lose later ones.
+    fn replicated(&self, primary: usize) -> String {
+        let keys = self.call(primary, &["keys"]).unwrap();
+        assert_eq!(self.run(primary, "set confirmed 1\nwait 1 20000"), "OK\n1\n");
+        keys
+    }
+
+    fn assert_has(&self, site: usize, keys: &str) {
+        assert_eq!(self.second_writers(), 0, "two copies accepted writes");
+        let has = self.call(site, &["keys"]).unwrap();
+        assert_eq!(keys.lines().find(|key| !has.contains(key)), None, "a key is lost");
+    }
+
     /// The keys in the snapshot that a rejoin has saved. `said` names its folder.
     fn saved_keys(&self, site: usize, said: &str) -> String {
         let folder = said.rsplit_once("is saved in ").unwrap().1.split_whitespace().next().unwrap();
@@ -35,8 +48,10 @@ fn fails_over_and_heals_by_itself(store: &str) {
     assert!(s.run(ROME, "info stats").contains("sync_full:0"), "a move needs no new copy");
 
     // D3: the old primary starts before its agent does.
+    let keys = s.replicated(ROME);
     s.cluster.power_off(ROME);
     s.wait_for_writes(PARIS);
+    s.assert_has(PARIS, &keys);
     s.boot_without_agent(ROME).unwrap();
     s.call(ROME, &["serve"]).unwrap();
     assert!(s.run(ROME, "set early 1").contains("READONLY"));
@@ -50,6 +65,7 @@ fn fails_over_and_heals_by_itself(store: &str) {
     s.wait_for(ROME, [Standby, Primary]);
 
     // The primary crashes, and comes back empty and without the boot rule. Its standby reconnects.
+    let keys = s.replicated(ROME);
     s.cluster.freeze_daemon(ROME, true).unwrap();
     let wipe = "sleep 0.1; rm -r $DATA/*; sed -i s/^replicaof/#replicaof/ $DATA.conf";
     s.sh(ROME, &format!("{CRASH}; {wipe}")).unwrap();
@@ -57,9 +73,8 @@ fn fails_over_and_heals_by_itself(store: &str) {
     s.wait_for_writes(PARIS);
     s.cluster.freeze_daemon(ROME, false).unwrap();
     s.wait_for_status(PARIS, "a restart can make it a primary");
-    // Each of the two crashes may have caught a write on its way.
-    let lost = s.count_lost(PARIS);
-    assert!(lost <= 2, "{lost} of {} are lost", s.all_acknowledged().len());
+    s.assert_has(PARIS, &keys);
+    println!("{} of {} writes are lost", s.count_lost(PARIS), s.all_acknowledged().len());
 }
 
 #[test]
@@ -89,12 +104,12 @@ fn no_copy_is_overwritten_unseen_or_promoted_with_old_data() {
     s.wait_for(ROME, [Standby, Primary]);
 
     // The primary's snapshot is within max-loss after its crash, but the standby has more.
-    let before = s.count_lost(ROME);
     s.run(ROME, "save");
     s.wait_for_writes(ROME);
+    let keys = s.replicated(ROME);
     s.sh(ROME, CRASH).unwrap();
     s.wait_for_writes(PARIS);
-    assert!(s.count_lost(PARIS) <= before + 1);
+    s.assert_has(PARIS, &keys);
     s.wait_for(PARIS, [Primary, Diverged]);
 
     // Rome gets another database, and another password.

@@ -25,7 +25,8 @@ for bin in /usr/lib/postgresql/${version:-*}/bin /usr/pgsql-${version:-*}/bin; d
 	[[ ! -d $bin ]] || PATH=$bin:$PATH
 done
 PATH=${TIERCE_PARAM_programs:+$TIERCE_PARAM_programs:}$PATH
-# While this file exists, the data directory is half rewound or half replaced.
+# While this file exists, the data directory is half rewound or half replaced. A rewind writes into
+# it where the site's own configuration files are.
 unfinished=$directory.unfinished
 # A history file with this word only keeps PostgreSQL from choosing its number.
 placeholder="reserved by tierce"
@@ -304,7 +305,8 @@ rewind() {
 	keep_config "$directory" "$saved"
 	must as_user pg_ctl stop -m fast -t 600 -D "$directory"
 	checkpointed=$(pg_controldata "$directory" | sed -n "s/^Latest checkpoint's TimeLineID: *//p")
-	touch "$unfinished" && sync -f "$unfinished"
+	echo "$saved" >"$unfinished"
+	sync -f "$unfinished"
 	# The same goes for this copy, which may have crashed before its first checkpoint.
 	if ((checkpointed != timeline)); then
 		rm "$directory/standby.signal"
@@ -328,14 +330,17 @@ rewind() {
 
 # The old copy stays in place until the new one is complete.
 seed() {
-	local new=$directory.seeding saved
+	local new=$directory.seeding own saved
 	rm -rf "$new"
 	trap 'rm -rf "$directory.seeding"' EXIT
 	must as_user pg_basebackup -w -d "$TIERCE_ADDRESS" -D "$new" --checkpoint fast
 	TIERCE_TIMEOUT_MS=60000 demote
-	touch "$unfinished" && sync -f "$unfinished"
+	touch "$unfinished"
+	sync -f "$unfinished"
 	if [[ -e $directory ]] && ! rmdir "$directory" 2>/dev/null; then
-		keep_config "$directory" "$new"
+		own=$(<"$unfinished")
+		[[ -d $own ]] || own=$directory
+		keep_config "$own" "$new"
 		saved=$directory.saved-$(date -u +%Y%m%dT%H%M%SZ)
 		mv -T "$directory" "$saved"
 	fi

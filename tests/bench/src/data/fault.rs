@@ -115,7 +115,7 @@ impl Fault {
             Kind::Restart => cluster.restart_daemon(member)?,
             Kind::DiskFull => self.disks(sites).try_for_each(Disk::fill)?,
             Kind::ClockJump => {
-                clocks[member].set(((self.much * 2.0 - 1.0) * HOUR_SECONDS) as i64)?
+                clocks[member].set(((self.much * 2.0 - 1.0) * HOUR_SECONDS) as i64)?;
             }
             Kind::Move => cluster.request_move(TICKET, member)?,
         }

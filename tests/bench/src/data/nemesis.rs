@@ -96,7 +96,7 @@ impl Lab {
             let (socket, tell) = (ours.0.cluster.socket(site), tell.clone());
             std::thread::spawn(move || watch(site, &socket, &tell));
         }
-        let last = whole(&mut ours, &clients)?;
+        let (last, _) = whole(&mut ours, &clients)?;
         Ok(Self { clients, ours, clocks, statuses, shown: Vec::new(), last, _folder: folder })
     }
 
@@ -105,8 +105,8 @@ impl Lab {
         let thawed = self.inflict(faults)?;
         let ended = Mono::now();
         let (last, took, keys) = loop {
-            let last = match whole(&mut self.ours, &self.clients) {
-                Ok(last) => last,
+            let (last, rejoined) = match whole(&mut self.ours, &self.clients) {
+                Ok(found) => found,
                 Err(why) => {
                     eprintln!("    MANUAL STEP: {why}");
                     tally.manual_steps += 1;
@@ -116,14 +116,13 @@ impl Lab {
                     return Ok(false);
                 }
             };
-            let took = Mono::now().ms_since(ended);
             // On a busy machine, a lease can end at any time.
             let keys = |site| self.clients.keys(site, last.key);
             if let Some(keys) = keys(last.site).zip(keys(other(last.site))) {
-                break (last, took, keys);
+                break (last, rejoined.ms_since(ended), keys);
             }
         };
-        eprintln!("    in order after {took:.0} ms, on timeline {}", last.timeline);
+        eprintln!("    replicating after {took:.0} ms, on timeline {}", last.timeline);
         tally.rejoins.extend((last.site != self.last.site).then_some(took));
         self.judge(last, keys, thawed, tally);
         tally.failed_starts += usize::from(self.ours.forget_failed_start());

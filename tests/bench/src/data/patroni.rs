@@ -88,7 +88,7 @@ impl Patroni {
     }
 
     /// Asks the REST interface of a site.
-    fn rest(&self, site: usize, path: &str, body: Option<Value>) -> anyhow::Result<Vec<u8>> {
+    fn rest(&self, site: usize, path: &str, body: Option<&Value>) -> anyhow::Result<Vec<u8>> {
         let mut curl = Command::new("curl");
         curl.args(["-sSf", "-m", "60", "--noproxy", "*", &format!("127.0.0.1:8008/{path}")]);
         curl.args(body.iter().flat_map(|body| ["-d".to_owned(), body.to_string()]));
@@ -141,7 +141,7 @@ impl Product for Patroni {
 
     fn move_to(&self, site: usize) -> anyhow::Result<()> {
         let body = json!({ "leader": NAMES[other(site)], "candidate": NAMES[site] });
-        self.rest(other(site), "switchover", Some(body)).map(drop)
+        self.rest(other(site), "switchover", Some(&body)).map(drop)
     }
 
     fn story(&self) -> String {

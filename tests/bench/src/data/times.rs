@@ -1,5 +1,6 @@
 //! How long clients cannot write after a loss of power and during a planned move.
 
+use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -34,14 +35,21 @@ pub(super) trait Product {
     fn story(&self) -> String;
 }
 
-/// Waits until all is in order, and a new write has reached the standby. Returns that write.
-pub(super) fn whole(product: &mut impl Product, clients: &Clients) -> anyhow::Result<Write> {
+/// Waits until a new write has reached the standby, and the product says that all is in order.
+/// Returns that write, and since when the standby is seen to have writes of this primary.
+pub(super) fn whole(
+    product: &mut impl Product,
+    clients: &Clients,
+) -> anyhow::Result<(Write, Mono)> {
+    let mut since = BTreeMap::new();
     let found = patiently(|| {
-        let (from, primary) = (Mono::now(), product.primary()?);
+        let (from, primary) = (Mono::now(), product.primary());
         sleep(Duration::from_millis(50));
-        let write = clients.first(primary, from)?;
+        let write = clients.first(0, from).or_else(|| clients.first(1, from))?;
         sleep(Duration::from_millis(50));
-        clients.has(other(primary), write).then_some(write)
+        clients.has(other(write.site), write).then_some(())?;
+        let since = *since.entry(write.timeline).or_insert_with(Mono::now);
+        (primary == Some(write.site)).then_some((write, since))
     });
     found.with_context(|| format!("the copies do not come into order\n{}", product.story()))
 }
@@ -77,7 +85,7 @@ fn measure<P: Product>(
         write.with_context(|| format!("the other site accepts no writes\n{}", product.story()))
     };
     let mut times = Times::default();
-    let mut last = whole(&mut product, &clients)?;
+    let mut last = whole(&mut product, &clients)?.0;
     for _ in 0..runs {
         sleep(REST + random.up_to(phase));
         let begun = Mono::now();
@@ -85,7 +93,7 @@ fn measure<P: Product>(
         let new = first(&product, other(last.site), begun)?;
         let old = clients.writes().iter().rfind(|write| write.site == last.site).copied();
         times.moves.extend(old.map(|old| new.acknowledged.ms_since(old.acknowledged)));
-        last = whole(&mut product, &clients)?;
+        last = whole(&mut product, &clients)?.0;
     }
     times.lost_in_moves = count_lost(last)?;
     for _ in 0..runs {
@@ -97,8 +105,9 @@ fn measure<P: Product>(
         times.promotions.extend(promotion(&product, new.site));
         let booted = Mono::now();
         product.power_on(last.site)?;
-        last = whole(&mut product, &clients)?;
-        times.rejoins.push(Mono::now().ms_since(booted));
+        let rejoined;
+        (last, rejoined) = whole(&mut product, &clients)?;
+        times.rejoins.push(rejoined.ms_since(booted));
     }
     times.lost = count_lost(last)? - times.lost_in_moves;
     times.second_writes = of_second_writers(&clients.writes()).len();

@@ -197,7 +197,7 @@ mod tests {
             (postgresql, "16MB", Err("neither an amount nor a time")),
             ("driver = 'postgresql'", "0", Err("`directory` must be an absolute path")),
             ("driver = 'mariadb', params.directory = '/m', when-alone = 'wait'", "0", Err("ever")),
-            ("driver = 'redis'", "0", Err("cannot promise to lose nothing")),
+            ("driver = 'redis', params.password-file = '/p'", "0", Err("cannot promise")),
             ("driver = 'oracle'", "0", Err("there is no driver")),
             ("driver = '/own', unit = 'rows'", "0", Err("transactions")),
         ] {

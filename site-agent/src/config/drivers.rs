@@ -60,7 +60,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         script: include_str!("../../drivers/valkey.sh"),
         unit: Unit::Bytes,
         waits: Waits::Never,
-        required: &[],
-        optional: &["directory", "config-file", "password-file", "port", "user", "programs"],
+        required: &[("password-file", "/etc/tierce/redis.password")],
+        optional: &["directory", "config-file", "port", "user", "programs"],
     },
 ];

@@ -396,6 +396,11 @@ impl Guard {
         if pinned {
             lower(&mut self.soonest_pinned, own);
         }
+        // A failed stop is not repeated while the lease runs, so the agent would wait for ever.
+        if matches!(self.table.get(id).phase, Phase::Failed { .. }) && now < own.stop_at {
+            self.settle(id, Phase::Armed);
+            return Verdict::Done;
+        }
         if stopping { Verdict::Stopping } else { Verdict::Done }
     }
 

@@ -87,6 +87,18 @@ fn a_failing_stop_is_run_again_until_the_reset() {
 }
 
 #[test]
+fn a_ticket_whose_stop_has_failed_is_armed_again_by_a_renewed_lease() {
+    let mut g = guard(None);
+    arm(&mut g, 0, 1, 5, lease(300, 1000));
+    tick(&mut g, 300);
+    g.step(at(400), Input::StopDone { ticket: Ticket(1), term: Term(5), ok: false });
+    assert_eq!(arm(&mut g, 410, 1, 5, lease(300, 1000)), Verdict::Stopping);
+    assert_eq!(arm(&mut g, 420, 1, 5, lease(1300, 2000)), Verdict::Done);
+    assert_eq!(tick(&mut g, 1299).len(), 1, "only the report of the failure");
+    assert_eq!(tick(&mut g, 1300), [run(1, 5)]);
+}
+
+#[test]
 fn a_guard_that_overslept_resets_instead_of_stopping() {
     let mut g = guard(None);
     arm(&mut g, 0, 1, 5, lease(700, 1000));

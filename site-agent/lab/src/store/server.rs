@@ -39,13 +39,13 @@ impl State {
         self.log.len() as u64 * RECORD
     }
 
-    /// The timeline of the record that ends at this offset.
+    /// The timeline of the record that ends at this offset. An empty log is on timeline 1.
     fn timeline_at(&self, offset: u64) -> Option<u32> {
-        Some(self.log.get(..(offset / RECORD) as usize)?.last().map_or(0, |record| record.0))
+        Some(self.log.get(..(offset / RECORD) as usize)?.last().map_or(1, |record| record.0))
     }
 
     fn timeline(&self) -> u32 {
-        self.log.last().map_or(0, |record| record.0)
+        self.log.last().map_or(1, |record| record.0)
     }
 }
 

@@ -39,8 +39,10 @@ fn a_synchronous_database_loses_nothing_and_heals_by_itself() {
     s.cluster.freeze_daemon(PARIS, false).unwrap();
     s.wait_for(ROME, [Synchronous, Primary]);
 
-    // The primary is cut off. Its client's commit waits, and must never succeed.
+    // The primary is cut off. A commit waits, and must never succeed. The standby may already have
+    // the one that the client waits for, so only this further one surely makes the copy diverge.
     s.cluster.net().isolate(ROME);
+    assert!(s.call(ROME, &["run", "insert into app.t () values ()"]).is_err());
     s.wait_for_writes(PARIS);
     s.cluster.net().rejoin(ROME);
     s.wait_for(PARIS, [Primary, Synchronous]);

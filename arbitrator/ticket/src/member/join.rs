@@ -506,9 +506,14 @@ impl Member {
         }
         let Some(f) = &self.formed else { return };
         let (commit, pause) = (f.ledger.commit(), f.config_seen.timing.election * 4);
-        if self.until.is_none() && f.registry.tickets().all(|t| t.data.is_none()) {
-            self.next_hand_over = now.voter + pause; // there may be thousands of tickets
-            return;
+        if self.until.is_none() {
+            if now.voter < self.next_look_for_data {
+                return;
+            }
+            if f.registry.tickets().all(|t| t.data.is_none()) {
+                self.next_look_for_data = now.voter + pause;
+                return;
+            }
         }
         let heir = self.heirs().find(|(has, _, role)| *role == Role::Arbitrator && *has >= commit);
         if let (Some((_, heir, _)), Some(f)) = (heir, &mut self.formed) {

@@ -328,6 +328,8 @@ pub struct Member {
     next_report: VoterTime,
     /// The earliest time for the next automatic leadership transfer.
     next_hand_over: VoterTime,
+    /// When a leading site next looks for a ticket with data. There may be thousands of tickets.
+    next_look_for_data: VoterTime,
     remote_fencing: RemoteFencing,
     signing: signing::Signing,
 }
@@ -371,6 +373,7 @@ impl Member {
             until: None,
             next_report: now.voter,
             next_hand_over: now.voter,
+            next_look_for_data: now.voter,
             remote_fencing: RemoteFencing::default(),
             signing: signing::Signing::new(scheme),
             settings,

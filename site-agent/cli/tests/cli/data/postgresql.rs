@@ -85,8 +85,8 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     let saved = format!("$DATA.saved-3-{}", s.run(ROME, "select pg_last_wal_replay_lsn() - '0/0'"));
     let saved = saved.trim();
     s.sh(ROME, &format!("mkdir {saved} && mount -t tmpfs -o size=1m none {saved}")).unwrap();
-    assert!(!s.tierce(ROME, "tickets resume db --rejoin rewind").0);
-    s.wait_for_status(PARIS, "no room");
+    let (done, said) = s.tierce(ROME, "tickets resume db --rejoin rewind");
+    assert!(!done && said.contains("no room"), "{said}");
     assert_eq!(s.run(ROME, "select count(*) from big").trim(), "50000");
     s.sh(ROME, &format!("umount {saved} && rmdir {saved}")).unwrap();
     let said = s.must(ROME, "tickets resume db --rejoin rewind");

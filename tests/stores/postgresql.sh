@@ -11,7 +11,7 @@
 #   run TEXT runs a statement in the store's own language
 # DATA is the data directory, which does not exist before `create`. Other files go to DATA.*.
 # SITE and ADDRESS are this site's, OTHER_SITE and OTHER_ADDRESS the other one's.
-# DRIVERS is the folder with the drivers.
+# DRIVERS is the folder site-agent/drivers. The scripts find other files of the repository from it.
 # This script also takes INITDB (an option), SETTING (a line of postgresql.conf) and PARAMS (more
 # of `params`).
 set -eu

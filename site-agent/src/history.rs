@@ -333,16 +333,16 @@ fn data_words(what: &DataEvent) -> Option<String> {
         DataEvent::Reported => return None,
         DataEvent::Configured { max_loss: Some(most) } => format!("a failover may lose {most}"),
         DataEvent::Configured { max_loss: None } => "it has no data any more".to_owned(),
-        DataEvent::Diverged { site, own: Some(own) } => {
-            format!("the copy at {site} has diverged: the primary lacks {own}")
+        DataEvent::Diverged { copy, own: Some(own) } => {
+            format!("the copy at {copy} has diverged: the primary lacks {own}")
         }
-        DataEvent::Diverged { site, own: None } => format!("the copy at {site} has diverged"),
-        DataEvent::Rejoined { site, note } => format!("the copy at {site} was {note}"),
+        DataEvent::Diverged { copy, own: None } => format!("the copy at {copy} has diverged"),
+        DataEvent::Rejoined { copy, note } => format!("the copy at {copy} was {note}"),
         DataEvent::Promoted { fork, loss } => {
             let loss = loss.map_or("an unknown amount".to_owned(), |loss| loss.to_string());
             format!(
                 "{} promotes its copy to timeline {}, and loses {loss}",
-                fork.site, fork.timeline
+                fork.copy, fork.timeline
             )
         }
         DataEvent::LossAccepted { site, amount } if amount.count == ANY_LOSS => {

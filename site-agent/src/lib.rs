@@ -10,6 +10,7 @@
 //! | [`config`] | the file: read, checked, its digest |
 //! | `cli` | the command line of the daemon |
 //! | `node_process` | starts and watches the node process of a site with many nodes |
+//! | [`primary`] | the resource agent that promotes a node's copy of a ticket's data |
 //! | `agent` | the main loop between member and runner |
 //! | [`runner`] | everything that happens on this node because of orders |
 //! | [`routes`] | announces the routes of tickets through built-in speakers or a running daemon |
@@ -38,6 +39,7 @@ mod history;
 pub mod limits;
 mod metrics;
 mod node_process;
+pub mod primary;
 pub mod report;
 pub mod routes;
 pub mod runner;

@@ -47,6 +47,8 @@ pub const ROOM_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A command looks this long for the agent that acts: a hand-over fits into it.
 pub const RELAY_PATIENCE: Duration = Duration::from_secs(3);
+/// How long it tries the node that acted last, before it tries all nodes.
+pub const RELAY_AGAIN: Duration = Duration::from_millis(250);
 /// An agent that hands over to another node waits at most this long for one more renewal.
 pub const LAST_RENEWAL: Duration = Duration::from_secs(1);
 /// An agent that stands by tries so often to reach its node again.
@@ -164,6 +166,14 @@ pub const LOSS_TIME_LONGEST: Duration = Duration::from_hours(1);
 pub const CATCH_UP: Duration = Duration::from_secs(10);
 /// How long any other release waits for a standby. It must fit into [`LEAVE_GRACE`].
 pub const LAST_REPORT: Duration = Duration::from_secs(3);
+/// The copies of a node count as unknown when its agent has not asked for so long.
+pub const NODE_UNHEARD: Duration = Duration::from_secs(5);
+/// How often a node compares the ranks of its copies with its attributes in the CIB.
+pub const RANK_EVERY: Duration = Duration::from_millis(250);
+/// How long `ocf:tierce:primary` waits for an agent that restarts.
+pub const AGENT_RETURNS: Duration = Duration::from_secs(2);
+/// How long a demotion on a node waits for a start of the store that is under way.
+pub const DEMOTE_WAIT: Duration = Duration::from_millis(500);
 /// The longest pause after a rewind or a seed has failed.
 pub const REJOIN_AGAIN: Duration = Duration::from_secs(30);
 /// How long a rewind or a seed may take.

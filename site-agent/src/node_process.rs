@@ -24,6 +24,7 @@ use tierce_site::settings::File;
 
 use crate::authority::withdraw_invitations;
 use crate::config::{Cluster, Config};
+use crate::primary;
 
 const PROGRAM: &str = "tierce-site-node";
 /// The settings that the agent derives for the node, beside the agent's data.
@@ -167,8 +168,9 @@ fn write(settings: &File, path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Gives the node the settings of a file that was read again. `Err` says why it keeps the old ones.
-pub(crate) async fn reload(config: &Config, path: &Path) -> Result<(), String> {
+pub(crate) async fn reload(old: &Config, config: &Config, path: &Path) -> Result<(), String> {
     let Some(Cluster::Nodes(socket)) = config.cluster() else { return Ok(()) };
+    primary::check_reload(old, config, &socket)?;
     let in_use = config.data.join(SETTINGS);
     let staged = in_use.with_extension("new");
     let unwritten = |e: io::Error| format!("{}: {e}", in_use.display());
@@ -194,7 +196,7 @@ pub(crate) async fn reload_standby(old: &Config, path: &Path) -> Result<Config, 
     if !refused.is_empty() {
         return Err(refused.join("\n"));
     }
-    reload(&new, path).await?;
+    reload(old, &new, path).await?;
     withdraw_invitations(&new);
     Ok(new)
 }

@@ -78,6 +78,8 @@ pub(crate) struct Measured {
 /// What changes while the agent runs.
 #[derive(Debug, Default)]
 pub(crate) struct State {
+    /// When the agent of each node last asked about its copies.
+    pub(crate) nodes_heard: BTreeMap<String, Instant>,
     pub(crate) alarms: VecDeque<AlarmView>,
     pub(crate) names: BTreeMap<TicketId, String>,
     /// Some of them came with an event, and the runner has not heard of them.
@@ -103,9 +105,27 @@ pub(crate) struct State {
     pub(crate) lease_losses: u64,
 }
 
+/// The file as it is in force, whether the agent acts or stands by.
+#[derive(Clone)]
+pub(crate) struct InForce(Arc<Mutex<Arc<Config>>>);
+
+impl InForce {
+    pub(crate) fn new(config: Config) -> Self {
+        Self(Arc::new(Mutex::new(Arc::new(config))))
+    }
+
+    pub(crate) fn get(&self) -> Arc<Config> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set(&self, config: Config) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
+    }
+}
+
 /// The parts of a running agent; see the module.
 pub(crate) struct Shared {
-    pub(crate) config: Mutex<Arc<Config>>,
+    config: InForce,
     pub(crate) config_path: PathBuf,
     pub(crate) name: MemberName,
     pub(crate) host: Host,
@@ -122,7 +142,7 @@ pub(crate) struct Shared {
 impl Shared {
     #[allow(clippy::too_many_arguments)] // the parts of an agent, each once
     pub(crate) fn new(
-        config: Config,
+        config: InForce,
         config_path: PathBuf,
         name: MemberName,
         host: Host,
@@ -132,7 +152,7 @@ impl Shared {
         requests: mpsc::Sender<LoopRequest>,
     ) -> Self {
         Self {
-            config: Mutex::new(Arc::new(config)),
+            config,
             config_path,
             name,
             host,
@@ -148,11 +168,11 @@ impl Shared {
 
     /// The file as it is in force.
     pub(crate) fn config(&self) -> Arc<Config> {
-        self.config.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.config.get()
     }
 
     pub(crate) fn set_config(&self, config: Config) {
-        *self.config.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
+        self.config.set(config);
     }
 
     /// The state; held for as long as a copy takes, never across a wait.

@@ -13,7 +13,7 @@
 # SITE and ADDRESS are this site's, OTHER_SITE and OTHER_ADDRESS the other one's.
 # DRIVERS is the folder site-agent/drivers. The scripts find other files of the repository from it.
 # This script also takes INITDB (an option), SETTING (a line of postgresql.conf) and PARAMS (more
-# of `params`).
+# of `params`). PAUSE is the time between the tries of a client that cannot write.
 set -eu
 for bin in /usr/lib/postgresql/*/bin; do PATH=$bin:$PATH; done
 export PGHOST=@pg # an abstract socket belongs to its machine
@@ -48,7 +48,7 @@ write() {
 			insert into t default values returning extract(epoch from clock_timestamp()),
 				('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int, id \watch 0.02
 		END
-		sleep 0.05
+		sleep "${PAUSE:-0.05}"
 	done
 }
 

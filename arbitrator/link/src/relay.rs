@@ -36,6 +36,7 @@ pub enum RelayError {
 pub struct Relay {
     send: quinn::SendStream,
     recv: quinn::RecvStream,
+    address: String,
     _line: Line,
 }
 
@@ -75,7 +76,12 @@ impl Relay {
             .ok()
             .flatten()
             .ok_or(AskError::Answer("does not act"))?;
-        Ok(Self { send, recv, _line: line })
+        Ok(Self { send, recv, address: address.to_owned(), _line: line })
+    }
+
+    /// The address of the agent that acts.
+    pub fn address(&self) -> &str {
+        &self.address
     }
 
     /// Sends a request, and returns the stream of replies.

@@ -16,7 +16,7 @@ use crate::limits;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} name {name:?} is refused: {why}; allowed: 1 to {max} of {allowed}")]
 pub struct NameError {
-    /// "member", "ticket" or "attribute".
+    /// "member", "copy", "ticket" or "attribute".
     pub kind: &'static str,
     /// The name as given, cut to a printable length.
     pub name: String,
@@ -116,6 +116,48 @@ name_type!(
         }
     }
 );
+
+name_type!(
+    /// The name of a copy of a ticket's data. It is `SITE`, or `SITE.NODE` at a site of many nodes.
+    CopyName,
+    "copy",
+    limits::COPY_NAME_BYTES,
+    "A-Z, a-z, 0-9 and - _ . (SITE or SITE.NODE)",
+    |s| {
+        let (site, node) = s.split_once('.').unwrap_or((s, "none"));
+        let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
+        if site.parse::<MemberName>().is_err() {
+            Some("it does not begin with the name of a site")
+        } else if node.is_empty() || !node.bytes().all(allowed) {
+            Some("its node has no name, or a character outside the allowed ones")
+        } else {
+            None
+        }
+    }
+);
+
+impl CopyName {
+    /// The name of its site.
+    pub fn site(&self) -> &str {
+        self.0.split_once('.').map_or(&self.0, |(site, _)| site)
+    }
+
+    /// The name of its node. `None`: the site is one machine.
+    pub fn node(&self) -> Option<&str> {
+        self.0.split_once('.').map(|(_, node)| node)
+    }
+
+    /// Whether the copy is at this site.
+    pub fn is_at(&self, site: &MemberName) -> bool {
+        self.site() == site.as_str()
+    }
+}
+
+impl From<&MemberName> for CopyName {
+    fn from(site: &MemberName) -> Self {
+        Self(site.0.clone())
+    }
+}
 
 name_type!(
     /// A ticket's name, unique within its tenant. booth's names are all valid here.

@@ -89,6 +89,12 @@ pub const RELEASE_WINDOW: Duration = Duration::from_millis(10);
 pub const SIGNATURES_PER_WINDOW: usize = 4;
 /// Promotions that the ledger remembers for each ticket. An older copy has to be seeded again.
 pub const MAX_FORKS: usize = 64;
+/// The most copies of one ticket's data at a site of many nodes.
+pub const MAX_SITE_COPIES: usize = 4;
+/// The most copies of one ticket's data.
+pub const MAX_COPIES: usize = MAX_VOTERS * MAX_SITE_COPIES;
+/// The longest name of a copy. PostgreSQL cuts the name of a standby there.
+pub const COPY_NAME_BYTES: usize = 63;
 /// The identity of a database, in bytes.
 pub const SYSTEM_BYTES: usize = 64;
 /// An operation on data takes as much memory as this many others.

@@ -8,12 +8,15 @@
 //! the previous release still parses.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 pub use tierce_ticket::configuration::Role;
 pub use tierce_ticket::data::{Amount, Certainty, Loss, Rejoin, Unit};
+use tierce_ticket::data::{Data, DataOp};
 pub use tierce_ticket::entry::{LossPolicy, Mode, Proof, Regrant, SiteState};
+use tierce_ticket::ids::{CopyName, SessionId};
 
 use crate::finding::Finding;
 pub use crate::states::{
@@ -69,6 +72,11 @@ pub enum Ask {
     AcceptLoss { name: String, to: String, amount: Option<Amount> },
     /// Rewinds or reseeds this site's copy; ends when it follows the primary.
     Rejoin { name: String, how: Rejoin },
+    /// The agent of a node asks for the [`CopyFacts`] of all tickets. The answer waits up to a
+    /// second while their situations are those in `unless`.
+    Copies { node: String, unless: Vec<u64> },
+    /// The agent of a node commits an operation on its copy, and gets that ticket's [`CopyFacts`].
+    CommitCopy { name: String, op: Box<DataOp> },
     /// Ends a hold.
     Resume { name: String },
     /// A [`PlanView`] of a move, grant or revoke; changes nothing.
@@ -144,6 +152,11 @@ pub enum Reply {
     History {
         /// Newest first.
         decisions: Vec<DecisionView>,
+    },
+    /// Final: what the agent of a node needs to manage its copies.
+    Copies {
+        /// By the name of the ticket.
+        tickets: BTreeMap<String, CopyFacts>,
     },
     /// Final: tenants.
     Tenants {
@@ -314,7 +327,7 @@ pub struct TicketView {
 /// One site's copy of a ticket's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyView {
-    /// Whose.
+    /// Its name: `SITE`, or `SITE.NODE` at a site of many nodes.
     pub site: String,
     /// Its state.
     pub state: CopyState,
@@ -337,6 +350,27 @@ impl CopyView {
     pub fn failover_loss(&self) -> Option<Loss> {
         Some(Loss { amount: self.unit.of(self.loss?), certainty: self.certainty? })
     }
+}
+
+/// What a site's member knows of a ticket's data. Only the site's own agents read it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyFacts {
+    /// The ledger's index when this was read.
+    pub applied: u64,
+    /// The ticket's data in the ledger.
+    pub data: Data,
+    /// The site's session.
+    pub session: SessionId,
+    /// The copies at the sites that may hold the ticket.
+    pub copies: Vec<CopyName>,
+    /// Those of them whose sites have a session.
+    pub alive: Vec<CopyName>,
+    /// A planned move of the ticket is under way.
+    pub moves: bool,
+    /// The lease time T.
+    pub lease: Duration,
+    /// A hash of what makes a copy's task look at once, such as the holder and the primary.
+    pub situation: u64,
 }
 
 /// A route that follows a ticket.

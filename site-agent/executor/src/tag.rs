@@ -21,7 +21,7 @@ pub struct Tag(u64);
 
 impl Tag {
     /// A hash (FNV-1a). It must be the same in every release, because services outlive an upgrade.
-    pub(crate) fn new(owner: &str, ticket: &str) -> Self {
+    pub fn new(owner: &str, ticket: &str) -> Self {
         let bytes = owner.bytes().chain([0]).chain(ticket.bytes());
         let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -33,6 +33,17 @@ impl Tag {
     pub(crate) fn set(self) {
         if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_LOCKS) {
             let _ = setrlimit(Resource::RLIMIT_LOCKS, self.0, hard);
+        }
+    }
+
+    /// Gives the tag to the program that this command starts.
+    pub fn give(self, command: &mut tokio::process::Command) {
+        // SAFETY: `set` makes two system calls, and neither allocates nor locks.
+        unsafe {
+            command.pre_exec(move || {
+                self.set();
+                Ok(())
+            });
         }
     }
 

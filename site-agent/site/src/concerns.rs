@@ -127,7 +127,7 @@ pub(crate) fn is_down(doc: &Document, node: &str) -> bool {
 }
 
 /// A node's transient attributes.
-pub(crate) fn attributes<'a>(doc: &'a Document, node: &str) -> BTreeMap<&'a str, &'a str> {
+pub fn attributes<'a>(doc: &'a Document, node: &str) -> BTreeMap<&'a str, &'a str> {
     let sets = state(doc, node).and_then(|state| state.child("transient_attributes"));
     let pairs = sets.into_iter().flat_map(Element::descendants);
     pairs.filter_map(|pair| Some((pair.attr("name")?, pair.attr("value")?))).collect()

@@ -20,7 +20,7 @@
 //! - `leave`: how the agent ends.
 
 mod certificate;
-mod copies;
+pub(crate) mod copies;
 mod decided;
 mod failed;
 mod follow;
@@ -62,7 +62,7 @@ use crate::config::{Cluster, Config};
 use crate::limits::{FILES_AGAIN, GATHER, LOOK_AROUND, OWN_COMMANDS};
 use crate::report::redactor;
 use crate::runner::RunnerEvent;
-use crate::shared::{LoopRequest, Shared};
+use crate::shared::{InForce, LoopRequest, Shared};
 pub(crate) use start::{StartError, lock};
 
 /// The wait before an input is retried after the member's queue was full.
@@ -194,7 +194,7 @@ impl Signals {
 
 /// Runs the agent until it ends. The caller holds the lock on the data directory.
 pub(crate) async fn run(
-    mut config: Config,
+    config: Config,
     path: PathBuf,
     stop_command: Option<Vec<String>>,
 ) -> Result<After, StartError> {
@@ -202,11 +202,13 @@ pub(crate) async fn run(
     if config.cluster().is_some() {
         start::certified(&config)?;
     }
+    let in_force = InForce::new(config.clone());
     let turn = match config.cluster() {
         Some(Cluster::Nodes(socket)) => {
-            match standby::wait(&mut config, &path, &socket, &mut signals).await? {
+            copies::node::start(&in_force, &socket)?;
+            match standby::wait(&in_force, &path, &socket, &mut signals).await? {
                 Some(turn) => {
-                    config = start::newest(config, &path);
+                    in_force.set(start::newest(Config::clone(&in_force.get()), &path));
                     Some(turn)
                 }
                 None => return Ok(After::Exit(ExitCode::SUCCESS)),
@@ -218,7 +220,8 @@ pub(crate) async fn run(
         _ if start::room(&config, &mut signals).await => None,
         _ => return Ok(After::Exit(ExitCode::SUCCESS)),
     };
-    let mut agent = start::start(config, path, stop_command, turn).await?;
+    drop(config);
+    let mut agent = start::start(in_force, path, stop_command, turn).await?;
     start::notify(&[sd_notify::NotifyState::Ready]);
     let end = agent.work(&mut signals).await;
     start::notify(&[sd_notify::NotifyState::Stopping]);

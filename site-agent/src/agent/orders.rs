@@ -162,7 +162,7 @@ impl Agent {
             RunnerEvent::Stopped { ticket, term, took } => {
                 self.shared.state().measured.entry(ticket).or_default().stop = Some(took);
                 let name = self.shared.ticket_name(ticket);
-                if self.shared.runner.copies().has(&name) {
+                if self.shared.config().ticket(&name).is_some_and(|t| t.data.is_some()) {
                     tokio::spawn(copies::drain(self.shared.clone(), ticket, term));
                 } else {
                     self.give(Input::Stopped { ticket, term });

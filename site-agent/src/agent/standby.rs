@@ -28,6 +28,7 @@ use crate::control::{self, relay};
 use crate::limits::{LAST_RENEWAL, TURN_QUEUE, TURN_RETRY};
 use crate::metrics;
 use crate::node_process::reload_standby;
+use crate::shared::InForce;
 
 /// The site's journal, and the connection on which it is kept.
 pub(super) struct Turn {
@@ -41,7 +42,7 @@ pub(super) struct Turn {
 
 /// Waits for this agent's turn. Returns `None` if it was told to end.
 pub(super) async fn wait(
-    config: &mut Config,
+    in_force: &InForce,
     path: &Path,
     socket: &Path,
     signals: &mut Signals,
@@ -49,21 +50,23 @@ pub(super) async fn wait(
     let begin = async |config: &Config| {
         Standby::begin(config, "tierce nodes".to_owned(), Some(path.to_owned())).await
     };
-    let mut standby = begin(config).await?;
+    let config = in_force.get();
+    let mut standby = begin(&config).await?;
     // It lasts through a reload: a turn that the node has just given must not get lost.
-    let mut next = std::pin::pin!(next(socket, Uplink::watch(config, socket)));
+    let mut next = std::pin::pin!(next(socket, Uplink::watch(&config, socket)));
     let turn = loop {
         let heard = tokio::select! {
             turn = &mut next => break Some(turn),
             heard = signals.next() => heard,
         };
         let Heard::Reload = heard else { break None };
-        match reload_standby(config, path).await {
+        let config = in_force.get();
+        match reload_standby(&config, path).await {
             Ok(new) if new == *config => {}
             Ok(new) => {
-                *config = new;
+                in_force.set(new);
                 standby.end().await;
-                standby = begin(config).await?;
+                standby = begin(&in_force.get()).await?;
             }
             Err(why) => tracing::error!("the reload was refused: {why}"),
         }

@@ -36,7 +36,7 @@ use crate::control::answer::{code, error};
 use crate::history::{History, HistoryError};
 use crate::limits::{MAX_REQUESTS, ROOM_EVERY, ROOM_PATIENCE};
 use crate::runner::{Runner, RunnerError, RunnerOptions};
-use crate::shared::Shared;
+use crate::shared::{InForce, Shared};
 use crate::{control, metrics, report};
 
 /// Why the agent did not start.
@@ -206,11 +206,12 @@ pub(super) fn store_dir(config: &Config) -> PathBuf {
 
 /// Starts all parts. The caller holds the lock.
 pub(super) async fn start(
-    config: Config,
+    in_force: InForce,
     path: PathBuf,
     stop_command: Option<Vec<String>>,
     turn: Option<Turn>,
 ) -> Result<Agent, StartError> {
+    let config = in_force.get();
     for finding in check(&config).iter().filter(|f| f.level == Level::Warning) {
         tracing::warn!("{finding}");
     }
@@ -233,7 +234,7 @@ pub(super) async fn start(
     };
     serve_joins(&host, &member, &config);
 
-    let mut options = RunnerOptions::new(config.clone(), path.clone());
+    let mut options = RunnerOptions::new(Config::clone(&config), path.clone());
     options.stop_command = stop_command;
     let (runner, runner_events) = Runner::start(options)?;
 
@@ -243,7 +244,8 @@ pub(super) async fn start(
     let scraped = bind_metrics(&config).await?;
     let (requests, requested) = mpsc::channel(MAX_REQUESTS);
     let site = config.site.clone();
-    let shared = Arc::new(Shared::new(config, path, name, host, member, runner, history, requests));
+    let shared =
+        Arc::new(Shared::new(in_force, path, name, host, member, runner, history, requests));
     tokio::spawn(control::serve(listener, shared.clone()));
     tokio::spawn(super::publish::publish(shared.clone()));
     tokio::spawn(super::copies::supervise(shared.clone()));

@@ -100,14 +100,18 @@ impl Agent {
             ));
         }
         let store = |c, name| Config::ticket(c, name)?.data.as_ref().map(|data| data.store());
-        let mut active = runs.iter().filter(|(_, run)| run.is_active()).map(|(name, _)| name);
-        if let Some(name) = active.find(|name| store(&old, name) != store(&new, name)) {
+        let active = runs.iter().filter(|(_, run)| run.is_active()).map(|(name, _)| name);
+        // At a site of many nodes, only the node of the primary objects.
+        if let Some(name) = active
+            .filter(|_| old.cluster.is_none())
+            .find(|name| store(&old, name) != store(&new, name))
+        {
             return Err(format!(
                 "{name} runs here, and the file changes its data's driver or params; stop it \
                  first: tierce tickets revoke {name}"
             ));
         }
-        node_process::reload(&new, &self.shared.config_path).await?;
+        node_process::reload(&old, &new, &self.shared.config_path).await?;
         crate::authority::withdraw_invitations(&new);
         let told = self.shared.member.input(Input::Digest(new.digest()));
         told.map_err(|_| "the member is busy; nothing was changed, ask again".to_owned())?;

@@ -1,14 +1,58 @@
 //! The table `[ticket.data]`: its values, and what is wrong with it.
 
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Deserializer};
 use tierce_ticket::data::{Amount, MaxLoss, Rejoin, Unit, WhenAlone};
+use tierce_ticket::ids::CopyName;
+use tierce_ticket::limits::MAX_SITE_COPIES;
 use tierce_ticket::timing::show;
 
 use super::Span;
 use super::drivers::{SHIPPED, Shipped, Waits};
-use super::types::{Config, DataConfig, TicketConfig};
+use super::types::{Config, DataConfig, MemberConfig, TicketConfig};
 use crate::limits::{LOSS_TIME_LONGEST, LOSS_TIME_MARGIN};
 
+/// Reads `sites`. In TOML, the key `paris.n1` makes a table for `paris`.
+pub(super) fn copies<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<String, String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "write SITE = \"ADDRESS\" or SITE.NODE = \"ADDRESS\"")]
+    enum Site {
+        Machine(String),
+        Nodes(BTreeMap<String, String>),
+    }
+    let mut all = Vec::new();
+    for (site, value) in BTreeMap::<String, Site>::deserialize(from)? {
+        match value {
+            Site::Machine(address) => all.push((site, address)),
+            Site::Nodes(nodes) => {
+                all.extend(nodes.into_iter().map(|(node, at)| (format!("{site}.{node}"), at)));
+            }
+        }
+    }
+    let (count, all) = (all.len(), BTreeMap::from_iter(all));
+    if all.len() == count { Ok(all) } else { Err(serde::de::Error::custom("a copy appears twice")) }
+}
+
 impl DataConfig {
+    /// The copies that the file names at a site. This machine's own site may go without a name.
+    pub(crate) fn copies_at(&self, c: &Config, site: &str) -> Vec<CopyName> {
+        let named = self.sites.keys().filter_map(|key| key.parse::<CopyName>().ok());
+        let mut all: Vec<_> = named.filter(|copy| copy.site() == site).collect();
+        if all.is_empty() && site == c.site && c.cluster.is_none() {
+            all.extend(site.parse());
+        }
+        all
+    }
+
+    /// The copy on this machine. `None`: this node has none.
+    pub fn own_copy(&self, c: &Config) -> Option<CopyName> {
+        let node = c.node.as_deref().filter(|_| c.cluster.is_some());
+        self.copies_at(c, &c.site).into_iter().find(|copy| copy.node() == node)
+    }
+
     /// The driver, unless it is the user's own.
     pub(crate) fn shipped(&self) -> Option<&'static Shipped> {
         SHIPPED.iter().find(|driver| driver.names.contains(&self.driver.as_str()))
@@ -60,25 +104,59 @@ impl DataConfig {
         if let Some(Err(why)) = self.rejoin.as_deref().map(str::parse::<Rejoin>) {
             error("rejoin", &why.to_string(), "correct it");
         }
-        let sites = c.members.iter().filter(|m| m.role == "site").map(|m| &m.name);
-        for site in sites.clone().filter(|site| t.prefer.is_empty() || t.prefer.contains(site)) {
-            if *site != c.site && !self.sites.contains_key(site) {
-                let next = "add it, or name the sites that have a copy in `prefer`";
-                error("sites", &format!("the address of the copy at {site} is missing"), next);
-            }
-        }
-        for site in self.sites.keys().filter(|site| !sites.clone().any(|s| s == *site)) {
-            error("sites", &format!("`{site}` is not a site"), "correct it");
-        }
-        if c.cluster.is_some() {
-            let next = "use a promotable clone with an rsc_ticket constraint";
-            error("driver", "a site with a [cluster] cannot have [ticket.data] yet", next);
+        self.check_copies(c, t, &mut error);
+        if c.cluster.is_some() && c.own_nodes().is_empty() {
+            let what = "[ticket.data] needs Tierce's own nodes, listed in this site's `nodes`";
+            error("driver", what, "with Pacemaker, use a promotable clone with an rsc_ticket");
         }
         if t.freezes() {
             let what = "with loss policy freeze, a primary would accept writes without the ticket";
             error("driver", what, "remove loss-policy");
         }
         all
+    }
+
+    fn check_copies(
+        &self,
+        c: &Config,
+        t: &TicketConfig,
+        error: &mut impl FnMut(&'static str, &str, &str),
+    ) {
+        for key in self.sites.keys() {
+            let copy = match key.parse::<CopyName>() {
+                Ok(copy) => copy,
+                Err(why) => {
+                    error("sites", &why.to_string(), "correct it");
+                    continue;
+                }
+            };
+            let Some(site) = c.members.iter().find(|m| m.role == "site" && m.name == copy.site())
+            else {
+                error("sites", &format!("`{}` is not a site", copy.site()), "correct it");
+                continue;
+            };
+            match (copy.node(), site.nodes.first()) {
+                (None, Some(first)) => {
+                    let next = format!("name each node with a copy, such as {key}.{}", first.name);
+                    error("sites", &format!("{key} has many nodes"), &next);
+                }
+                (Some(node), _) if site.nodes.iter().all(|known| known.name != node) => {
+                    let what = format!("`{node}` is not among the `nodes` of {}", site.name);
+                    error("sites", &what, "correct it");
+                }
+                _ => {}
+            }
+        }
+        for MemberConfig { name, .. } in holders(c, t) {
+            let count = self.copies_at(c, name).len();
+            if count == 0 {
+                let next = "add it, or name the sites that have a copy in `prefer`";
+                error("sites", &format!("the address of the copy at {name} is missing"), next);
+            } else if count > MAX_SITE_COPIES {
+                let next = format!("name at most {MAX_SITE_COPIES} of its nodes");
+                error("sites", &format!("{name} has {count} copies"), &next);
+            }
+        }
     }
 
     fn check_driver(&self, error: &mut impl FnMut(&'static str, &str, &str)) {
@@ -115,8 +193,7 @@ impl DataConfig {
         error: &mut impl FnMut(&'static str, &str, &str),
     ) {
         let waits = self.shipped().map_or(Waits::ForAll, |driver| driver.waits);
-        let sites = c.members.iter().filter(|m| m.role == "site").count();
-        let copies = if t.prefer.is_empty() { sites } else { t.prefer.len() };
+        let copies: usize = holders(c, t).map(|site| self.copies_at(c, &site.name).len()).sum();
         let example = if self.unit() == Unit::Bytes { "16MiB" } else { "1000tx" };
         let least = c.timing().promise + LOSS_TIME_MARGIN;
         match self.read_max_loss() {
@@ -135,7 +212,7 @@ impl DataConfig {
             }
             Ok(loss) if loss.is_zero() && waits == Waits::ForOne && copies > 2 => {
                 let what = format!("the driver {} can wait for only one standby", self.driver);
-                error("max-loss", &what, "name two sites in `prefer`, or allow a loss");
+                error("max-loss", &what, "keep only two copies, or allow a loss");
             }
             Ok(_) => {}
         }
@@ -151,6 +228,12 @@ impl DataConfig {
             _ => {}
         }
     }
+}
+
+/// The sites that may hold the ticket.
+fn holders<'a>(c: &'a Config, t: &'a TicketConfig) -> impl Iterator<Item = &'a MemberConfig> {
+    let sites = c.members.iter().filter(|m| m.role == "site");
+    sites.filter(|site| t.prefer.is_empty() || t.prefer.contains(&site.name))
 }
 
 #[cfg(test)]
@@ -171,6 +254,41 @@ mod tests {
         );
         let config = Config::parse(&text, Path::new("/agent.toml")).map_err(|e| e.to_string())?;
         Ok(config.tickets[0].data.as_ref().unwrap().max_loss().to_string())
+    }
+
+    #[test]
+    fn a_site_of_many_nodes_names_the_nodes_that_have_a_copy() {
+        let own_copy = |driver: &str, sites: &str| {
+            let node = |n| format!("{{ name = 'n{n}', id = {n}, addresses = ['10.0.0.{n}'] }}");
+            let text = format!(
+                "tenant = 't'\nsite = 'a'\nnode = 'n1'\n\
+                 member = [{{ name = 'a', role = 'site', nodes = [{}] }}, \
+                 {{ name = 'b', role = 'site', addresses = ['10.0.1.1:1'] }}]\n\
+                 [[ticket]]\nname = 'db'\n[ticket.data]\ndriver = '{driver}'\nmax-loss = '0'\n\
+                 params.directory = '/d'\nsites = {{ b = 'x', {sites} }}",
+                (1..=5).map(node).collect::<Vec<_>>().join(", ")
+            );
+            let path = Path::new("/agent.toml");
+            let c = Config::parse(&text, path).map_err(|e| e.to_string())?;
+            let again = Config::parse(&toml::to_string(&c).unwrap(), path).unwrap();
+            assert_eq!(again.tickets, c.tickets);
+            Ok::<_, String>(format!("{:?}", c.tickets[0].data.as_ref().unwrap().own_copy(&c)))
+        };
+        for (driver, sites, said) in [
+            ("postgresql", "a.n1 = 'x', 'a.n2' = 'y'", "Some(a.n1)"),
+            ("postgresql", "a.n2 = 'x'", "None"),
+            ("postgresql", "", "the copy at a is missing"),
+            ("postgresql", "a = 'x'", "such as a.n1"),
+            ("postgresql", "a.n9 = 'x'", "not among the `nodes` of a"),
+            ("postgresql", "a.n1 = 'x', 'b.n1' = 'x'", "not among the `nodes` of b"),
+            ("postgresql", "a.n1 = 'x', 'a.n1' = 'y'", "appears twice"),
+            ("postgresql", "a.n1 = 1", "SITE.NODE"),
+            ("postgresql", "a = { n1 = '', n2 = '', n3 = '', n4 = '', n5 = '' }", "at most 4"),
+            ("mariadb", "a.n1 = 'x', a.n2 = 'y'", "only one standby"),
+        ] {
+            let (Ok(got) | Err(got)) = own_copy(driver, sites);
+            assert!(got.contains(said), "{sites}: {got}");
+        }
     }
 
     #[test]

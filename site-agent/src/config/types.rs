@@ -238,7 +238,8 @@ pub struct DataConfig {
     #[serde(default)]
     pub params: BTreeMap<String, String>,
     /// For each other site, how the driver reaches its copy. PostgreSQL takes a connection string.
-    #[serde(default)]
+    /// A site of many nodes has a key `SITE.NODE` for each node with a copy, also in its own files.
+    #[serde(default, deserialize_with = "super::data::copies")]
     pub sites: BTreeMap<String, String>,
 }
 

@@ -2,7 +2,7 @@
 
 mod alone;
 mod authority;
-mod data;
+pub(super) mod data;
 mod remove;
 
 use std::collections::BTreeMap;
@@ -90,6 +90,8 @@ impl Client<'_> {
                 self.accept_loss(name(&n)?, name(&to)?, amount).await
             }
             Ask::Rejoin { name: n, how } => self.rejoin(name(&n)?, how).await,
+            Ask::Copies { node, unless } => Ok(self.copies(node, &unless).await),
+            Ask::CommitCopy { name: n, op } => self.commit_copy(name(&n)?, op).await,
             Ask::Resume { name: n } => self.resume(name(&n)?).await,
             Ask::SetAttribute { site, ticket, name: attribute, value } => {
                 self.set_attribute(&site, ticket.as_deref(), &attribute, value).await

@@ -65,8 +65,10 @@ pub(crate) async fn refuse(listener: UnixListener, why: ErrorView) {
 }
 
 /// Gives each client that is welcome a task.
-async fn accept<F>(listener: UnixListener, client: impl Fn(OwnedReadHalf, OwnedWriteHalf) -> F)
-where
+pub(crate) async fn accept<F>(
+    listener: UnixListener,
+    client: impl Fn(OwnedReadHalf, OwnedWriteHalf) -> F,
+) where
     F: Future<Output = ()> + Send + 'static,
 {
     let places = Arc::new(Semaphore::new(MAX_CLIENTS));

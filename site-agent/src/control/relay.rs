@@ -4,17 +4,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use nix::sys::signal::{Signal, raise};
-use tierce_link::relay::Relay;
-use tierce_wire::control::{Ask, Reply};
+use tierce_link::relay::{Relay, RelayError};
+use tierce_wire::control::{Ask, Rejoin, Reply};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixListener;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::answer::{code, error};
+use super::answer::{self, code, error};
+use super::ask::data::rejoin;
 use super::{accept, request, send};
 use crate::config::Config;
-use crate::limits::{ANSWER_WAIT, RELAY_PATIENCE, TURN_RETRY};
+use crate::limits::{ANSWER_WAIT, RELAY_AGAIN, RELAY_PATIENCE, TURN_RETRY};
 use crate::node_process::reload_standby;
 
 struct Site {
@@ -23,6 +25,8 @@ struct Site {
     inspect: String,
     /// The file that a reload reads, if this agent takes reloads.
     file: Option<PathBuf>,
+    /// The address at which an agent last acted.
+    acting: watch::Sender<Option<String>>,
 }
 
 /// Serves clients until it is dropped. Requests under way go on.
@@ -32,7 +36,7 @@ pub(crate) async fn serve(
     inspect: String,
     file: Option<PathBuf>,
 ) {
-    let site = Arc::new(Site { config, inspect, file });
+    let site = Arc::new(Site { config, inspect, file, acting: watch::Sender::new(None) });
     accept(listener, |reader, writer| client(reader, writer, site.clone())).await;
 }
 
@@ -63,6 +67,31 @@ impl Site {
         Reply::Done { text: text.to_owned(), term: None, index: None, took_ms }
     }
 
+    /// Each node manages its own copy.
+    async fn rejoin(&self, ticket: &str, how: Rejoin, writer: &mut OwnedWriteHalf) -> Reply {
+        let (progress, mut told) = mpsc::channel(1);
+        let mut done = std::pin::pin!(rejoin(&self.config, None, ticket, how, &progress));
+        loop {
+            tokio::select! {
+                done = &mut done => return answer::reply(done),
+                Some(progress) = told.recv() => drop(send(writer, &progress).await),
+            }
+        }
+    }
+
+    /// Tries the node that acted last, and then all. Each node that stands by logs a refusal.
+    async fn open(&self, addresses: &[String]) -> Result<Relay, RelayError> {
+        let (pki, last) = (self.config.pki_dir(), self.acting.borrow().clone());
+        if let Some(last) = last
+            && let Ok(Ok(relay)) = timeout(RELAY_AGAIN, Relay::open(&pki, &[last])).await
+        {
+            return Ok(relay);
+        }
+        let relay = Relay::open(&pki, addresses).await;
+        self.acting.send_replace(relay.as_ref().ok().map(|relay| relay.address().to_owned()));
+        relay
+    }
+
     /// Returns the reply for a client that the acting agent has not answered.
     async fn pass_on(&self, ask: &Ask, line: &[u8], writer: &mut OwnedWriteHalf) -> Option<Reply> {
         let site = &self.config.site;
@@ -71,6 +100,9 @@ impl Site {
         };
         if let (Ask::Reload, Some(file)) = (ask, &self.file) {
             return Some(self.reload(file).await);
+        }
+        if let (Ask::Rejoin { name, how }, Some(_)) = (ask, &self.file) {
+            return Some(self.rejoin(name, *how, writer).await);
         }
         // These mean the process and the file of this machine.
         if matches!(ask, Ask::Reload | Ask::Stop { .. }) {
@@ -88,7 +120,7 @@ impl Site {
         let addresses: Vec<String> = own.flat_map(|member| member.addresses.clone()).collect();
         let until = Instant::now() + RELAY_PATIENCE;
         loop {
-            let why = match Relay::open(&self.config.pki_dir(), &addresses).await {
+            let why = match self.open(&addresses).await {
                 Err(why) => why.to_string(),
                 Ok(relay) => match copy(relay, line, writer).await {
                     Ok(()) => return None,

@@ -126,7 +126,8 @@ fn read(text: String, tickets: &[String], last: Look) -> Result<Look, String> {
     let elsewhere = tickets.iter().filter(|(_, seen)| seen.used && !seen.granted);
     let elsewhere: Vec<String> = elsewhere.map(|(name, _)| name.clone()).collect();
     concerns.extend(could_not_start(&mut doc, &elsewhere)?);
-    Ok(Look { version, tickets, concerns, names: concerns::names(&doc), ..last })
+    let (names, primaries) = (concerns::names(&doc), crate::primary::resources(&doc));
+    Ok(Look { version, tickets, concerns, names, primaries, ..last })
 }
 
 /// What is wrong in a cluster of Tierce's own nodes, by its CIB alone.

@@ -2,13 +2,15 @@
 //!
 //! The runner promotes and demotes the copy, so both follow the lease like any resource. All other
 //! actions belong to the copy's task in `agent/copies`. The runner asks that task for a [`Permit`]
-//! before it promotes.
+//! before it promotes. At a site of many nodes, `crate::primary` does that in place of the runner.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+use tierce_executor::tag::Tag;
 use tierce_ticket::data::{CopyRole, CopyStep, Observation, Rejoin};
 use tierce_ticket::limits::SYSTEM_BYTES;
 use tokio::sync::{mpsc, oneshot};
@@ -21,11 +23,16 @@ use super::{executor_settings, handler};
 use crate::config::{Config, DataConfig};
 
 /// A ticket's driver, ready to be called.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Driver {
     words: Vec<String>,
     env: BTreeMap<String, String>,
+    /// They may have passwords, and a resource agent needs none of them.
+    #[serde(skip)]
     addresses: BTreeMap<String, String>,
+    /// Lets the guard of a node find the store.
+    #[serde(skip)]
+    tag: Option<Tag>,
 }
 
 impl Driver {
@@ -41,8 +48,17 @@ impl Driver {
         for (name, value) in &data.params {
             env.insert(format!("TIERCE_PARAM_{}", name.replace('-', "_")), value.clone());
         }
+        env.extend(data.own_copy(config).map(|copy| ("TIERCE_SITE".to_owned(), copy.into())));
+        let node = config.node_settings().map(|node| node.folder.display().to_string());
+        let tag = node.map(|owner| Tag::new(&owner, ticket));
         let words = words.into_iter().map(str::to_owned).collect();
-        Self { words, env, addresses: data.sites.clone() }
+        Self { words, env, addresses: data.sites.clone(), tag }
+    }
+
+    /// The same driver with one more variable.
+    pub(crate) fn with(mut self, name: &str, value: &str) -> Self {
+        self.env.insert(name.to_owned(), value.to_owned());
+        self
     }
 
     /// Asks the store what it is doing.
@@ -100,7 +116,8 @@ impl Driver {
         env.insert("TIERCE_TIMEOUT_MS".to_owned(), time.as_millis().to_string());
         env.extend(address.map(|address| ("TIERCE_ADDRESS".to_owned(), address.clone())));
         let arguments = [&self.words[1..], &[action.to_owned()], &arguments].concat();
-        match timeout(time, handler::one(Path::new(&self.words[0]), &arguments, &env)).await {
+        let called = handler::one(Path::new(&self.words[0]), &arguments, &env, self.tag);
+        match timeout(time, called).await {
             Ok(done) => done.map_err(|why| format!("{action} failed: {why}")),
             Err(_) => Err(format!("{action} was still running after {time:?}")),
         }
@@ -152,6 +169,8 @@ pub(crate) struct Permit {
 pub(crate) enum CopyRequest {
     /// Prepares the promotion.
     Promote(oneshot::Sender<Result<Permit, String>>),
+    /// Observes the store at once, because it was demoted.
+    Look,
     /// Brings a diverged or broken copy back. The answer says what was saved.
     Rejoin(Rejoin, oneshot::Sender<Result<String, String>>),
 }
@@ -180,6 +199,11 @@ impl Copies {
         all.get(ticket).filter(|queue| !queue.is_closed()).cloned()
     }
 
+    /// Makes the task observe its store at once.
+    pub(crate) fn wake(&self, ticket: &str) {
+        let _ = self.queue(ticket).map(|queue| queue.try_send(CopyRequest::Look));
+    }
+
     /// Sends a request and waits for the answer. It also waits for a task that does not run yet.
     pub(crate) async fn ask<T>(
         &self,
@@ -204,7 +228,7 @@ mod tests {
 
     async fn position(script: &str) -> Result<Observation, String> {
         let words = ["sh", "-c", script, "driver"].map(str::to_owned).to_vec();
-        let driver = Driver { words, env: BTreeMap::new(), addresses: BTreeMap::new() };
+        let driver = Driver { words, ..Driver::default() };
         driver.position(Duration::from_secs(2)).await
     }
 

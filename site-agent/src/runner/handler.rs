@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use tierce_executor::tag::Tag;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -45,7 +46,7 @@ pub(crate) async fn run(
     };
     let mut printed = String::new();
     for program in programs(Path::new(program))? {
-        printed = match timeout_at(deadline, one(&program, arguments, &env)).await {
+        printed = match timeout_at(deadline, one(&program, arguments, &env, None)).await {
             Ok(ended) => ended.map_err(|why| format!("{}: {why}", program.display()))?,
             Err(_) => {
                 return Err(format!("{} was still running after {time:?}", program.display()));
@@ -77,8 +78,10 @@ pub(super) async fn one(
     program: &Path,
     arguments: &[String],
     env: &BTreeMap<String, String>,
+    tag: Option<Tag>,
 ) -> Result<String, String> {
     let mut command = Command::new(program);
+    tag.into_iter().for_each(|tag| tag.give(&mut command));
     command.args(arguments).env_clear().envs(env).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|e| format!("cannot be run: {e}"))?;

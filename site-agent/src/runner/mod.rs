@@ -62,7 +62,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 pub(crate) use clock::now;
 pub use cluster::cluster_faults;
-pub(crate) use driver::{CopyRequest, Driver, Permit};
+pub(crate) use driver::{Copies, CopyRequest, Driver, Permit};
 pub(crate) use endpoints::shut;
 pub use settings::executor_settings;
 pub use stop_ticket::{StopTicketError, stop_ticket};

@@ -59,6 +59,7 @@ pub(crate) struct Setting {
     pub(crate) name: String,
     pub(crate) plan: Plan,
     pub(crate) specs: Vec<Work>,
+    pub(crate) has_data: bool,
     pub(crate) loss: Loss,
     pub(crate) gates: Vec<GateConfig>,
     pub(crate) address: Option<AddressConfig>,
@@ -96,6 +97,7 @@ impl Setting {
             name: name.to_owned(),
             plan: Plan::default(),
             specs: Vec::new(),
+            has_data: false,
             loss: Loss::Stop,
             gates: Vec::new(),
             address: None,
@@ -142,7 +144,8 @@ impl Setting {
         let unwatched = matches!(cluster, Some(Cluster::Pacemaker { .. }));
         let parts = if specs.is_empty() { &[][..] } else { &ticket.resources[..] };
         let mut parts: Vec<PartPlan> = parts.iter().map(|r| part(r, stop_budget)).collect();
-        if let Some(data) = &ticket.data {
+        // A cluster runs the primary as one of its resources.
+        if let Some(data) = ticket.data.as_ref().filter(|_| cluster.is_none()) {
             specs.insert(0, Work::Data(data.clone()));
             let plan = PartPlan {
                 name: "the primary".to_owned(),
@@ -176,6 +179,7 @@ impl Setting {
             name: ticket.name.clone(),
             plan,
             specs,
+            has_data: ticket.data.is_some(),
             loss,
             gates: ticket.gates.clone(),
             address: ticket.address.clone(),

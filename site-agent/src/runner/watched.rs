@@ -81,8 +81,22 @@ impl Watched {
     }
 
     /// What is wrong in the cluster.
-    pub(super) fn concerns(&self) -> Vec<Concern> {
-        let mut all = self.look.concerns.clone();
+    pub(super) fn concerns<'a>(&self, tickets: impl Iterator<Item = &'a Setting>) -> Vec<Concern> {
+        let looked = |t: &&Setting| t.has_data && self.look.tickets.contains_key(&t.name);
+        let primaries = tickets.filter(looked).filter_map(|Setting { name, .. }| {
+            match self.look.primaries.get(name) {
+                None => Some((
+                    format!("no resource promotes the data of {name}"),
+                    format!("tierce cluster add primary --ticket {name}"),
+                )),
+                Some(1) => None,
+                Some(count) => Some((
+                    format!("{count} resources promote the data of {name}, so none may start"),
+                    "keep one ocf:tierce:primary: tierce cib show --resources".to_owned(),
+                )),
+            }
+        });
+        let mut all: Vec<_> = primaries.chain(self.look.concerns.clone()).collect();
         if self.acts() == Some(true) {
             let heard = self.nodes.heard(self.patience, clock::now());
             let others = self.look.online.iter().filter(|node| **node != self.look.node);

@@ -1,7 +1,7 @@
 //! The copies of a ticket's data: a line for each, their findings, and what a takeover would lose.
 
 use tierce_ticket::data::{CopyRole, Data, Lineage, Report, Unfit};
-use tierce_ticket::ids::MemberName;
+use tierce_ticket::ids::{CopyName, MemberName};
 use tierce_ticket::registry::{Holding, Ticket};
 use tierce_wire::control::{CopyState, CopyView};
 use tierce_wire::finding::{Cause, Finding, Severity};
@@ -10,32 +10,36 @@ use super::Scene;
 
 impl Scene {
     /// Without a majority, the ledger's reports may be out of date.
-    fn report<'a>(&self, data: &'a Data, site: &MemberName) -> Option<&'a Report> {
-        let known = self.facts.quorate() && self.facts.alive.contains_key(site);
-        data.copies.get(site).filter(|_| known).map(|copy| &copy.report)
+    fn report<'a>(&self, data: &'a Data, name: &CopyName) -> Option<&'a Report> {
+        let known = self.facts.quorate() && self.facts.alive.contains_key(name.site());
+        data.copies.get(name).filter(|_| known).map(|copy| &copy.report)
     }
 
-    /// One line for each site that may hold the ticket.
+    /// One line for each copy at the sites that may hold the ticket.
     pub(super) fn copies(&self, t: &Ticket) -> Vec<CopyView> {
         let Some(data) = &t.data else { return Vec::new() };
-        t.data_sites(&self.facts.sites()).iter().map(|site| self.copy(t, data, site)).collect()
+        let all = data.copies_at(&t.data_sites(&self.facts.sites()));
+        all.iter().map(|name| self.copy(t, data, name)).collect()
     }
 
-    fn copy(&self, t: &Ticket, data: &Data, site: &MemberName) -> CopyView {
+    fn copy(&self, t: &Ticket, data: &Data, name: &CopyName) -> CopyView {
         let mut view =
-            CopyView { site: site.to_string(), unit: data.max_loss.unit(), ..CopyView::default() };
-        let Some(report) = self.report(data, site) else {
+            CopyView { site: name.to_string(), unit: data.max_loss.unit(), ..CopyView::default() };
+        let Some(report) = self.report(data, name) else {
             "its site has no current report".clone_into(&mut view.detail);
             return view;
         };
-        let takeover = t.loss_at(site, &self.facts.sites());
+        let takeover = t.loss_of(name, &self.facts.sites());
         let link = if report.streaming { "streaming" } else { "not streaming" };
-        (view.state, view.detail) = match (report.role, data.lineage(site)) {
+        (view.state, view.detail) = match (report.role, data.lineage(name)) {
             (CopyRole::Primary, _) => {
                 let timeline = report.position.unwrap_or_default().timeline;
                 (CopyState::Primary, format!("timeline {timeline}"))
             }
             (CopyRole::Seeding, _) => (CopyState::Seeding, "it is copied from the primary".into()),
+            (CopyRole::Unknown, _) if report.trouble.is_none() => {
+                (CopyState::Unknown, "its node does not report".to_owned())
+            }
             (CopyRole::Unknown, _) => (CopyState::Unknown, String::new()),
             (CopyRole::Starting, _) => (CopyState::Starting, "it replays its log".to_owned()),
             (CopyRole::Stopped, _) => (CopyState::Stopped, String::new()),
@@ -46,7 +50,7 @@ impl Scene {
                 view.behind = Some(behind);
                 let state = match takeover {
                     Err(_) => CopyState::Lagging,
-                    Ok(_) if data.synchronous.contains_key(site) => CopyState::Synchronous,
+                    Ok(_) if data.synchronous.contains_key(name) => CopyState::Synchronous,
                     Ok(_) => CopyState::Standby,
                 };
                 (state, format!("{link}, {} behind", data.amount(behind)))
@@ -93,11 +97,11 @@ impl Scene {
             return waits.into_iter().collect();
         };
         let serves = matches!(t.holding, Holding::Held { handover: None, .. });
-        let of_site = |site: &MemberName| {
-            let report = self.report(data, site)?;
-            let CopyView { state, detail, .. } = self.copy(t, data, site);
-            let rejoin = |how| format!("at {site}: tierce tickets resume {name} --rejoin {how}");
-            let text = format!("the copy of {name} at {site} is {state}: {detail}");
+        let of_copy = |at: &CopyName| {
+            let report = self.report(data, at)?;
+            let CopyView { state, detail, .. } = self.copy(t, data, at);
+            let rejoin = |how| format!("at {at}: tierce tickets resume {name} --rejoin {how}");
+            let text = format!("the copy of {name} at {at} is {state}: {detail}");
             let (cause, text, next) = match state {
                 CopyState::Primary if report.lead.as_ref().is_some_and(|lead| lead.stalled) => {
                     let text = format!("commits of {name} wait for a standby that is not there");
@@ -112,11 +116,16 @@ impl Scene {
                     (Cause::Diverged, text, next)
                 }
                 CopyState::Diverged => {
-                    let known = matches!(data.lineage(site), Some(Lineage::Diverged { .. }));
+                    let known = matches!(data.lineage(at), Some(Lineage::Diverged { .. }));
                     (Cause::Diverged, text, rejoin(if known { "rewind" } else { "reseed" }))
                 }
+                CopyState::Unknown if at.node().is_some() && report.trouble.is_none() => {
+                    let text = format!("the node {at} does not report its copy of {name}");
+                    let next = format!("start it and its agent; at {}: tierce nodes", at.site());
+                    (Cause::StandbyUnfit, text, next)
+                }
                 CopyState::Primary if report.trouble.is_some() => {
-                    let next = format!("repair it; at {site}: journalctl -u tierce-agent");
+                    let next = format!("repair it; at {at}: journalctl -u tierce-agent");
                     (Cause::Site, text, next)
                 }
                 _ if report.trouble.is_some() => {
@@ -128,29 +137,29 @@ impl Scene {
                 }
                 _ if state == CopyState::Primary
                     || !serves
-                    || t.holder().is_some_and(|(_, holder, _)| holder == site) =>
+                    || t.holder().is_some_and(|(_, holder, _)| holder.as_str() == at.as_str()) =>
                 {
                     return None;
                 }
                 CopyState::Standby | CopyState::Synchronous if report.streaming => return None,
                 CopyState::Standby | CopyState::Synchronous => {
-                    let text = format!("the copy of {name} at {site} receives no log");
+                    let text = format!("the copy of {name} at {at} receives no log");
                     (Cause::StandbyUnfit, text, "check the primary, and the link to it".to_owned())
                 }
                 CopyState::Lagging if data.max_loss.is_zero() && report.streaming => {
-                    let text = format!("the copy of {name} at {site} is not synchronous yet");
+                    let text = format!("the copy of {name} at {at} is not synchronous yet");
                     (Cause::NoFailover, text, "wait: tierce status --watch".to_owned())
                 }
                 CopyState::Lagging => {
-                    let why = t.loss_at(site, &self.facts.sites()).err()?;
-                    let text = format!("{site} would not take {name} over ({detail}): {why}");
+                    let why = t.loss_of(at, &self.facts.sites()).err()?;
+                    let text = format!("{at} would not take {name} over ({detail}): {why}");
                     (Cause::NoFailover, text, "wait, or check the link between the sites".into())
                 }
                 _ => (Cause::StandbyUnfit, text, "wait: tierce status --watch".to_owned()),
             };
             Some(finding(Severity::Degraded, cause, text, next))
         };
-        t.data_sites(&self.facts.sites()).iter().filter_map(of_site).collect()
+        data.copies_at(&t.data_sites(&self.facts.sites())).iter().filter_map(of_copy).collect()
     }
 
     /// The command that gives a free ticket to the site that loses least, although it loses data.

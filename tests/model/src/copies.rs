@@ -1,8 +1,10 @@
-//! The copies of a ticket's data (D1 to D8), with the real `Data` and `CopyManager` of two sites.
+//! The copies of a ticket's data (D1 to D8), with the real `Data` and two real `CopyManager`s.
+//! The copies are at two sites, or on two nodes of one site.
 //!
 //! The other models prove that one site at a time holds the ticket, and that the old holder has
-//! stopped before. This one takes that as given. Its stores are lists of writes. A store that
-//! follows a primary with another history overwrites its own, as Redis does.
+//! stopped before. This one takes that as given, and the same for the nodes of a site. Its stores
+//! are lists of writes. A store that follows a primary with another history overwrites its own, as
+//! Redis does.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -10,9 +12,9 @@ use std::fmt::Write as _;
 use stateright::{Model, Property};
 use tierce_ticket::data::{
     ANY_LOSS, Certainty, CopyManager, CopyRole, CopyScene, CopyStep, Data, DataEvent, DataOp, Duty,
-    Lineage, MaxLoss, Observation, Position, Rejoin, Tenure, Unit,
+    Lineage, MaxLoss, Observation, Position, Rejoin, Report, Tenure, Unit,
 };
-use tierce_ticket::ids::{MemberName, SessionId};
+use tierce_ticket::ids::{CopyName, MemberName, SessionId};
 
 /// One scope.
 #[derive(Clone, Debug)]
@@ -23,6 +25,8 @@ pub struct Copies {
     /// Whether the stores make commits wait at the ceiling.
     enforced: bool,
     budget: Budget,
+    names: [CopyName; 2],
+    /// The site of each copy.
     sites: [MemberName; 2],
 }
 
@@ -35,6 +39,7 @@ struct Budget {
     cuts: u8,
     by_hand: u8,
     accepts: u8,
+    silences: u8,
 }
 
 /// The scopes. `large` allows one more write and takeover.
@@ -49,8 +54,15 @@ pub fn scopes(large: bool) -> Vec<Copies> {
             takeovers: budget.takeovers + more,
             ..budget
         },
+        names: ["paris", "rome"].map(|name| name.parse().expect("a name")),
         sites: ["paris", "rome"].map(|name| name.parse().expect("a name")),
     };
+    let on_nodes = |scope| Copies {
+        names: ["paris.1", "paris.2"].map(|name| name.parse().expect("a name")),
+        sites: ["paris", "paris"].map(|name| name.parse().expect("a name")),
+        ..scope
+    };
+    let of_nodes = Budget { writes: 2, takeovers: 1, silences: 1, ..none };
     vec![
         scope("data-async", 1, true, Budget { writes: 2, takeovers: 2, delays: 1, ..none }),
         scope(
@@ -65,6 +77,8 @@ pub fn scopes(large: bool) -> Vec<Copies> {
             true,
             Budget { writes: 1, takeovers: 1, by_hand: 1, accepts: 1, ..none },
         ),
+        on_nodes(scope("data-nodes-async", 1, true, of_nodes)),
+        on_nodes(scope("data-nodes-sync", 0, false, Budget { writes: 1, cuts: 1, ..of_nodes })),
     ]
 }
 
@@ -110,7 +124,7 @@ enum Breach {
     Diverged,
 }
 
-/// What may happen. The numbers are sites.
+/// What may happen. The numbers are copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // the names say it
 pub enum Act {
@@ -128,11 +142,13 @@ pub enum Act {
     Promote,
     PromoteByHand,
     AcceptLoss,
+    /// The site reports that the node of this copy does not answer.
+    Silence(usize),
 }
 
 impl Copies {
     fn observe(&self, s: &State, at: usize) -> Observation {
-        let (own, other, peer) = (&s.stores[at], &s.stores[1 - at], &self.sites[1 - at]);
+        let (own, other, peer) = (&s.stores[at], &s.stores[1 - at], &self.names[1 - at]);
         let streams = |to: &Store, from: &Store| {
             !s.cut && to.follows && !to.primary && from.log.starts_with(&to.log)
         };
@@ -156,9 +172,9 @@ impl Copies {
         at: usize,
         question: impl FnOnce(&mut CopyManager, &CopyScene<'_>) -> T,
     ) -> T {
-        let (seen, others) = (self.observe(s, at), std::slice::from_ref(&self.sites[1 - at]));
+        let (seen, others) = (self.observe(s, at), std::slice::from_ref(&self.names[1 - at]));
         let scene = CopyScene {
-            me: &self.sites[at],
+            me: &self.names[at],
             session: SessionId(1),
             duty: if s.holder == at && s.serves { Duty::Serve } else { Duty::StandBy },
             others,
@@ -173,10 +189,12 @@ impl Copies {
 
     fn commit(&self, s: &mut State, op: &DataOp) -> Option<DataEvent> {
         let holder = Some(&self.sites[s.holder]);
-        let done = s.data.apply(op, Tenure { holder, planned: s.planned, sites: &self.sites });
+        // The ticket stays where it is when the primary moves between the nodes of a site.
+        let planned = s.planned && self.sites[0] != self.sites[1];
+        let done = s.data.apply(op, Tenure { holder, planned, sites: &self.sites });
         // It only matters whether the late operation still follows the last one.
-        if let Some(DataOp::Report { site, after, .. }) = &mut s.late {
-            *after = if *after == s.data.revision(site) { 0 } else { u64::MAX };
+        if let Some(DataOp::Report { copy, after, .. }) = &mut s.late {
+            *after = if *after == s.data.revision(copy) { 0 } else { u64::MAX };
         }
         s.data.copies.values_mut().for_each(|copy| copy.revision = 0);
         done.ok()
@@ -215,9 +233,9 @@ impl Copies {
     fn judge(&self, s: &mut State, at: usize, bound: Option<u64>, automatic: bool) {
         let log = &s.stores[at].log;
         let lost = s.acknowledged.iter().filter(|write| !log.contains(write)).count() as u64;
-        let before = s.data.forks.iter().rev().nth(1).map(|fork| &fork.site);
+        let before = s.data.forks.iter().rev().nth(1).map(|fork| &fork.copy);
         let diverged =
-            before == Some(&self.sites[1 - at]) && !s.stores[1 - at].log.starts_with(log);
+            before == Some(&self.names[1 - at]) && !s.stores[1 - at].log.starts_with(log);
         if bound.is_some_and(|bound| lost > bound) || automatic && lost > self.max_loss {
             s.broken = Some(Breach::Loss);
         } else if automatic && s.planned && lost > 0 {
@@ -280,7 +298,9 @@ impl Copies {
                 (s.stores[holder].primary, s.serves, s.planned) = (false, false, true);
             }
             Act::EndMove => {
-                (!s.serves && s.data.has_all(&self.sites[1 - holder])).then_some(())?;
+                // A node waits only for the final position. The ledger checks the rest.
+                let inside = self.sites[0] == self.sites[1] && s.data.ended;
+                (!s.serves && (inside || s.data.has_all(&self.names[1 - holder]))).then_some(())?;
                 (s.holder, s.serves) = (1 - holder, true);
             }
             Act::Promote => {
@@ -305,6 +325,11 @@ impl Copies {
                 let site = self.sites[holder].clone();
                 self.commit(s, &DataOp::AcceptLoss { site, count: ANY_LOSS });
             }
+            Act::Silence(at) => {
+                spend(&mut s.budget.silences)?;
+                let (copy, report) = (self.names[at].clone(), Report::default());
+                self.commit(s, &DataOp::Report { copy, after: 0, report });
+            }
         }
         let (own, other) = (&s.stores[s.holder], &s.stores[1 - s.holder]);
         let stored = own.log.iter().filter(|write| !own.waits || other.log.contains(write));
@@ -315,11 +340,11 @@ impl Copies {
     /// D5: a current report tells the ledger exactly how much a copy has of its own.
     fn divergence_is_known(&self, s: &State) -> bool {
         let (primary, copy) = (&s.stores[s.holder], &s.stores[1 - s.holder]);
-        let site = &self.sites[1 - s.holder];
-        let reported = s.data.copies.get(site).and_then(|copy| copy.report.position);
+        let name = &self.names[1 - s.holder];
+        let reported = s.data.copies.get(name).and_then(|copy| copy.report.position);
         let shared = copy.log.iter().zip(&primary.log).take_while(|(a, b)| a == b).count();
         let truth = (copy.log.len() - shared) as u64;
-        match s.data.lineage(site) {
+        match s.data.lineage(name) {
             _ if !primary.primary || reported != self.observe(s, 1 - s.holder).position => true,
             Some(Lineage::Within { .. }) => truth == 0,
             Some(Lineage::Diverged { own, .. }) => truth == own,
@@ -350,6 +375,10 @@ impl Model for Copies {
             broken: None,
             seen_loss: false,
         };
+        if self.sites[0] == self.sites[1] {
+            let (site, copies) = (self.sites[0].clone(), self.names.to_vec());
+            self.commit(&mut s, &DataOp::Declare { site, copies });
+        }
         for act in [Act::Manage(1), Act::Promote, Act::Manage(1)] {
             self.happen(&mut s, act).expect("the first promotion succeeds");
         }
@@ -367,6 +396,7 @@ impl Model for Copies {
         ]);
         acts.extend([Act::EndMove, Act::Promote, Act::PromoteByHand, Act::AcceptLoss]);
         acts.extend((0..2).flat_map(|at| [Act::Replicate(at), Act::Manage(at), Act::Delay(at)]));
+        acts.extend((0..2).map(Act::Silence));
     }
 
     fn next_state(&self, before: &State, act: Act) -> Option<State> {

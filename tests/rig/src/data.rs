@@ -63,6 +63,13 @@ pub struct Acknowledged {
 }
 
 impl Acknowledged {
+    /// The writes in the output of a store's action `write`.
+    pub fn read(file: &Path) -> Vec<Self> {
+        let text = fs::read_to_string(file).unwrap_or_default();
+        let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+        lines.filter_map(Self::parse).collect()
+    }
+
     fn parse(line: &str) -> Option<Self> {
         let mut fields = line.split('|');
         let (at, timeline) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
@@ -196,10 +203,7 @@ impl Sites {
 
     /// The writes that one site's copy has acknowledged.
     pub fn acknowledged(&self, site: usize) -> Vec<Acknowledged> {
-        let text = fs::read_to_string(self.data(site).with_extension("acknowledged"));
-        let text = text.unwrap_or_default();
-        let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
-        lines.filter_map(Acknowledged::parse).collect()
+        Acknowledged::read(&self.data(site).with_extension("acknowledged"))
     }
 
     /// The writes of both sites, oldest first.

@@ -165,7 +165,7 @@ impl Sites {
                 std::fs::write(folder.join("agent.toml"), agent).map_err(what())?;
             }
         }
-        agents(&tool, dir.path()).map_err(what())?;
+        agents(&tool, &programs.path("tierce-agent")?, dir.path()).map_err(what())?;
         if plan.manager == Manager::Pacemaker {
             for (site, name) in NAMES.iter().enumerate().take(2) {
                 let folder = dir.path().join(format!("corosync-{name}"));
@@ -610,8 +610,10 @@ fn run_arbitrator(programs: &Programs, machine: &Machine, dir: &Path) -> Result<
     machine.start("arbitrator", run, &dir.join("zurich.log"))
 }
 
-/// Debian's agents, and the witness.
-fn agents(tool: &Path, dir: &Path) -> std::io::Result<()> {
+/// Debian's agents, the witness, and `ocf:tierce:primary`.
+fn agents(tool: &Path, agent: &Path, dir: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(dir.join("ocf/resource.d/tierce"))?;
+    std::os::unix::fs::symlink(agent, dir.join("ocf/resource.d/tierce/primary"))?;
     std::fs::create_dir_all(dir.join("ocf/resource.d/rig"))?;
     std::os::unix::fs::symlink(tool, dir.join("ocf/resource.d/rig/witness"))?;
     for (link, place) in [("resource.d/heartbeat", "resource.d/heartbeat"), ("lib", "lib")] {

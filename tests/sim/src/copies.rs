@@ -17,7 +17,7 @@ use tierce_ticket::data::{
 };
 use tierce_ticket::entry::Mode;
 use tierce_ticket::holder::Holder;
-use tierce_ticket::ids::{MemberName, RequestId, Term, TicketId};
+use tierce_ticket::ids::{CopyName, RequestId, Term, TicketId};
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::{Registry, Release};
 use tierce_wire::Version;
@@ -53,7 +53,7 @@ struct Site {
     /// The term under which it is the primary.
     primary: Option<Term>,
     upstream: Option<usize>,
-    synchronous: BTreeSet<MemberName>,
+    synchronous: BTreeSet<CopyName>,
     limit: u64,
     manager: CopyManager,
     /// The life of the agent that has this manager.
@@ -248,7 +248,7 @@ impl Run {
     }
 
     fn observe(&self, i: usize) -> Observation {
-        let (site, name) = (&self.sites[i], |n: usize| self.w.nodes[n].name.clone());
+        let (site, name) = (&self.sites[i], |n: usize| CopyName::from(&self.w.nodes[n].name));
         let replicas = (0..self.sites.len()).filter(|to| self.streams(i, *to));
         Observation {
             role: if site.primary.is_some() { CopyRole::Primary } else { CopyRole::Standby },
@@ -305,7 +305,9 @@ impl Run {
         let command = match t.release(me, term, false) {
             Release::AfterSuccessor(_) => Command::CancelMove { name, note },
             _ if self.sites[i].primary.is_some() => return None,
-            _ => Command::Move { name, to: t.data.as_ref()?.head()?.site.clone(), note },
+            _ => {
+                Command::Move { name, to: t.data.as_ref()?.head()?.copy.site().parse().ok()?, note }
+            }
         };
         self.w.ask(i, command);
         Some(())
@@ -323,10 +325,11 @@ impl Run {
         site.upstream.take_if(|_| promotes.is_some());
         let (seen, registry, me) = (self.observe(i), self.registry(i)?, &self.w.nodes[i].name);
         let others: Vec<_> = registry.site_names().into_iter().filter(|s| s != me).collect();
-        let alive: Vec<_> =
-            others.iter().filter(|s| registry.session_of(s).is_some()).cloned().collect();
+        let alive = others.iter().filter(|s| registry.session_of(s).is_some());
+        let alive: Vec<_> = alive.map(CopyName::from).collect();
+        let others: Vec<_> = others.iter().map(CopyName::from).collect();
         let scene = CopyScene {
-            me,
+            me: &me.into(),
             session: self.w.nodes[i].member.as_ref()?.holder().and_then(Holder::session)?,
             duty: if serves.is_some() { Duty::Serve } else { Duty::StandBy },
             others: &others,
@@ -379,7 +382,9 @@ impl Run {
 
     /// The ledger has allowed a promotion, so what this copy lacks is given up.
     fn judge(&mut self) {
-        while let Some((Fork { site, from, .. }, loss)) = self.w.history.promotions.pop_front() {
+        while let Some((Fork { copy: site, from, .. }, loss)) =
+            self.w.history.promotions.pop_front()
+        {
             let log = &self.sites[self.w.index(site.as_str())].log[..from.offset as usize];
             let kept = log.iter().zip(&self.acknowledged).take_while(|(a, b)| a == b).count();
             let lost = (self.acknowledged.len() - kept) as u64;

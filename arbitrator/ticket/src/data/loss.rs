@@ -5,7 +5,7 @@
 use std::fmt;
 
 use super::{ANY_LOSS, Amount, CopyRole, Data, MaxLoss, Position, Tenure};
-use crate::ids::MemberName;
+use crate::ids::CopyName;
 use crate::rules;
 
 /// Where a copy stands in the primary's history (D5).
@@ -77,7 +77,7 @@ pub enum Unfit {
     #[error("a takeover would lose {loss}, but {allowed} may be lost")]
     Behind { loss: Loss, allowed: MaxLoss },
     #[error("no copy was promoted yet, and the copy at {0} may be newer")]
-    MayBeNewer(MemberName),
+    MayBeNewer(CopyName),
 }
 
 impl Unfit {
@@ -101,14 +101,14 @@ impl Data {
         Loss { amount: self.amount(0), certainty: Certainty::Bound }
     }
 
-    /// The lineage of a site's copy, as reported. `None` without a position, and before the first
+    /// The lineage of a copy, as reported. `None` without a position, and before the first
     /// promotion.
-    pub fn lineage(&self, site: &MemberName) -> Option<Lineage> {
-        let report = &self.copies.get(site)?.report;
-        self.lineage_of(site, &report.system, report.position?)
+    pub fn lineage(&self, name: &CopyName) -> Option<Lineage> {
+        let report = &self.copies.get(name)?.report;
+        self.lineage_of(name, &report.system, report.position?)
     }
 
-    fn lineage_of(&self, site: &MemberName, system: &str, at: Position) -> Option<Lineage> {
+    fn lineage_of(&self, name: &CopyName, system: &str, at: Position) -> Option<Lineage> {
         let mut primary = Position { timeline: self.head()?.timeline, offset: u64::MAX };
         if system != self.system {
             return Some(Lineage::Foreign);
@@ -126,7 +126,7 @@ impl Data {
             }
         }
         let shared = rules::d5_shared(copy.offset, primary.offset);
-        let tainted = self.copies.get(site).is_some_and(|copy| copy.tainted);
+        let tainted = self.copies.get(name).is_some_and(|copy| copy.tainted);
         Some(match at.offset - shared {
             _ if tainted || at.timeline == 0 || copy.timeline != primary.timeline => {
                 Lineage::Unrelated
@@ -136,10 +136,10 @@ impl Data {
         })
     }
 
-    /// What is lost if this site's copy, which has the history up to `offset`, is promoted (D2).
-    fn loss(&self, site: &MemberName, offset: u64) -> Loss {
-        let was_primary = self.head().is_some_and(|head| head.site == *site);
-        let synchronous = self.synchronous.get(site).is_some_and(|least| offset >= *least);
+    /// What is lost if this copy, which has the history up to `offset`, is promoted (D2).
+    fn loss(&self, name: &CopyName, offset: u64) -> Loss {
+        let was_primary = self.head().is_some_and(|head| head.copy == *name);
+        let synchronous = self.synchronous.get(name).is_some_and(|least| offset >= *least);
         if synchronous || was_primary && offset >= self.reached {
             return self.no_loss();
         }
@@ -151,25 +151,40 @@ impl Data {
         Loss { amount: self.amount(end.max(self.reached).saturating_sub(offset)), certainty }
     }
 
-    /// Whether a site's copy has all that the demoted primary wrote (D4).
-    pub fn has_all(&self, site: &MemberName) -> bool {
-        matches!(self.lineage(site), Some(Lineage::Within { offset })
+    /// Whether a copy has all that the demoted primary wrote (D4).
+    pub fn has_all(&self, name: &CopyName) -> bool {
+        matches!(self.lineage(name), Some(Lineage::Within { offset })
             if rules::d4_has_all(self.ended, offset, self.reached))
     }
 
-    /// What a takeover by this site would lose now, by its report. `Ok(None)`: an operator has
+    /// What a takeover by this copy would lose now, by its report. `Ok(None)`: an operator has
     /// accepted a loss that nobody can count.
-    pub fn takeover(&self, site: &MemberName, tenure: Tenure<'_>) -> Result<Option<Loss>, Unfit> {
-        let report = &self.copies.get(site).ok_or(Unfit::NoReport)?.report;
+    pub fn takeover(&self, name: &CopyName, tenure: Tenure<'_>) -> Result<Option<Loss>, Unfit> {
+        let report = &self.copies.get(name).ok_or(Unfit::NoReport)?.report;
         let position = report.position.ok_or(Unfit::NotRunning(report.role))?;
-        self.may_promote(site, &report.system, position, tenure)
+        self.may_promote(name, &report.system, position, tenure)
     }
 
-    /// Whether a planned move to this site can begin. Its copy may be far behind, because the move
+    /// The best answer among some copies of one site: the least loss, or else the least that an
+    /// operator must accept.
+    pub fn best_takeover<'a>(
+        &self,
+        names: impl IntoIterator<Item = &'a CopyName>,
+        tenure: Tenure<'_>,
+    ) -> Result<Option<Loss>, Unfit> {
+        let cost = |answer: &Result<Option<Loss>, Unfit>| match answer {
+            Ok(loss) => (0, loss.map_or(ANY_LOSS, |loss| loss.amount.count)),
+            Err(why) => why.price().map_or((2, 0), |price| (1, price)),
+        };
+        let answers = names.into_iter().map(|name| self.takeover(name, tenure));
+        answers.min_by_key(cost).unwrap_or(Err(Unfit::NoReport))
+    }
+
+    /// Whether a planned move to this copy can begin. The copy may be far behind, because the move
     /// waits for it.
-    pub fn may_move_to(&self, site: &MemberName, tenure: Tenure<'_>) -> Result<(), Unfit> {
-        match self.takeover(site, tenure) {
-            Err(Unfit::Behind { .. }) | Ok(_) if self.copies[site].report.streaming => Ok(()),
+    pub fn may_move_to(&self, name: &CopyName, tenure: Tenure<'_>) -> Result<(), Unfit> {
+        match self.takeover(name, tenure) {
+            Err(Unfit::Behind { .. }) | Ok(_) if self.copies[name].report.streaming => Ok(()),
             Err(Unfit::Behind { .. }) => Err(Unfit::NotStreaming),
             other => other.map(drop),
         }
@@ -177,26 +192,29 @@ impl Data {
 
     pub(super) fn may_promote(
         &self,
-        site: &MemberName,
+        name: &CopyName,
         system: &str,
         at: Position,
         tenure: Tenure<'_>,
     ) -> Result<Option<Loss>, Unfit> {
-        let why = match self.lineage_of(site, system, at) {
+        let why = match self.lineage_of(name, system, at) {
             None => {
-                match tenure.sites.iter().find(|s| *s != site && self.may_be_newer(s, system, at)) {
-                    Some(other) => Unfit::MayBeNewer(other.clone()),
+                let mut all = self.copies_at(tenure.sites).into_iter();
+                match all.find(|other| other != name && self.may_be_newer(other, system, at)) {
+                    Some(other) => Unfit::MayBeNewer(other),
                     None => return Ok(Some(self.no_loss())),
                 }
             }
             Some(Lineage::Foreign) => Unfit::Foreign,
             Some(Lineage::Unrelated) => Unfit::Unrelated,
             Some(Lineage::Diverged { shared, own }) if rules::d8_refuses_diverged() => {
-                Unfit::Diverged { own: self.amount(own), loss: self.loss(site, shared) }
+                Unfit::Diverged { own: self.amount(own), loss: self.loss(name, shared) }
             }
             Some(Lineage::Within { offset } | Lineage::Diverged { shared: offset, .. }) => {
-                let loss = self.loss(site, offset);
-                let planned = tenure.planned && self.ended;
+                let loss = self.loss(name, offset);
+                // A move between the nodes of a site shows only as a primary that has ended there.
+                let inside = self.head().is_some_and(|head| head.copy.site() == name.site());
+                let planned = self.ended && (tenure.planned || inside && name.node().is_some());
                 let allowed = if planned { MaxLoss::Log(self.amount(0)) } else { self.max_loss };
                 if rules::d2_loss_is_allowed(loss, allowed, offset >= self.floor) {
                     return Ok(Some(loss));
@@ -204,7 +222,8 @@ impl Data {
                 Unfit::Behind { loss, allowed }
             }
         };
-        let accepted = self.accepted.as_ref().filter(|(to, _)| to == site).map(|(_, bytes)| *bytes);
+        let accepted =
+            self.accepted.as_ref().filter(|(to, _)| name.is_at(to)).map(|(_, bytes)| *bytes);
         match why {
             why if accepted.is_none() || accepted < why.price() => Err(why),
             Unfit::Diverged { loss, .. } | Unfit::Behind { loss, .. } => Ok(Some(loss)),
@@ -212,9 +231,9 @@ impl Data {
         }
     }
 
-    /// Before the first promotion: whether a site may have writes that a copy at `at` lacks.
-    fn may_be_newer(&self, site: &MemberName, system: &str, at: Position) -> bool {
-        let Some(report) = self.copies.get(site).map(|copy| &copy.report) else { return true };
+    /// Before the first promotion: whether a copy may have writes that one at `at` lacks.
+    fn may_be_newer(&self, name: &CopyName, system: &str, at: Position) -> bool {
+        let Some(report) = self.copies.get(name).map(|copy| &copy.report) else { return true };
         match (report.role, report.position) {
             (CopyRole::Empty, _) => false,
             (CopyRole::Standby, Some(other)) => {

@@ -1,4 +1,4 @@
-//! Chooses what a site does with its own copy. The model checker runs this same code.
+//! Chooses what a machine does with its own copy. The model checker runs this same code.
 //!
 //! The manager works towards a goal. Its driver observes the store, asks for the next step, carries
 //! it out and reports the result. It observes the store again after each step that changes it.
@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Ceiling, CopyRole, Data, DataOp, Fork, Lead, Lineage, Position, Report};
+use super::{Ceiling, CopyRole, Data, DataOp, Fork, Lead, Lineage, Position, Report, Tenure};
 use crate::entry::Note;
-use crate::ids::{MemberName, SessionId};
+use crate::ids::{CopyName, MemberName, SessionId};
 use crate::rules;
 
 crate::keywords! {
@@ -49,14 +49,14 @@ pub struct Observation {
     /// Primary: the end of its log, if that is beyond the position.
     pub written: u64,
     /// Primary: the offset that each connected standby has.
-    pub replicas: BTreeMap<MemberName, u64>,
+    pub replicas: BTreeMap<CopyName, u64>,
     /// The standbys that commits wait for.
-    pub synchronous: BTreeSet<MemberName>,
+    pub synchronous: BTreeSet<CopyName>,
     /// The offset at which commits wait. Only a store that can enforce a ceiling has one.
     pub limit: Option<u64>,
-    /// Standby: the site that it is told to follow.
-    pub upstream: Option<MemberName>,
-    /// Standby: it receives that site's log.
+    /// Standby: the copy that it is told to follow.
+    pub upstream: Option<CopyName>,
+    /// Standby: it receives that copy's log.
     pub streaming: bool,
     /// What an operator should repair, although the store runs.
     pub problem: Option<String>,
@@ -69,7 +69,7 @@ impl Observation {
     }
 }
 
-/// What the site does with the ticket.
+/// What a machine does with the ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
     /// Its resources run, start or stop.
@@ -80,19 +80,33 @@ pub enum Duty {
     StandBy,
 }
 
+/// How well a copy would do as the next primary, among those of its site. The worst comes first.
+/// It is only advice: the ledger checks every promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rank {
+    /// The ledger would refuse it.
+    Unfit,
+    /// Another standby of the site has more.
+    Behind,
+    /// No standby of the site has more.
+    Newest,
+    /// It is the primary, or was the last one.
+    Primary,
+}
+
 /// What the manager looks at.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyScene<'a> {
-    /// This site.
-    pub me: &'a MemberName,
-    /// Its session.
+    /// This copy.
+    pub me: &'a CopyName,
+    /// Its site's session.
     pub session: SessionId,
-    /// What it does with the ticket.
+    /// What its machine does with the ticket.
     pub duty: Duty,
-    /// The other sites that may hold the ticket.
-    pub others: &'a [MemberName],
-    /// Those of them that have a session.
-    pub alive: &'a [MemberName],
+    /// The other copies at the sites that may hold the ticket.
+    pub others: &'a [CopyName],
+    /// Those of them whose sites have a session.
+    pub alive: &'a [CopyName],
     /// The ticket's data in this site's registry.
     pub data: &'a Data,
     /// The store.
@@ -111,12 +125,12 @@ pub enum CopyStep {
     Commit(DataOp),
     /// Starts the store as a standby.
     Start,
-    /// Makes the standby follow this site.
-    Follow(MemberName),
+    /// Makes the standby follow this copy.
+    Follow(CopyName),
     /// Makes the standby follow nobody.
     Detach,
     /// Makes commits wait for these standbys.
-    Synchronize(BTreeSet<MemberName>),
+    Synchronize(BTreeSet<CopyName>),
     /// Makes commits wait at this offset.
     Limit(u64),
     /// Makes the standby a primary on this timeline.
@@ -124,9 +138,9 @@ pub enum CopyStep {
     /// Ends all writes.
     Demote,
     /// Saves and undoes what the copy has beyond the offset `shared`, then follows `from`.
-    Rewind { from: MemberName, shared: u64 },
-    /// Saves the whole copy, replaces it by that of this site, and follows it.
-    Seed(MemberName),
+    Rewind { from: CopyName, shared: u64 },
+    /// Saves the whole copy, replaces it by this one, and follows it.
+    Seed(CopyName),
 }
 
 /// The manager of one copy. A restart of the agent begins with a new one.
@@ -145,7 +159,7 @@ pub struct CopyManager {
     /// The store was found accepting writes on this timeline, and the ledger does not know yet.
     wrote_on: Option<u32>,
     /// The standbys that commits surely wait for, and the end of the log since when they do.
-    barrier: Option<(BTreeSet<MemberName>, Option<u64>)>,
+    barrier: Option<(BTreeSet<CopyName>, Option<u64>)>,
 }
 
 impl CopyManager {
@@ -186,14 +200,15 @@ impl CopyManager {
         let timeline = data.last_timeline.max(from.timeline).checked_add(1)?;
         let ceiling = scene.ceiling();
         let op = DataOp::Promote {
-            fork: Fork { site: scene.me.clone(), from, timeline },
+            fork: Fork { copy: scene.me.clone(), from, timeline },
             after: data.revision(scene.me),
             system: seen.system.clone(),
             ceiling,
         };
         let mut steps = vec![CopyStep::Commit(op)];
         let waits = data.max_loss.is_zero() && self.when_alone == WhenAlone::Wait;
-        let others: BTreeSet<_> = scene.others.iter().filter(|_| waits).cloned().collect();
+        let others: BTreeSet<_> =
+            scene.others.iter().filter(|other| waits && scene.is_remote(other)).cloned().collect();
         steps.extend((others != seen.synchronous).then_some(CopyStep::Synchronize(others)));
         steps.extend(ceiling.enforced.then_some(CopyStep::Limit(ceiling.offset)));
         steps.push(CopyStep::Promote(timeline));
@@ -221,7 +236,7 @@ impl CopyManager {
     }
 
     fn commit(&self, scene: &CopyScene<'_>, lead: Option<Lead>) -> Option<CopyStep> {
-        let (seen, site) = (scene.seen, scene.me.clone());
+        let (seen, name) = (scene.seen, scene.me);
         let report = Report {
             session: scene.session,
             role: seen.role,
@@ -233,10 +248,10 @@ impl CopyManager {
             trouble: self.trouble.clone(),
             lead,
         };
-        let known = scene.data.copies.get(&site).is_some_and(|copy| copy.report == report);
-        let after = scene.data.revision(&site);
+        let known = scene.data.copies.get(name).is_some_and(|copy| copy.report == report);
+        let after = scene.data.revision(name);
         (!known || !self.settled).then_some(CopyStep::Commit(DataOp::Report {
-            site,
+            copy: name.clone(),
             after,
             report,
         }))
@@ -250,17 +265,17 @@ impl CopyManager {
         let wanted = self.wanted_standbys(scene);
         let barrier = self.barrier.as_mut().filter(|(set, _)| *set == seen.synchronous);
         let barrier = barrier.map(|(_, offset)| *offset.get_or_insert(seen.end()));
-        let member = |site: &MemberName| {
-            let has = seen.replicas.get(site).copied();
+        let member = |name: &CopyName| {
+            let has = seen.replicas.get(name).copied();
             let joins = || has.filter(|has| barrier.is_some_and(|b| rules::d6_may_join(*has, b)));
             let before = data.copies.get(scene.me).and_then(|copy| copy.report.lead.as_ref());
-            let before = before.and_then(|lead| lead.synchronous.get(site).copied());
-            let stays = before.filter(|_| data.synchronous.contains_key(site));
-            Some((site.clone(), stays.or_else(joins)?))
+            let before = before.and_then(|lead| lead.synchronous.get(name).copied());
+            let stays = before.filter(|_| data.synchronous.contains_key(name));
+            Some((name.clone(), stays.or_else(joins)?))
         };
         let synchronous = wanted.intersection(&seen.synchronous).filter_map(member).collect();
         let ceiling = scene.ceiling();
-        let stalled = seen.synchronous.iter().any(|site| !seen.replicas.contains_key(site));
+        let stalled = seen.synchronous.iter().any(|name| !seen.replicas.contains_key(name));
         let report =
             self.commit(scene, Some(Lead { ceiling, floor: scene.floor, synchronous, stalled }));
         let in_force = wanted == seen.synchronous && (wanted.is_empty() || barrier.is_some());
@@ -273,28 +288,31 @@ impl CopyManager {
     }
 
     /// The standbys that commits should wait for.
-    fn wanted_standbys(&self, scene: &CopyScene<'_>) -> BTreeSet<MemberName> {
+    fn wanted_standbys(&self, scene: &CopyScene<'_>) -> BTreeSet<CopyName> {
         let data = scene.data;
-        let follows = |site: &&MemberName| {
-            scene.seen.replicas.contains_key(*site)
-                && matches!(data.lineage(site), Some(Lineage::Within { .. }))
+        let follows = |name: &&CopyName| {
+            scene.seen.replicas.contains_key(*name)
+                && matches!(data.lineage(name), Some(Lineage::Within { .. }))
         };
-        let following: BTreeSet<_> = scene.alive.iter().filter(follows).cloned().collect();
-        match self.when_alone {
-            _ if !data.max_loss.is_zero() => BTreeSet::new(),
-            WhenAlone::Wait if following.is_empty() && scene.seen.synchronous.is_empty() => {
-                scene.others.iter().cloned().collect()
-            }
-            WhenAlone::Wait if following.is_empty() => scene.seen.synchronous.clone(),
-            _ => following,
+        let mut following: BTreeSet<_> = scene.alive.iter().filter(follows).cloned().collect();
+        if !data.max_loss.is_zero() {
+            return BTreeSet::new();
         }
+        // A standby at the same site does not survive the loss of the site.
+        let remote = |name: &&CopyName| scene.is_remote(name);
+        if self.when_alone == WhenAlone::Wait && !following.iter().any(|name| remote(&name)) {
+            let before: Vec<_> = scene.seen.synchronous.iter().filter(remote).collect();
+            let all = scene.others.iter().filter(remote).filter(|_| before.is_empty());
+            following.extend(all.chain(before.iter().copied()).cloned());
+        }
+        following
     }
 
     // ----- a standby -----------------------------------------------------------------------
 
     fn stand_by(&self, scene: &CopyScene<'_>) -> Option<CopyStep> {
         let (seen, data) = (scene.seen, scene.data);
-        let primary = &data.head()?.site;
+        let primary = &data.head()?.copy;
         let detach = seen.upstream.as_ref().map(|_| CopyStep::Detach);
         match (seen.role, data.lineage(scene.me)) {
             (CopyRole::Empty, _) => scene.rejoin(Rejoin::Reseed),
@@ -315,15 +333,15 @@ impl CopyManager {
 }
 
 impl CopyScene<'_> {
-    /// The other site whose copy runs as the primary.
-    pub fn source(&self) -> Option<&MemberName> {
-        let Fork { site, timeline, .. } = self.data.head()?;
-        let report = &self.data.copies.get(site)?.report;
+    /// The other copy that runs as the primary.
+    pub fn source(&self) -> Option<&CopyName> {
+        let Fork { copy: name, timeline, .. } = self.data.head()?;
+        let report = &self.data.copies.get(name)?.report;
         let leads = report.lead.is_some() && report.position?.timeline == *timeline;
-        (leads && self.alive.contains(site)).then_some(site)
+        (leads && self.alive.contains(name)).then_some(name)
     }
 
-    /// The step that brings this site's copy back. `None` without a source, or if the ledger does
+    /// The step that brings this copy back. `None` without a source, or if the ledger does
     /// not know how far to rewind.
     pub fn rejoin(&self, how: Rejoin) -> Option<CopyStep> {
         let from = self.source()?.clone();
@@ -334,6 +352,30 @@ impl CopyScene<'_> {
             }
             _ => None,
         }
+    }
+
+    /// How much a site of many nodes should prefer this copy as its primary.
+    pub fn rank(&self) -> Rank {
+        let (data, me) = (self.data, self.me);
+        let sites: Vec<MemberName> = self.others.iter().flat_map(|c| c.site().parse()).collect();
+        let tenure = Tenure { holder: None, planned: data.ended, sites: &sites };
+        let fit = |name| data.takeover(name, tenure).is_ok();
+        let ahead = |other: &&CopyName| matches!(data.lineage(other), Some(Lineage::Within { offset }) if offset > self.seen.end());
+        let was_primary = |name: &CopyName| data.head().is_some_and(|head| head.copy == *name);
+        let mut rivals = self.others.iter().filter(|c| !self.is_remote(c) && !was_primary(c));
+        if was_primary(me) {
+            Rank::Primary
+        } else if !fit(me) {
+            Rank::Unfit
+        } else if rivals.any(|other| ahead(&other) && fit(other)) {
+            Rank::Behind
+        } else {
+            Rank::Newest
+        }
+    }
+
+    fn is_remote(&self, other: &CopyName) -> bool {
+        other.site() != self.me.site()
     }
 
     fn ceiling(&self) -> Ceiling {

@@ -1,7 +1,9 @@
 //! Data that follows a ticket: which copy accepts writes, how far the others are behind, and what a
 //! takeover would lose (D1 to D8).
 //!
-//! Each site reports its copy to the ledger, so every member has the same [`Data`]. The ledger
+//! A site has one copy, or one on each of several nodes. The rules are the same for all copies.
+//!
+//! Each site reports its copies to the ledger, so every member has the same [`Data`]. The ledger
 //! checks the loss twice. The leader checks the reports when it chooses a site. Every member checks
 //! the real position when that site asks to promote its copy. Safety rests on the second check.
 //!
@@ -10,7 +12,7 @@
 //! | this one | the state, and the operations that change it |
 //! | `amount.rs` | amounts of a log, and `max-loss` |
 //! | `loss.rs` | compares a copy with the primary's history |
-//! | `manager.rs` | chooses what a site does with its own copy |
+//! | `manager.rs` | chooses what a machine does with its own copy |
 
 mod amount;
 mod loss;
@@ -24,10 +26,10 @@ use serde::{Deserialize, Serialize};
 
 pub use amount::{Amount, MaxLoss, Unit};
 pub use loss::{Certainty, Lineage, Loss, Unfit};
-pub use manager::{CopyManager, CopyScene, CopyStep, Duty, Observation, Rejoin, WhenAlone};
+pub use manager::{CopyManager, CopyScene, CopyStep, Duty, Observation, Rank, Rejoin, WhenAlone};
 
 use crate::entry::Note;
-use crate::ids::{MemberName, SessionId};
+use crate::ids::{CopyName, MemberName, SessionId};
 use crate::{bounded, limits, rules};
 
 /// How far a copy has come.
@@ -71,7 +73,7 @@ pub struct Ceiling {
 }
 
 /// The synchronous copies (D6). Each has been seen at its offset, and must not fall below it.
-pub type Synchronous = BTreeMap<MemberName, u64>;
+pub type Synchronous = BTreeMap<CopyName, u64>;
 
 /// What only the primary reports.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -81,13 +83,13 @@ pub struct Lead {
     /// With a `max-loss` in time: a copy that has reached this offset loses no older writes.
     pub floor: u64,
     /// The copies that have every acknowledged write.
-    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES }>")]
     pub synchronous: Synchronous,
     /// Its commits wait for a standby that is not connected.
     pub stalled: bool,
 }
 
-/// A site's statement about its copy.
+/// A site's statement about a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Report {
     /// The site's session. The report of an earlier session is out of date.
@@ -98,7 +100,7 @@ pub struct Report {
     pub system: String,
     /// Its durable position, if the store can tell it.
     pub position: Option<Position>,
-    /// It receives the log of another site.
+    /// It receives the log of another copy.
     pub streaming: bool,
     /// It was found accepting writes on this timeline without the ticket (D3).
     pub wrote_on: Option<u32>,
@@ -110,23 +112,23 @@ pub struct Report {
     pub lead: Option<Lead>,
 }
 
-/// A site's copy in the ledger.
+/// A copy in the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SiteCopy {
-    /// Counts the site's operations. Each one names the count that it follows, so a late or
+    /// Counts the copy's operations. Each one names the count that it follows, so a late or
     /// repeated operation has no effect.
     pub revision: u64,
     /// The last report.
     pub report: Report,
-    /// It has written on another site's timeline, so its position says nothing of its content.
+    /// It has written on another copy's timeline, so its position says nothing of its content.
     pub tainted: bool,
 }
 
 /// The beginning of a timeline (D5).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fork {
-    /// The site whose copy was promoted.
-    pub site: MemberName,
+    /// The copy that was promoted.
+    pub copy: CopyName,
     /// The copy's position then.
     pub from: Position,
     /// The new timeline.
@@ -154,14 +156,14 @@ pub struct Data {
     /// The primary was demoted and has reported its final position (D4).
     pub ended: bool,
     /// The synchronous copies.
-    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES }>")]
     pub synchronous: Synchronous,
     /// The site and the amount that an operator has accepted to lose. The next promotion clears
     /// it, and so does the return of another site.
     pub accepted: Option<(MemberName, u64)>,
     /// The copies.
-    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
-    pub copies: BTreeMap<MemberName, SiteCopy>,
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES }>")]
+    pub copies: BTreeMap<CopyName, SiteCopy>,
 }
 
 /// An accepted loss that covers everything, including a loss that nobody can count.
@@ -173,24 +175,33 @@ pub const ANY_LOSS: u64 = u64::MAX;
 pub enum DataOp {
     /// Sets the allowed loss. `None`: the ticket has no data any more.
     Configure { max_loss: Option<MaxLoss> },
-    /// A site reports its copy.
-    Report { site: MemberName, after: u64, report: Report },
-    /// The holder asks to promote its copy, which follows nobody any more (D5).
+    /// A site reports a copy.
+    Report { copy: CopyName, after: u64, report: Report },
+    /// The holder asks to promote a copy, which follows nobody any more (D5).
     Promote { fork: Fork, after: u64, system: String, ceiling: Ceiling },
     /// An operator accepts that a takeover by this site loses so many of the store's units.
     AcceptLoss { site: MemberName, count: u64 },
+    /// A site names its copies. The ledger forgets its other ones.
+    Declare {
+        site: MemberName,
+        #[serde(deserialize_with = "bounded::list::<_, _, { limits::MAX_SITE_COPIES }>")]
+        copies: Vec<CopyName>,
+    },
 }
 
 impl DataOp {
     /// The site that it speaks for (R20).
-    pub fn speaker(&self) -> Option<&MemberName> {
+    pub fn speaker(&self) -> Option<&str> {
         match self {
-            Self::Report { site, .. } | Self::Promote { fork: Fork { site, .. }, .. } => Some(site),
+            Self::Report { copy, .. } | Self::Promote { fork: Fork { copy, .. }, .. } => {
+                Some(copy.site())
+            }
+            Self::Declare { site, .. } => Some(site.as_str()),
             Self::Configure { .. } | Self::AcceptLoss { .. } => None,
         }
     }
 
-    /// Whether its texts are short enough for the ledger.
+    /// Whether it is small enough for the ledger, and names only its own site's copies.
     pub fn is_within_bounds(&self) -> bool {
         match self {
             Self::Report { report: Report { system, rejoined, trouble, .. }, .. } => {
@@ -198,6 +209,9 @@ impl DataOp {
                     && rejoined.iter().chain(trouble).all(|note| note.len() <= limits::NOTE_BYTES)
             }
             Self::Promote { system, .. } => system.len() <= limits::SYSTEM_BYTES,
+            Self::Declare { site, copies } => {
+                copies.len() <= limits::MAX_SITE_COPIES && copies.iter().all(|c| c.is_at(site))
+            }
             Self::Configure { .. } | Self::AcceptLoss { .. } => true,
         }
     }
@@ -212,9 +226,9 @@ pub enum DataEvent {
     /// A copy has moved on.
     Reported,
     /// A copy has writes that the primary lacks. `own` counts them, if that is possible.
-    Diverged { site: MemberName, own: Option<Amount> },
+    Diverged { copy: CopyName, own: Option<Amount> },
     /// A copy was rewound or copied again.
-    Rejoined { site: MemberName, note: Note },
+    Rejoined { copy: CopyName, note: Note },
     /// A copy may become the primary. Without `loss`, nobody can count what that loses.
     Promoted { fork: Fork, loss: Option<Loss> },
     /// An operator has accepted a loss.
@@ -230,11 +244,13 @@ pub enum DataSkip {
     #[error("the site has reported something newer")]
     Stale,
     #[error("{0} may not have the primary")]
-    NotPrimary(MemberName),
+    NotPrimary(CopyName),
     #[error("timeline {0} is not new")]
     OldTimeline(u32),
     #[error("the copy at {0} may not be promoted: {1}")]
-    Unfit(MemberName, Unfit),
+    Unfit(CopyName, Unfit),
+    #[error("the ledger does not know a copy at {0} yet")]
+    NoSuchCopy(CopyName),
     #[error("another site holds the ticket")]
     HeldElsewhere,
 }
@@ -250,28 +266,54 @@ pub struct Tenure<'a> {
     pub sites: &'a [MemberName],
 }
 
+impl Tenure<'_> {
+    fn is_held_at(&self, name: &CopyName) -> bool {
+        self.holder.is_some_and(|site| name.is_at(site))
+    }
+}
+
 impl Data {
     /// The last promotion.
     pub fn head(&self) -> Option<&Fork> {
         self.forks.last()
     }
 
-    /// The revision that a site's next operation must name.
-    pub fn revision(&self, site: &MemberName) -> u64 {
-        self.copies.get(site).map_or(0, |copy| copy.revision)
+    /// The copies at these sites. A site that has named none has one.
+    pub fn copies_at<'a>(&self, sites: impl IntoIterator<Item = &'a MemberName>) -> Vec<CopyName> {
+        let mut all = Vec::new();
+        for site in sites {
+            let before = all.len();
+            all.extend(self.copies.keys().filter(|copy| copy.is_at(site)).cloned());
+            if all.len() == before {
+                all.push(site.into());
+            }
+        }
+        all
     }
 
-    /// Whether the ledger has let this site write on this timeline, and it has not stopped since.
-    pub fn is_primary(&self, site: &MemberName, timeline: u32) -> bool {
-        !self.ended && self.head().is_some_and(|h| h.site == *site && h.timeline == timeline)
+    /// The revision that the next operation on a copy must name.
+    pub fn revision(&self, name: &CopyName) -> u64 {
+        self.copies.get(name).map_or(0, |copy| copy.revision)
+    }
+
+    /// Whether the ledger has let this copy write on this timeline, and it has not stopped since.
+    pub fn is_primary(&self, name: &CopyName, timeline: u32) -> bool {
+        !self.ended && self.head().is_some_and(|h| h.copy == *name && h.timeline == timeline)
     }
 
     /// Applies an operation. If it is refused, nothing has changed.
     pub fn apply(&mut self, op: &DataOp, tenure: Tenure<'_>) -> Result<DataEvent, DataSkip> {
-        if let DataOp::Report { after, .. } | DataOp::Promote { after, .. } = op
-            && op.speaker().is_some_and(|site| !rules::d6_is_newest(*after, self.revision(site)))
+        if let DataOp::Report { copy, after, .. }
+        | DataOp::Promote { fork: Fork { copy, .. }, after, .. } = op
         {
-            return Err(DataSkip::Stale);
+            let mut at_site = self.copies.keys().filter(|other| other.site() == copy.site());
+            let undeclared = copy.node().is_some() || at_site.next().is_some();
+            if undeclared && !self.copies.contains_key(copy) {
+                return Err(DataSkip::NoSuchCopy(copy.clone()));
+            }
+            if !rules::d6_is_newest(*after, self.revision(copy)) {
+                return Err(DataSkip::Stale);
+            }
         }
         match op {
             DataOp::Configure { max_loss } => {
@@ -280,7 +322,16 @@ impl Data {
                 self.floor = self.reached;
                 Ok(DataEvent::Configured { max_loss: *max_loss })
             }
-            DataOp::Report { site, report, .. } => self.report(site, report, tenure),
+            DataOp::Declare { site, copies } => {
+                let stays = |name: &CopyName| !name.is_at(site) || copies.contains(name);
+                self.copies.retain(|name, _| stays(name));
+                self.synchronous.retain(|name, _| stays(name));
+                for name in copies {
+                    self.copies.entry(name.clone()).or_default();
+                }
+                Ok(DataEvent::Reported)
+            }
+            DataOp::Report { copy, report, .. } => self.report(copy, report, tenure),
             DataOp::Promote { fork, system, ceiling, .. } => {
                 self.promote(fork, system, *ceiling, tenure)
             }
@@ -296,46 +347,46 @@ impl Data {
 
     fn report(
         &mut self,
-        site: &MemberName,
+        name: &CopyName,
         report: &Report,
         tenure: Tenure<'_>,
     ) -> Result<DataEvent, DataSkip> {
         let timeline = report.position.unwrap_or_default().timeline;
         if let Some(lead) = &report.lead {
-            if tenure.holder != Some(site) || !self.is_primary(site, timeline) {
-                return Err(DataSkip::NotPrimary(site.clone()));
+            if !tenure.is_held_at(name) || !self.is_primary(name, timeline) {
+                return Err(DataSkip::NotPrimary(name.clone()));
             }
             self.lead(lead);
         }
-        let was_diverged = self.lineage(site).is_some_and(Lineage::is_diverged);
-        let own = |timeline| self.forks.iter().any(|f| f.timeline == timeline && f.site == *site);
+        let was_diverged = self.lineage(name).is_some_and(Lineage::is_diverged);
+        let own = |timeline| self.forks.iter().any(|f| f.timeline == timeline && f.copy == *name);
         let taints =
             report.wrote_on.is_some_and(|timeline| !own(timeline)) && self.head().is_some();
-        // The operator did not know of this site's copy, which may make the loss needless.
-        let returns = self.copies.get(site).is_none_or(|c| c.report.session != report.session);
-        self.accepted.take_if(|(to, _)| returns && to != site);
-        let copy = self.count(site);
+        // The operator did not know of this copy, which may make the loss needless.
+        let returns = self.copies.get(name).is_none_or(|c| c.report.session != report.session);
+        self.accepted.take_if(|(to, _)| returns && !name.is_at(to));
+        let copy = self.count(name);
         copy.report = report.clone();
         copy.tainted = taints || (copy.tainted && report.rejoined.is_none());
         if self.forks.is_empty() || report.system == self.system {
             self.last_timeline = self.last_timeline.max(timeline);
         }
-        let lineage = self.lineage(site);
+        let lineage = self.lineage(name);
         if let Some(Lineage::Within { offset }) = lineage {
             // A restored backup is behind what was reached, so it tells no final position.
             self.ended |= report.role == CopyRole::Standby
-                && self.is_primary(site, timeline)
+                && self.is_primary(name, timeline)
                 && offset >= self.reached;
             self.reached = self.reached.max(offset);
-            self.synchronous.entry(site.clone()).and_modify(|least| *least = offset.max(*least));
+            self.synchronous.entry(name.clone()).and_modify(|least| *least = offset.max(*least));
         }
         Ok(match (&report.rejoined, lineage) {
-            (Some(note), _) => DataEvent::Rejoined { site: site.clone(), note: note.clone() },
+            (Some(note), _) => DataEvent::Rejoined { copy: name.clone(), note: note.clone() },
             (None, Some(Lineage::Diverged { own, .. })) if !was_diverged => {
-                DataEvent::Diverged { site: site.clone(), own: Some(self.amount(own)) }
+                DataEvent::Diverged { copy: name.clone(), own: Some(self.amount(own)) }
             }
             (None, Some(Lineage::Unrelated)) if !was_diverged => {
-                DataEvent::Diverged { site: site.clone(), own: None }
+                DataEvent::Diverged { copy: name.clone(), own: None }
             }
             _ => DataEvent::Reported,
         })
@@ -347,8 +398,8 @@ impl Data {
         self.ceiling = Ceiling { offset: lead.ceiling.offset.max(least), ..lead.ceiling };
         self.floor = self.floor.max(lead.floor);
         let before = std::mem::replace(&mut self.synchronous, lead.synchronous.clone());
-        for (site, least) in before {
-            self.synchronous.entry(site).and_modify(|offset| *offset = least.max(*offset));
+        for (name, least) in before {
+            self.synchronous.entry(name).and_modify(|offset| *offset = least.max(*offset));
         }
     }
 
@@ -359,20 +410,20 @@ impl Data {
         ceiling: Ceiling,
         tenure: Tenure<'_>,
     ) -> Result<DataEvent, DataSkip> {
-        let site = &fork.site;
-        if tenure.holder != Some(site) {
-            return Err(DataSkip::NotPrimary(site.clone()));
+        let name = &fork.copy;
+        if !tenure.is_held_at(name) {
+            return Err(DataSkip::NotPrimary(name.clone()));
         }
         if fork.timeline <= self.last_timeline.max(fork.from.timeline) {
             return Err(DataSkip::OldTimeline(fork.timeline));
         }
-        let loss = self.may_promote(site, system, fork.from, tenure);
-        let loss = loss.map_err(|why| DataSkip::Unfit(site.clone(), why))?;
+        let loss = self.may_promote(name, system, fork.from, tenure);
+        let loss = loss.map_err(|why| DataSkip::Unfit(name.clone(), why))?;
         // Positions in the old history say nothing about a copy that was never part of it.
-        if std::mem::take(&mut self.count(site).tainted) || self.system != system {
+        if std::mem::take(&mut self.count(name).tainted) || self.system != system {
             self.forks.clear();
             self.copies.iter_mut().for_each(|(other, copy)| {
-                copy.tainted |= other != site && !self.system.is_empty();
+                copy.tainted |= other != name && !self.system.is_empty();
             });
         }
         if self.forks.len() >= limits::MAX_FORKS {
@@ -387,9 +438,9 @@ impl Data {
         Ok(DataEvent::Promoted { fork: fork.clone(), loss })
     }
 
-    /// Counts an operation of this site.
-    fn count(&mut self, site: &MemberName) -> &mut SiteCopy {
-        let copy = self.copies.entry(site.clone()).or_default();
+    /// Counts an operation on this copy.
+    fn count(&mut self, name: &CopyName) -> &mut SiteCopy {
+        let copy = self.copies.entry(name.clone()).or_default();
         copy.revision = copy.revision.wrapping_add(1);
         copy
     }

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn name(site: &str) -> MemberName {
-    site.parse().unwrap()
+fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
+    text.parse().unwrap()
 }
 
 const NO_LOSS: Loss = Loss { amount: Unit::Bytes.of(0), certainty: Certainty::Bound };
@@ -21,13 +21,14 @@ impl Ledger {
     }
 
     fn apply(&mut self, holder: &str, op: &DataOp) -> Result<DataEvent, DataSkip> {
-        self.0.apply(op, Tenure { holder: Some(&name(holder)), planned: false, sites: &self.1 })
+        let holder = name(name::<CopyName>(holder).site());
+        self.0.apply(op, Tenure { holder: Some(&holder), planned: false, sites: &self.1 })
     }
 
     fn report(&mut self, site: &str, timeline: u32, offset: u64, report: Report) -> DataEvent {
         let report = Report { position: Some(Position { timeline, offset }), ..report };
         let after = self.0.revision(&name(site));
-        self.apply(site, &DataOp::Report { site: name(site), after, report }).unwrap()
+        self.apply(site, &DataOp::Report { copy: name(site), after, report }).unwrap()
     }
 
     fn standby(&mut self, site: &str, timeline: u32, offset: u64) -> DataEvent {
@@ -44,7 +45,7 @@ impl Ledger {
     fn promote(&mut self, site: &str, timeline: u32, offset: u64) -> Result<DataEvent, DataSkip> {
         let from = Position { timeline, offset };
         let op = DataOp::Promote {
-            fork: Fork { site: name(site), from, timeline: self.0.last_timeline + 1 },
+            fork: Fork { copy: name(site), from, timeline: self.0.last_timeline + 1 },
             after: self.0.revision(&name(site)),
             system: "db".to_owned(),
             ceiling: Ceiling { offset: offset + 10, enforced: false },
@@ -67,7 +68,7 @@ fn the_first_promotion_needs_the_newest_copy() {
     l.standby("b", 1, 120);
     assert_eq!(l.takeover("a"), Err(Unfit::MayBeNewer(name("b"))));
     assert_eq!(l.takeover("b"), Ok(Some(NO_LOSS)));
-    l.0.copies.remove(&name("c"));
+    l.0.copies.remove("c");
     assert_eq!(l.takeover("b"), Err(Unfit::MayBeNewer(name("c"))));
 }
 
@@ -78,7 +79,7 @@ fn a_copy_on_an_abandoned_timeline_has_diverged_by_all_that_it_has_there() {
     l.promote("b", 2, 130).unwrap();
     l.promote("c", 2, 120).unwrap();
     let own = Some(Unit::Bytes.of(30));
-    assert_eq!(l.standby("b", 3, 150), DataEvent::Diverged { site: name("b"), own });
+    assert_eq!(l.standby("b", 3, 150), DataEvent::Diverged { copy: name("b"), own });
     assert!(matches!(l.takeover("b"), Err(Unfit::Diverged { own, .. }) if own.count == 30));
     l.standby("a", 2, 110);
     assert_eq!(l.0.lineage(&name("a")), Some(Lineage::Within { offset: 110 }));
@@ -181,4 +182,85 @@ fn an_amount_is_shown_rounded_up_and_read_back() {
     for text in ["", "5", "5s", "1.5MiB", "-1B", "99999999999TiB", "16MB", "tx"] {
         assert!(text.parse::<Amount>().is_err(), "{text}");
     }
+}
+
+/// Site a has two nodes, and a.1 is the primary on timeline 2.
+fn with_nodes(bytes: u64) -> Ledger {
+    let mut l = Ledger::new(bytes);
+    let declare = DataOp::Declare { site: name("a"), copies: vec![name("a.1"), name("a.2")] };
+    l.apply("a", &declare).unwrap();
+    l.standby("a.1", 1, 100);
+    assert_eq!(l.takeover("a.1"), Err(Unfit::MayBeNewer(name("a.2"))));
+    l.standby("a.2", 1, 100);
+    l.promote("a.1", 1, 100).unwrap();
+    l
+}
+
+#[test]
+fn a_node_outside_of_the_synchronous_set_is_not_promoted() {
+    let mut l = with_nodes(0);
+    l.primary("a.1", 2, 200, &["b"]);
+    l.standby("a.2", 2, 200);
+    assert!(matches!(l.promote("a.2", 2, 200), Err(DataSkip::Unfit(..))));
+    l.primary("a.1", 2, 200, &["a.2", "b"]);
+    l.promote("a.2", 2, 200).unwrap();
+    assert!(!l.0.is_primary(&name("a.1"), 2));
+}
+
+#[test]
+fn a_move_between_nodes_loses_nothing_although_a_failover_may() {
+    let mut l = with_nodes(1_000);
+    l.primary("a.1", 2, 200, &[]);
+    l.standby("a.2", 2, 190);
+    assert!(l.takeover("a.2").is_ok());
+    l.standby("a.1", 2, 205);
+    assert!(matches!(l.promote("a.2", 2, 190), Err(DataSkip::Unfit(..))));
+    l.promote("a.2", 2, 205).unwrap();
+}
+
+#[test]
+fn a_site_has_only_the_copies_that_it_has_declared() {
+    let mut l = with_nodes(0);
+    for copy in ["a", "a.3", "b.1"] {
+        let op = DataOp::Report { copy: name(copy), after: 0, report: standby() };
+        assert_eq!(l.apply("a", &op), Err(DataSkip::NoSuchCopy(name(copy))));
+    }
+    assert!(!DataOp::Declare { site: name("a"), copies: vec![name("b.1")] }.is_within_bounds());
+    l.primary("a.1", 2, 200, &["a.2"]);
+    l.apply("a", &DataOp::Declare { site: name("a"), copies: vec![name("a.1")] }).unwrap();
+    assert!(l.0.synchronous.is_empty());
+    assert_eq!(l.0.copies_at(&l.1), ["a.1", "b", "c"].map(name::<CopyName>));
+}
+
+#[test]
+fn a_primary_that_must_not_be_alone_waits_for_another_site() {
+    let mut l = with_nodes(0);
+    l.standby("a.2", 2, 100);
+    let others = ["a.2", "b"].map(name);
+    let seen = Observation {
+        role: CopyRole::Primary,
+        system: "db".to_owned(),
+        position: Some(Position { timeline: 2, offset: 100 }),
+        replicas: [(name("a.2"), 100)].into(),
+        ..Observation::default()
+    };
+    let mut manager = CopyManager::default();
+    manager.when_alone = WhenAlone::Wait;
+    let step = loop {
+        let step = manager.next(&CopyScene {
+            me: &name("a.1"),
+            session: SessionId(1),
+            duty: Duty::Serve,
+            others: &others,
+            alive: &others[..1],
+            data: &l.0,
+            seen: &seen,
+            reserve: 10,
+            floor: 0,
+        });
+        let Some(commit @ CopyStep::Commit(op)) = &step else { break step };
+        l.apply("a", op).unwrap();
+        manager.succeeded(commit);
+    };
+    assert_eq!(step, Some(CopyStep::Synchronize(others.into())));
 }

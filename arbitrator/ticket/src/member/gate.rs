@@ -133,9 +133,10 @@ impl Formed {
             Command::Released { session, .. } => {
                 ("release another site's ticket", self.owns(from, *session))
             }
-            Command::Data { op, .. } => {
-                ("report another site's copy", Some(op.speaker().is_none_or(|site| site == from)))
-            }
+            Command::Data { op, .. } => (
+                "report another site's copy",
+                Some(op.speaker().is_none_or(|site| site == from.as_str())),
+            ),
             _ => return Ok(()),
         };
         match own {

@@ -3,7 +3,7 @@
 use super::{Event, FreeBecause, Holding, Registry, Skip, Ticket};
 use crate::data::{ANY_LOSS, Data, DataOp, DataSkip, Loss, Tenure, Unfit};
 use crate::entry::Proof;
-use crate::ids::{MemberName, SessionId, Term, TicketId};
+use crate::ids::{CopyName, MemberName, SessionId, Term, TicketId};
 
 /// When a holder whose resources have stopped may release its ticket (D4).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,8 +19,9 @@ pub enum Release {
 impl Registry {
     pub(super) fn apply_to_data(&mut self, ticket: TicketId, op: &DataOp) -> Result<Event, Skip> {
         let sites = self.site_names();
-        if let Some(site) = op.speaker().filter(|site| !sites.contains(site)) {
-            return Err(Skip::NoSuchSite(site.clone()));
+        let speaker = op.speaker().and_then(|site| site.parse().ok());
+        if let Some(site) = speaker.filter(|site| !sites.contains(site)) {
+            return Err(Skip::NoSuchSite(site));
         }
         let t = self.tickets.get_mut(&ticket).ok_or(Skip::NoSuchTicket(ticket))?;
         let mut data = match (t.data.take(), op) {
@@ -28,7 +29,7 @@ impl Registry {
             (data, _) => data.ok_or(DataSkip::NoData)?,
         };
         let done = data.apply(op, t.tenure(&t.data_sites(&sites)));
-        data.copies.retain(|site, _| sites.contains(site));
+        data.copies.retain(|name, _| sites.iter().any(|site| name.is_at(site)));
         t.data = Some(data).filter(|_| *op != DataOp::Configure { max_loss: None });
         Ok(Event::Data { ticket, what: done? })
     }
@@ -66,10 +67,16 @@ impl Ticket {
     /// data, or an operator has accepted a loss that nobody can count.
     pub fn loss_at(&self, site: &MemberName, sites: &[MemberName]) -> Result<Option<Loss>, Unfit> {
         let Some(data) = &self.data else { return Ok(None) };
-        data.takeover(site, self.tenure(&self.data_sites(sites)))
+        data.best_takeover(&data.copies_at([site]), self.tenure(&self.data_sites(sites)))
     }
 
-    /// Whether the copy lets this session of `site` have the ticket. While the holder serves, that
+    /// The same if one particular copy takes over.
+    pub fn loss_of(&self, name: &CopyName, sites: &[MemberName]) -> Result<Option<Loss>, Unfit> {
+        let Some(data) = &self.data else { return Ok(None) };
+        data.takeover(name, self.tenure(&self.data_sites(sites)))
+    }
+
+    /// Whether a copy lets this session of `site` have the ticket. While the holder serves, that
     /// asks for a planned move.
     pub(crate) fn check_copy(
         &self,
@@ -78,31 +85,33 @@ impl Ticket {
         sites: &[MemberName],
     ) -> Result<(), Unfit> {
         let Some(data) = &self.data else { return Ok(()) };
-        let copy = data.copies.get(site).filter(|copy| copy.report.session == session);
-        copy.ok_or(Unfit::NoReport)?;
+        let current = data.copies.iter().filter(|(_, copy)| copy.report.session == session);
+        let current = current.map(|(name, _)| name).filter(|name| name.is_at(site));
         let sites = self.data_sites(sites);
         match &self.holding {
             Holding::Held { handover: None, site: holder, .. } if holder != site => {
-                data.may_move_to(site, self.tenure(&sites))
+                let answers = current.map(|name| data.may_move_to(name, self.tenure(&sites)));
+                answers.min_by_key(Result::is_err).unwrap_or(Err(Unfit::NoReport))
             }
-            _ => data.takeover(site, self.tenure(&sites)).map(drop),
+            _ => data.best_takeover(current, self.tenure(&sites)).map(drop),
         }
     }
 
     /// What the release of `term` by the site `me` waits for. `leaving`: its agent ends.
     pub fn release(&self, me: &MemberName, term: Term, leaving: bool) -> Release {
-        let leads = |data: &&Data| data.head().is_some_and(|head| head.site == *me);
+        let leads = |data: &&Data| data.head().is_some_and(|head| head.copy.is_at(me));
         let (Some(data), Holding::Held { term: held, handover, forced_revoke: false, .. }) =
             (self.data.as_deref().filter(leads), &self.holding)
         else {
             return Release::Now;
         };
+        let complete = data.copies.keys().filter(|name| data.has_all(name));
         match handover.as_ref().map(|handover| &handover.to) {
             _ if *held != term => Release::Now,
-            Some(Some(to)) if data.has_all(to) => Release::Now,
+            Some(Some(to)) if complete.clone().any(|name| name.is_at(to)) => Release::Now,
             Some(Some(to)) => Release::AfterSuccessor(to.clone()),
             None if !leaving => Release::Now,
-            _ if data.copies.keys().any(|site| site != me && data.has_all(site)) => Release::Now,
+            _ if complete.clone().any(|name| !name.is_at(me)) => Release::Now,
             _ => Release::AfterAnybody,
         }
     }

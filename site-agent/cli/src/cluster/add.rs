@@ -1,4 +1,4 @@
-//! `tierce cluster add`: a service or fence devices, without a line of XML.
+//! `tierce cluster add`: a service, a primary or fence devices, without a line of XML.
 //!
 //! The new configuration goes the way of `tierce cluster push`, with all its checks.
 
@@ -8,6 +8,7 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use tierce_agent::config::Config;
+use tierce_agent::primary;
 use tierce_cib::views::ties::TICKET;
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_console::args::pair;
@@ -22,6 +23,7 @@ use crate::node;
 const EXAMPLES: &str = "\
 Examples:
   tierce cluster add service web systemd:nginx --address 192.0.2.10/24
+  tierce cluster add primary --ticket orders --address 192.0.2.11/24
   tierce cluster add fence fence_ipmilan username=admin password_script=/etc/tierce/bmc \\
       n1:ip=10.9.0.1 n2:ip=10.9.0.2 n3:ip=10.9.0.3";
 
@@ -40,6 +42,8 @@ pub(super) struct AddArgs {
 enum What {
     /// Adds a resource that runs only while this site holds its ticket. Add it at each site.
     Service(Service),
+    /// Adds the resource that promotes one node's copy of a ticket's data. Add it at each site.
+    Primary(Primary),
     /// Adds one fence device for each node that the parameters name.
     Fence(Fence),
 }
@@ -60,6 +64,16 @@ struct Service {
     #[arg(long, conflicts_with = "ticket")]
     no_ticket: bool,
     /// An IP address that moves with the resource and starts before it.
+    #[arg(long, value_name = "IP/PREFIX", value_parser = address)]
+    address: Option<(IpAddr, u8)>,
+}
+
+#[derive(Clone, Debug, Args)]
+struct Primary {
+    /// A ticket with [ticket.data] [default: the only ticket in agent.toml].
+    #[arg(long)]
+    ticket: Option<String>,
+    /// An IP address that follows the primary and starts after it.
     #[arg(long, value_name = "IP/PREFIX", value_parser = address)]
     address: Option<(IpAddr, u8)>,
 }
@@ -92,7 +106,7 @@ pub(super) fn run(ctx: &Ctx, socket: &Path, args: &AddArgs) -> Result<Exit, Fail
                 (_, true) => None,
                 (named, false) => Some(ticket(named.as_deref())?),
             };
-            service.spares_the_machines(Config::load(&usual_config()).ok().as_ref())?;
+            spares_the_machines(service.address, Config::load(&usual_config()).ok().as_ref())?;
             service.add_to(&mut new, ticket.as_deref())?;
             let name = &service.name;
             let when = ticket.map_or("here".to_owned(), |t| format!("while this site holds {t}"));
@@ -102,6 +116,17 @@ pub(super) fn run(ctx: &Ctx, socket: &Path, args: &AddArgs) -> Result<Exit, Fail
                 }
                 None => format!("{name} is added and runs {when}; add it at each site"),
             }
+        }
+        What::Primary(primary) => {
+            let (ticket, config) =
+                (ticket(primary.ticket.as_deref())?, Config::load(&usual_config()).ok());
+            if config.as_ref().and_then(|c| c.ticket(&ticket)).is_some_and(|t| t.data.is_none()) {
+                let what = format!("{ticket} has no [ticket.data] in agent.toml");
+                return Err(usage(&what, "add it on all nodes, then: tierce config reload"));
+            }
+            spares_the_machines(primary.address, config.as_ref())?;
+            let name = primary.add_to(&mut new, &ticket)?;
+            format!("{name} is added and runs while this site holds {ticket}; add it at each site")
         }
         What::Fence(fence) => {
             let devices = fence.devices()?;
@@ -140,24 +165,70 @@ fn usage(what: &str, next: &str) -> Failure {
     Failure::new(codes::USAGE, what, "nothing was changed", "tierce cluster add --help", next)
 }
 
-impl Service {
-    /// A stop removes the service's address, so that must not be the address of a machine.
-    fn spares_the_machines(&self, config: Option<&Config>) -> Result<(), Failure> {
-        let Some((ip, _)) = self.address else { return Ok(()) };
-        let is_it = |text: &String| {
-            text.parse().or_else(|_| text.parse::<SocketAddr>().map(|at| at.ip())) == Ok(ip)
-        };
-        let members = config.iter().flat_map(|config| &config.members);
-        let nodes = members.clone().flat_map(|m| &m.nodes).map(|n| (&n.name, &n.addresses));
-        let mut machines = nodes.chain(members.map(|m| (&m.name, &m.addresses)));
-        match machines.find(|(_, addresses)| addresses.iter().any(is_it)) {
-            Some((name, _)) => {
-                Err(usage(&format!("{ip} belongs to {name}"), "choose an address that is unused"))
-            }
-            None => Ok(()),
+/// A stop removes the service's address, so that must not be the address of a machine.
+fn spares_the_machines(
+    address: Option<(IpAddr, u8)>,
+    config: Option<&Config>,
+) -> Result<(), Failure> {
+    let Some((ip, _)) = address else { return Ok(()) };
+    let is_it = |text: &String| {
+        text.parse().or_else(|_| text.parse::<SocketAddr>().map(|at| at.ip())) == Ok(ip)
+    };
+    let members = config.iter().flat_map(|config| &config.members);
+    let nodes = members.clone().flat_map(|m| &m.nodes).map(|n| (&n.name, &n.addresses));
+    let mut machines = nodes.chain(members.map(|m| (&m.name, &m.addresses)));
+    match machines.find(|(_, addresses)| addresses.iter().any(is_it)) {
+        Some((name, _)) => {
+            Err(usage(&format!("{ip} belongs to {name}"), "choose an address that is unused"))
         }
+        None => Ok(()),
     }
+}
 
+fn add_address(doc: &mut Document, group: NodeId, owner: &str, (ip, prefix): (IpAddr, u8)) {
+    let agent = [("class", "ocf"), ("provider", "heartbeat"), ("type", "IPaddr2")];
+    let (ip, prefix) = (ip.to_string(), prefix.to_string());
+    let parameters = [("ip", ip.as_str()), ("cidr_netmask", prefix.as_str())];
+    primitive(doc, group, &format!("{owner}-address"), &agent, parameters, "10s");
+}
+
+fn tie(doc: &mut Document, rsc: &str, ticket: &str) {
+    let constraints = section(doc, "constraints");
+    let tie = [("rsc", rsc), ("ticket", ticket), ("loss-policy", "stop")];
+    let id = format!("{rsc}-needs-{}", ticket.replace('/', "."));
+    element(doc, constraints, "rsc_ticket", &id, &tie);
+}
+
+impl Primary {
+    /// Returns the id of the resource. It is in a group, so that an application can join it.
+    fn add_to(&self, doc: &mut Document, ticket: &str) -> Result<String, Failure> {
+        let name = format!("primary-{}", ticket.replace('/', "."));
+        unused(doc, &name)?;
+        let (resources, top) = (section(doc, "resources"), format!("{name}-group"));
+        let group = element(doc, resources, "group", &top, &[]);
+        let agent = [("class", "ocf"), ("provider", "tierce"), ("type", primary::NAME)];
+        let own = primitive(doc, group, &name, &agent, [("ticket", ticket)], "2s");
+        // A copy that was refused catches up. A better rank elsewhere must not move the primary.
+        let meta = [("failure-timeout", "60s"), ("resource-stickiness", "10000")];
+        pairs(doc, own, "meta_attributes", &name, meta);
+        if let Some(operations) = doc.element(own).child("operations").map(Element::node_id) {
+            let start = [("name", "start"), ("interval", "0"), ("timeout", "60s")];
+            element(doc, operations, "op", &format!("{name}-start"), &start);
+        }
+        self.address.into_iter().for_each(|address| add_address(doc, group, &name, address));
+        tie(doc, &top, ticket);
+        let (constraints, score) = (section(doc, "constraints"), primary::attribute(ticket));
+        let id = format!("{name}-rank");
+        let location = element(doc, constraints, "rsc_location", &id, &[("rsc", &top)]);
+        let rule =
+            element(doc, location, "rule", &format!("{id}-rule"), &[("score-attribute", &score)]);
+        let defined = [("attribute", score.as_str()), ("operation", "defined")];
+        element(doc, rule, "expression", &format!("{id}-expression"), &defined);
+        Ok(name)
+    }
+}
+
+impl Service {
     fn add_to(&self, doc: &mut Document, ticket: Option<&str>) -> Result<(), Failure> {
         let agent = match self.agent.split(':').collect::<Vec<_>>()[..] {
             ["ocf", provider, kind] => {
@@ -179,20 +250,15 @@ impl Service {
         }
         unused(doc, &self.name)?;
         let (mut parent, mut top) = (section(doc, "resources"), self.name.clone());
-        if let Some((ip, prefix)) = self.address {
+        if let Some(address) = self.address {
             top += "-group";
             parent = element(doc, parent, "group", &top, &[]);
-            let agent = [("class", "ocf"), ("provider", "heartbeat"), ("type", "IPaddr2")];
-            let (ip, prefix) = (ip.to_string(), prefix.to_string());
-            let parameters = [("ip", ip.as_str()), ("cidr_netmask", prefix.as_str())];
-            primitive(doc, parent, &format!("{}-address", self.name), &agent, parameters, "10s");
+            add_address(doc, parent, &self.name, address);
         }
         let parameters = self.parameters.iter().map(|(name, value)| (&**name, &**value));
         let own = primitive(doc, parent, &self.name, &agent, parameters, "10s");
         if let Some(ticket) = ticket {
-            let constraints = section(doc, "constraints");
-            let tie = [("rsc", top.as_str()), ("ticket", ticket), ("loss-policy", "stop")];
-            element(doc, constraints, "rsc_ticket", &format!("{top}-needs-{ticket}"), &tie);
+            tie(doc, &top, ticket);
         } else {
             let holder = if self.address.is_some() { parent } else { own };
             pairs(doc, holder, "meta_attributes", &top, [(TICKET, "none")]);
@@ -365,6 +431,7 @@ mod tests {
         let mut doc = Document::parse(EMPTY).unwrap();
         match Line::parse_from(line.split(' ')).args.what {
             What::Service(service) => service.add_to(&mut doc, ticket)?,
+            What::Primary(primary) => drop(primary.add_to(&mut doc, ticket.unwrap())?),
             What::Fence(fence) => fence.add_to(&mut doc, &fence.devices()?)?,
         }
         assert_eq!(verify(&doc).unwrap().refused().count(), 0, "{}", doc.write());
@@ -387,6 +454,13 @@ mod tests {
     }
 
     #[test]
+    fn a_primary_and_its_address_are_under_the_ticket() {
+        let doc = added("add primary --address 192.0.2.1/24", Some("1/db")).unwrap();
+        assert!(untied(&doc).is_empty(), "{}", doc.write());
+        assert_eq!(primary::resources(&doc), [("1/db".to_owned(), 1)].into());
+    }
+
+    #[test]
     fn a_service_cannot_take_the_address_of_a_node() {
         let file = r#"tenant = "t"
             site = "s"
@@ -400,7 +474,11 @@ mod tests {
         {
             let line = Line::parse_from(["add", "service", "w", "lsb:x", "--address", address]);
             let What::Service(service) = line.args.what else { unreachable!() };
-            assert_eq!(service.spares_the_machines(Some(&config)).is_ok(), free, "{address}");
+            assert_eq!(
+                spares_the_machines(service.address, Some(&config)).is_ok(),
+                free,
+                "{address}"
+            );
         }
     }
 

@@ -4,39 +4,40 @@
 //! interrupts a rewind or a seed.
 
 use std::mem::discriminant;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
-use tierce_ticket::command::{Command, Outcome};
 use tierce_ticket::data::{
-    CopyManager, CopyRole, CopyScene, CopyStep, Data, DataOp, Duty, Lineage, MaxLoss, Observation,
-    Rejoin,
+    CopyManager, CopyRole, CopyScene, CopyStep, Duty, Lineage, MaxLoss, Observation, Rejoin,
 };
-use tierce_ticket::holder::Holder;
-use tierce_ticket::ids::{MemberName, SessionId, TicketName};
-use tierce_ticket::member::Member;
-use tierce_ticket::registry::Holding;
+use tierce_ticket::ids::{CopyName, TicketName};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
+use super::link::{Known, Link};
 use super::progress::Progress;
 use crate::limits::{
-    COPY_ACTION, COPY_COMMIT, COPY_POLL, COPY_POLL_SOON, COPY_STEPS, PROMOTE_TRIES, REJOIN_AGAIN,
-    REJOIN_LONGEST,
+    CATCH_UP, COPY_ACTION, COPY_POLL, COPY_POLL_SOON, COPY_STEPS, LAST_REPORT, PROMOTE_TRIES,
+    REJOIN_AGAIN, REJOIN_LONGEST,
 };
 use crate::report::redactor;
 use crate::runner::{CopyRequest, Driver, Permit, RunPhase};
-use crate::shared::{Shared, note};
+use crate::shared::note;
 
 const NOT_IN_LEDGER: &str = "the ledger does not have this ticket's data yet";
 
-/// Runs until the ticket has no data in the file any more.
-pub(super) async fn run(shared: Arc<Shared>, name: String, mut queue: mpsc::Receiver<CopyRequest>) {
+/// Runs until the file has no such copy on this machine any more.
+pub(super) async fn run(
+    link: Link,
+    name: String,
+    me: CopyName,
+    mut queue: mpsc::Receiver<CopyRequest>,
+) {
     let Ok(name) = name.parse() else { return };
     let mut task = Task {
-        shared,
+        link,
         name,
+        me,
         manager: CopyManager::default(),
         progress: Progress::default(),
         rejoin_failed: None,
@@ -53,6 +54,7 @@ pub(super) async fn run(shared: Arc<Shared>, name: String, mut queue: mpsc::Rece
         };
         match request {
             Ok(CopyRequest::Promote(tell)) => task.promote(&driver, tell).await,
+            Ok(CopyRequest::Look) => task.changed_at = Instant::now(),
             Ok(CopyRequest::Rejoin(how, tell)) => {
                 let _ = tell.send(task.rejoin_now(&driver, how).await);
             }
@@ -60,60 +62,24 @@ pub(super) async fn run(shared: Arc<Shared>, name: String, mut queue: mpsc::Rece
             Err(None) => {}
         }
     }
+    task.link.rank(&task.name, None);
 }
 
 struct Task {
-    shared: Arc<Shared>,
+    link: Link,
     name: TicketName,
+    me: CopyName,
     manager: CopyManager,
     progress: Progress,
     /// When a rewind or a seed has failed, the pause until the next try, and the reason.
     rejoin_failed: Option<(Instant, Duration, String)>,
-    situation: Option<Situation>,
+    /// If this changes, the copy is observed at once, and often for a while.
+    situation: Option<(u64, RunPhase)>,
     changed_at: Instant,
     /// When the last round began, and the end of the log then.
     last_round: (Instant, u64),
     /// The longest pause between two rounds.
     pace: Duration,
-}
-
-/// What the member and the runner know of the ticket.
-struct Known {
-    data: Data,
-    holding: Holding,
-    session: SessionId,
-    others: Vec<MemberName>,
-    alive: Vec<MemberName>,
-    has_leader: bool,
-    lease: Duration,
-    phase: RunPhase,
-}
-
-/// If this changes, the copy is observed at once, and often for a while.
-type Situation = (Holding, RunPhase, Vec<MemberName>, Option<u32>, bool, bool);
-
-impl Known {
-    fn of(member: &Member, name: &TicketName, phase: RunPhase) -> Option<Self> {
-        let registry = member.registry()?;
-        let t = registry.ticket_named(name)?;
-        let mut others = t.data_sites(&registry.site_names());
-        others.retain(|site| *site != member.settings().name);
-        Some(Self {
-            data: t.data.as_deref()?.clone(),
-            holding: t.holding.clone(),
-            session: member.holder().and_then(Holder::session).unwrap_or_default(),
-            alive: others.iter().filter(|s| registry.session_of(s).is_some()).cloned().collect(),
-            others,
-            has_leader: member.leader().is_some(),
-            lease: registry.configuration().timing.promise,
-            phase,
-        })
-    }
-
-    fn situation(self) -> Situation {
-        let timeline = self.data.head().map(|head| head.timeline);
-        (self.holding, self.phase, self.alive, timeline, self.data.ended, self.has_leader)
-    }
 }
 
 /// What a driver prints after a rewind or a seed.
@@ -126,20 +92,19 @@ struct Saved {
 impl Task {
     /// The driver as the file has it now.
     fn driver(&mut self) -> Option<Driver> {
-        let config = self.shared.config();
-        let data = config.ticket(self.name.as_str())?.data.as_ref()?;
+        let config = self.link.config();
+        let data = config.ticket(self.name.as_str())?.data.as_ref();
+        let data = data.filter(|data| data.own_copy(&config).as_ref() == Some(&self.me))?;
         (self.manager.when_alone, self.manager.rejoin) = (data.when_alone(), data.rejoin());
         Some(Driver::new(&config, self.name.as_str(), data))
     }
 
     fn max_loss(&self) -> Option<MaxLoss> {
-        Some(self.shared.config().ticket(self.name.as_str())?.data.as_ref()?.max_loss())
+        Some(self.link.config().ticket(self.name.as_str())?.data.as_ref()?.max_loss())
     }
 
     async fn known(&self) -> Option<Known> {
-        let phase = self.shared.runner.view_of(self.name.as_str()).await?.phase;
-        let name = self.name.clone();
-        self.shared.member.read(move |m, _| Known::of(m, &name, phase)).await?
+        self.link.known(&self.name).await
     }
 
     /// Asks the manager a question about the present.
@@ -149,16 +114,20 @@ impl Task {
         seen: &Observation,
         question: impl FnOnce(&mut CopyManager, &CopyScene<'_>) -> T,
     ) -> T {
+        let Known { facts: known, phase } = known;
+        let others = |all: &[CopyName]| -> Vec<CopyName> {
+            all.iter().filter(|copy| **copy != self.me).cloned().collect()
+        };
         let scene = CopyScene {
-            me: &self.shared.name,
+            me: &self.me,
             session: known.session,
-            duty: match known.phase {
+            duty: match phase {
                 RunPhase::Looking => Duty::Undecided,
                 RunPhase::Stopped => Duty::StandBy,
                 _ => Duty::Serve,
             },
-            others: &known.others,
-            alive: &known.alive,
+            others: &others(&known.copies),
+            alive: &others(&known.alive),
             data: &known.data,
             seen,
             reserve: self.progress.reserve(known.data.max_loss, known.lease, seen.limit.is_some()),
@@ -171,13 +140,13 @@ impl Task {
 
     /// One round, and the pause after it. Returns early with a rewind or a seed that is due.
     async fn watch(&mut self, driver: &Driver) -> Option<CopyStep> {
-        let mut changed = self.shared.changed.subscribe();
+        let mut changed = self.link.changes();
         if let Some(long) = self.round(driver).await {
             return Some(long);
         }
         let until = Instant::now() + self.changed_at.elapsed().clamp(COPY_POLL_SOON, self.pace);
         loop {
-            let now = self.known().await.map(Known::situation);
+            let now = self.known().await.map(|known| (known.facts.situation, known.phase));
             if now != self.situation {
                 (self.situation, self.changed_at) = (now, Instant::now());
                 return None;
@@ -195,6 +164,8 @@ impl Task {
         let mut tried = Vec::new();
         for _ in 0..COPY_STEPS {
             let known = self.known().await?;
+            let rank = self.ask(&known, &seen, |_, scene| scene.rank());
+            self.link.rank(&self.name, Some(rank));
             let mut step = self.ask(&known, &seen, CopyManager::next);
             if let Some(CopyStep::Rewind { .. } | CopyStep::Seed(_)) = step {
                 let failure = self.rejoin_failed.as_ref();
@@ -205,9 +176,8 @@ impl Task {
             }
             // In a move the stream ends because the primary stops. `follow` would wait for it, and
             // delay the report that the move waits for.
-            let moves = matches!(known.holding, Holding::Held { handover: Some(_), .. });
             let follows = seen.upstream.clone().map(CopyStep::Follow);
-            step = step.filter(|step| !moves || follows.as_ref() != Some(step));
+            step = step.filter(|step| !known.facts.moves || follows.as_ref() != Some(step));
             step = step.filter(|step| !tried.contains(&discriminant(step)));
             if step.is_none() && seen.role != CopyRole::Primary {
                 step = self.ask(&known, &seen, |manager, scene| manager.report(scene));
@@ -234,7 +204,7 @@ impl Task {
         let (at, offset) = std::mem::replace(&mut self.last_round, (Instant::now(), seen.end()));
         let written = seen.limit.map_or(0, |_| seen.end().saturating_sub(offset));
         let rate = written as f64 / at.elapsed().as_secs_f64();
-        let reserve = self.progress.reserve(known.data.max_loss, known.lease, true);
+        let reserve = self.progress.reserve(known.facts.data.max_loss, known.facts.lease, true);
         let pace = Duration::try_from_secs_f64(reserve as f64 / 4.0 / rate);
         self.pace = pace.unwrap_or(COPY_POLL).clamp(COPY_POLL_SOON, COPY_POLL);
     }
@@ -265,36 +235,26 @@ impl Task {
 
     /// Programs repeat passwords in their errors, and the arbitrator may be shared.
     fn for_others(&self, text: &str) -> String {
-        note("", &redactor(&self.shared.config()).text(text), "")
+        note("", &redactor(&self.link.config()).text(text), "")
     }
 
     async fn carry_out(&mut self, driver: &Driver, step: &CopyStep) -> Result<(), String> {
         self.manager.begin(step);
         match step {
-            CopyStep::Commit(op) => self.commit(op.clone()).await?,
+            CopyStep::Commit(op) => self.link.commit(&self.name, op.clone()).await?,
             CopyStep::Demote => {
                 let name = &self.name;
-                self.shared
-                    .alarm(format!("{name} accepts writes here without the ticket: it stops"));
+                self.link.alarm(format!("{name} accepts writes here without the ticket: it stops"));
                 driver.run(step, COPY_ACTION).await?;
             }
             _ => {
                 tracing::debug!(ticket = %self.name, ?step, "the data driver runs");
+                let _turn = self.link.turn(&self.name, step).await;
                 driver.run(step, COPY_ACTION).await?;
             }
         }
         self.manager.succeeded(step);
         Ok(())
-    }
-
-    async fn commit(&self, op: DataOp) -> Result<(), String> {
-        let command = Command::Data { name: self.name.clone(), op: Box::new(op) };
-        match timeout(COPY_COMMIT, self.shared.member.command(command)).await {
-            Ok(Outcome::Done { .. }) => Ok(()),
-            Ok(Outcome::Refused(refusal)) => Err(refusal.what),
-            Ok(Outcome::Unknown { why }) => Err(why),
-            Err(_) => Err("the ledger has not answered".to_owned()),
-        }
     }
 
     // ----- promotion -----------------------------------------------------------------------
@@ -313,8 +273,30 @@ impl Task {
         let _ = released.await; // the runner promotes meanwhile
     }
 
+    /// D4 inside a site: the last primary is on another node that is up. Waits for its final
+    /// position, and until this copy has reached it.
+    async fn await_neighbour(&mut self, driver: &Driver) -> Option<()> {
+        let begun = Instant::now();
+        loop {
+            let known = self.known().await?;
+            let data = &known.facts.data;
+            let last = &data.head()?.copy;
+            let node = last.node().filter(|_| last.site() == self.me.site() && *last != self.me)?;
+            let reports = data.copies.get(last)?.report.role != CopyRole::Unknown;
+            let limit = if data.ended { CATCH_UP } else { LAST_REPORT };
+            let waits = !data.has_all(&self.me) && begun.elapsed() < limit;
+            (waits && reports && self.link.is_up(node).await).then_some(())?;
+            let (seen, _) = self.observe(driver).await;
+            match self.ask(&known, &seen, |manager, scene| manager.report(scene)) {
+                Some(report) => drop(self.carry_out(driver, &report).await),
+                None => sleep(COPY_POLL_SOON).await,
+            }
+        }
+    }
+
     /// D5: cuts the old stream, and commits the fork. Returns the new timeline.
     async fn prepare(&mut self, driver: &Driver) -> Result<u32, String> {
+        self.await_neighbour(driver).await;
         let mut tries = 0;
         loop {
             // The replay may take long. The runner's start timeout ends the wait.
@@ -327,6 +309,9 @@ impl Task {
                 (Ok(seen), _) if seen.role == CopyRole::Starting => {
                     sleep(COPY_POLL_SOON).await;
                     continue;
+                }
+                (Ok(seen), _) if seen.role == CopyRole::Empty => {
+                    return Err("the copy has no data".to_owned());
                 }
                 (Ok(seen), Ok(_)) => self.fork(driver, &seen).await,
                 (_, Err(why)) | (Err(why), _) => Err(why),
@@ -365,9 +350,11 @@ impl Task {
         let known = self.known().await.ok_or(NOT_IN_LEDGER)?;
         let step = self.ask(&known, &seen, |_, scene| {
             if seen.role == CopyRole::Primary {
-                return Err("this copy is the primary; type the command at the other copy's site");
+                return Err(
+                    "this copy is the primary; type the command on the other copy's machine",
+                );
             }
-            scene.source().ok_or("no other site runs the primary")?;
+            scene.source().ok_or("no other copy runs as the primary")?;
             let within = matches!(scene.data.lineage(scene.me), Some(Lineage::Within { .. }));
             if scene.duty != Duty::StandBy || within && seen.streaming {
                 return Err("this copy is in use, and has not diverged");
@@ -379,9 +366,9 @@ impl Task {
 
     async fn rejoin(&mut self, driver: &Driver, step: &CopyStep) -> Result<String, String> {
         let known = self.known().await.ok_or(NOT_IN_LEDGER)?;
-        let own = match known.data.lineage(&self.shared.name) {
+        let own = match known.facts.data.lineage(&self.me) {
             Some(Lineage::Diverged { own, .. }) => {
-                format!("{} of its own log", known.data.amount(own))
+                format!("{} of its own log", known.facts.data.amount(own))
             }
             _ => "its old copy".to_owned(),
         };
@@ -392,7 +379,7 @@ impl Task {
             self.carry_out(driver, &report).await.inspect_err(|why| self.pause_rejoin(why))?;
         }
         let printed = driver.run(step, REJOIN_LONGEST).await.inspect_err(|why| {
-            self.shared.alarm(format!("the copy of {} has not rejoined: {why}", self.name));
+            self.link.alarm(format!("the copy of {} has not rejoined: {why}", self.name));
             self.note_trouble(why);
             self.pause_rejoin(why);
         })?;
@@ -401,7 +388,7 @@ impl Task {
         let count = transactions.map(|n| format!(" with {n} transactions")).unwrap_or_default();
         let saved = saved.map(|place| format!("; {own}{count} is saved in {place}"));
         let said = format!("{how}{}", saved.unwrap_or_default());
-        self.shared.alarm(format!("the copy of {} was {said}", self.name));
+        self.link.alarm(format!("the copy of {} was {said}", self.name));
         (self.manager.rejoined, self.rejoin_failed) = (Some(note("", &said, "")), None);
         self.changed_at = Instant::now();
         Ok(said)

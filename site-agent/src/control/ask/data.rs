@@ -1,17 +1,21 @@
-//! An operator's decisions on a ticket's data.
+//! An operator's decisions on a ticket's data, and the questions of the nodes that have its copies.
 
 use tierce_ticket::command::Command;
 use tierce_ticket::data::{ANY_LOSS, Amount, DataOp, Rejoin};
 use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_wire::control::Reply;
-use tokio::time::{Instant, interval_at, sleep};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, interval_at, sleep, timeout_at};
 
 use super::{Answer, Client, no_such};
-use crate::control::answer::{Failure, code, error, inspect};
+use crate::agent::copies::facts;
+use crate::agent::copies::node::{self, Wish};
+use crate::config::{Cluster, Config};
+use crate::control::answer::{Failure, code, error, inspect, usage};
 use crate::facts::Eligibility;
 use crate::format::ms;
-use crate::limits::{COPY_ACTION, PROGRESS_EVERY, PUBLISH_PAUSE};
-use crate::runner::CopyRequest;
+use crate::limits::{COPY_ACTION, COPY_POLL, PROGRESS_EVERY, PUBLISH_PAUSE};
+use crate::runner::{Copies, CopyRequest};
 
 fn refused(code: u8, n: &TicketName, what: String, next: impl Into<String>) -> Failure {
     error(code, what, "nothing has changed", inspect(Some(n.as_str())), next).into()
@@ -78,31 +82,81 @@ impl Client<'_> {
         }
     }
 
-    /// Rewinds or reseeds this site's copy.
-    pub(super) async fn rejoin(&self, n: TicketName, how: Rejoin) -> Answer {
-        if self.shared.config().ticket(n.as_str()).is_none_or(|t| t.data.is_none()) {
-            let what = format!("this site's file has no [ticket.data] for {n}");
-            return Err(refused(code::NO_SUCH, &n, what, "tierce config show"));
+    /// Answers the agent of a node, as soon as the situation of some copy is not in `unless`.
+    pub(super) async fn copies(&self, node: String, unless: &[u64]) -> Reply {
+        let config = self.shared.config();
+        if config.own_nodes().iter().any(|known| known.name == node) {
+            self.shared.state().nodes_heard.insert(node, std::time::Instant::now());
         }
-        let copies = self.shared.runner.copies();
-        let mut done =
-            std::pin::pin!(copies.ask(n.as_str(), |tell| CopyRequest::Rejoin(how, tell)));
-        let mut every = interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
-        let done = loop {
-            tokio::select! {
-                done = &mut done => break done,
-                _ = every.tick() => {
-                    let text = format!("the {how} of {n} is under way");
-                    let _ = self.progress.send(Reply::Progress { text }).await;
-                }
+        let with_data = config.tickets.iter().filter(|t| t.data.is_some());
+        let names: Vec<String> = with_data.map(|t| t.name.clone()).collect();
+        let mut changed = self.shared.changed.subscribe();
+        loop {
+            let tickets = facts(self.shared, names.clone()).await;
+            let same = tickets.values().map(|facts| &facts.situation).eq(unless);
+            if !same || timeout_at(self.begun + COPY_POLL, changed.changed()).await.is_err() {
+                return Reply::Copies { tickets };
             }
-        };
-        let said = done.map_err(|why| {
-            let effect = "the copy has not rejoined";
-            let next = "see which copy needs what: tierce status";
-            error(code::ERROR, why, effect, inspect(Some(n.as_str())), next)
-        })?;
-        let (text, took_ms) = (format!("the copy of {n} was {said}"), ms(self.begun.elapsed()));
-        Ok(Reply::Done { text, term: None, index: None, took_ms })
+        }
     }
+
+    /// Commits what the agent of a node says of its copy.
+    pub(super) async fn commit_copy(&self, n: TicketName, op: Box<DataOp>) -> Answer {
+        if op.speaker() != Some(self.shared.name.as_str()) {
+            return Err(usage("the operation is not about a copy at this site"));
+        }
+        self.command(Command::Data { name: n.clone(), op }, Some(n.as_str())).await?;
+        Ok(Reply::Copies { tickets: facts(self.shared, vec![n.to_string()]).await })
+    }
+
+    /// Rewinds or reseeds this machine's copy.
+    pub(super) async fn rejoin(&self, n: TicketName, how: Rejoin) -> Answer {
+        let copies = self.shared.runner.copies();
+        rejoin(&self.shared.config(), Some(copies), n.as_str(), how, &self.progress).await
+    }
+}
+
+/// Rewinds or reseeds this machine's copy. `copies` are the tasks at a site of one machine.
+pub(in crate::control) async fn rejoin(
+    config: &Config,
+    copies: Option<&Copies>,
+    n: &str,
+    how: Rejoin,
+    progress: &mpsc::Sender<Reply>,
+) -> Answer {
+    let data = config.ticket(n).and_then(|t| t.data.as_ref());
+    if data.is_none_or(|data| data.own_copy(config).is_none()) {
+        let what = format!("this machine has no copy of {n}");
+        let next = "type it on the machine whose copy needs it: tierce status";
+        return Err(
+            error(code::NO_SUCH, what, "nothing has changed", inspect(Some(n)), next).into()
+        );
+    }
+    let mut done = std::pin::pin!(async {
+        match (config.cluster(), copies) {
+            (Some(Cluster::Nodes(socket)), _) => {
+                node::ask(&socket, n, Wish::Rejoin(how)).await.map(|(said, _)| said)
+            }
+            (_, Some(copies)) => copies.ask(n, |tell| CopyRequest::Rejoin(how, tell)).await,
+            (_, None) => Err("this agent manages no copies".to_owned()),
+        }
+    });
+    let begun = Instant::now();
+    let mut every = interval_at(begun + PROGRESS_EVERY, PROGRESS_EVERY);
+    let done = loop {
+        tokio::select! {
+            done = &mut done => break done,
+            _ = every.tick() => {
+                let text = format!("the {how} of {n} is under way");
+                let _ = progress.send(Reply::Progress { text }).await;
+            }
+        }
+    };
+    let said = done.map_err(|why| {
+        let effect = "the copy has not rejoined";
+        let next = "see which copy needs what: tierce status";
+        error(code::ERROR, why, effect, inspect(Some(n)), next)
+    })?;
+    let (text, took_ms) = (format!("the copy of {n} was {said}"), ms(begun.elapsed()));
+    Ok(Reply::Done { text, term: None, index: None, took_ms })
 }

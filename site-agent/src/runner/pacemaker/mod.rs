@@ -244,6 +244,8 @@ pub(super) struct Look {
     pub(super) concerns: Vec<(String, String)>,
     /// Of all nodes and resources.
     pub(super) names: Vec<String>,
+    /// How many resources the primary of each ticket has.
+    pub(super) primaries: BTreeMap<String, usize>,
     /// Nodes that are up.
     pub(super) online: Vec<String>,
     /// This one.
@@ -274,7 +276,8 @@ pub(super) async fn look(
         here::note(data, &ticket, &ends).map_err(|e| format!("noting what runs here: {e}"))?;
         seen.insert(ticket, state);
     }
-    Ok(Look { version, tickets: seen, concerns, names: concerns::names(&doc), online, node })
+    let names = concerns::names(&doc);
+    Ok(Look { version, tickets: seen, concerns, names, online, node, ..Look::default() })
 }
 
 /// Revokes a ticket that somebody has granted although this site does not hold it.

@@ -2,6 +2,7 @@
 
 mod clients;
 mod mariadb;
+mod nodes;
 mod patroni;
 mod postgresql;
 mod valkey;

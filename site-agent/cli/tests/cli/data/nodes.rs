@@ -1,0 +1,209 @@
+//! PostgreSQL at two sites of three nodes. The first two nodes of each site have a copy.
+
+use std::collections::BTreeSet;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use tierce_rig::cluster::Cluster;
+use tierce_rig::data::Acknowledged;
+use tierce_rig::sites::{NAMES, NODES, Plan, Sites, THIRD, machines};
+use tierce_rig::{may_run, until};
+use tierce_wire::control::CopyState::{self, Diverged, Empty, Primary, Standby, Synchronous};
+use tierce_wire::control::Health;
+
+const STORE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/stores/postgresql.sh");
+const COPIES: [usize; 4] = [0, 1, NODES, NODES + 1];
+const ROME: usize = NODES;
+
+struct Scenario(Sites);
+
+impl Scenario {
+    /// The first node has a database, and the others have none yet.
+    fn start(settings: &str) -> Self {
+        let plan = Plan { tickets: vec!["db".into()], profile: "lan".into(), ..Plan::default() };
+        let s = Self(Sites::start(&plan).unwrap());
+        fs::set_permissions(s.0.path(""), Permissions::from_mode(0o755)).unwrap();
+        let mut table = format!(
+            "[ticket.data]\n{settings}\ndriver = 'postgresql'\nparams.directory = '/run/data/pg'\n"
+        );
+        for site in 0..2 {
+            s.0.configure(site, "", "").unwrap();
+        }
+        for n in COPIES {
+            s.0.shell(n, "chmod 755 /run/data/.. && chown postgres /run/data/").unwrap();
+            s.store(n, &["create"]).unwrap();
+            let (site, node) = (NAMES[n / NODES], Cluster::name(n));
+            table +=
+                &format!("sites.{site}.'{node}' = 'host={node} user=tierce password=sesame'\n");
+        }
+        for n in 0..THIRD {
+            let file = s.0.file(n, "agent.toml");
+            fs::write(&file, fs::read_to_string(&file).unwrap() + &table).unwrap();
+            s.must(n, "config reload");
+        }
+        s
+    }
+
+    fn script(n: usize, words: &[&str]) -> Command {
+        let mut command = Command::new(STORE);
+        command.args(words).env("DATA", "/run/data/pg").env("PAUSE", "0.5");
+        command.env("SITE", if n == 0 { "paris" } else { "other" });
+        command
+    }
+
+    fn store(&self, n: usize, words: &[&str]) -> Option<String> {
+        let out = self.0.node(n).machine().run(Self::script(n, words)).ok()?;
+        String::from_utf8(out.stdout).ok()
+    }
+
+    /// Starts a client on a node. It ends with the node's power.
+    fn write_at(&self, n: usize) {
+        let (client, log) = (Self::script(n, &["write"]), self.0.file(n, "acknowledged"));
+        std::mem::forget(self.0.node(n).machine().start("write", client, log.as_ref()).unwrap());
+    }
+
+    fn acknowledged(&self, n: usize) -> Vec<Acknowledged> {
+        Acknowledged::read(self.0.file(n, "acknowledged").as_ref())
+    }
+
+    fn tierce(&self, n: usize, words: &str) -> (bool, String) {
+        let file = |path| self.0.node(n).machine().file(path).unwrap_or_default();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tierce"));
+        command.env("TIERCE_SITE_SOCKET", file("/run/tierce/site.sock"));
+        command.arg("--socket").arg(file("/run/tierce/agent.sock"));
+        let out = command.arg("--yes").args(words.split(' ')).output().unwrap();
+        (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
+    }
+
+    fn must(&self, n: usize, words: &str) -> String {
+        let (done, said) = self.tierce(n, words);
+        assert!(done, "{words}: {said}\n{}", self.story());
+        said
+    }
+
+    fn story(&self) -> String {
+        let said = ["status", "tickets show db --history"].map(|words| self.tierce(ROME, words).1);
+        format!("{}{}{}{}", said.concat(), self.0.shown(0), self.0.shown(1), self.0.tails())
+    }
+
+    fn wait<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+        let begun = Instant::now();
+        let found = until(Duration::from_mins(1), || {
+            std::thread::sleep(Duration::from_millis(100));
+            look()
+        });
+        println!("{:.2} s: {what}", begun.elapsed().as_secs_f64());
+        found.unwrap_or_else(|| panic!("{what}\n{}", self.story()))
+    }
+
+    fn wait_for(&self, states: [CopyState; 4]) {
+        self.wait(&format!("the copies are {states:?}"), || {
+            let copies = self.0.ticket(1, "db")?.copies;
+            copies.iter().map(|copy| copy.state).eq(states).then_some(())
+        });
+    }
+
+    /// Waits until one of these nodes acknowledges writes, and returns it.
+    fn wait_for_writes(&self, nodes: &[usize]) -> usize {
+        let before: Vec<_> = nodes.iter().map(|n| (*n, self.acknowledged(*n).len())).collect();
+        self.wait(&format!("one of {nodes:?} acknowledges writes"), || {
+            before.iter().find(|(n, had)| self.acknowledged(*n).len() > had + 5).map(|(n, _)| *n)
+        })
+    }
+
+    fn assert_nothing_is_lost(&self, primary: usize) {
+        let mut all: Vec<_> = COPIES.iter().flat_map(|n| self.acknowledged(*n)).collect();
+        all.sort_by(|a, b| a.at.total_cmp(&b.at));
+        assert!(all.is_sorted_by_key(|write| write.timeline), "two copies accepted writes");
+        let keys = self.store(primary, &["keys"]).unwrap();
+        let keys: BTreeSet<&str> = keys.lines().collect();
+        assert_eq!(all.iter().find(|write| !keys.contains(write.key.as_str())), None);
+    }
+
+    /// Adds the resource at both sites, and grants the ticket to paris.
+    fn serve(&self, standby: CopyState) {
+        self.wait_for([Standby, Empty, Empty, Empty]);
+        self.wait("status names the missing resource", || {
+            self.tierce(0, "status").1.contains("tierce cluster add primary").then_some(())
+        });
+        for n in [0, ROME] {
+            self.must(n, "cluster add primary --ticket db");
+        }
+        self.must(2, "tickets grant db --to paris");
+        COPIES.into_iter().for_each(|n| self.write_at(n));
+        self.wait_for([Primary, standby, standby, standby]);
+        self.wait("all is well", || (self.0.acting(1)?.1.verdict == Health::Ok).then_some(()));
+    }
+
+    fn signal(&self, n: usize, programs: &[&str], signal: Signal) {
+        for (pid, name) in self.0.node(n).machine().processes() {
+            if programs.iter().any(|program| name.starts_with(program)) {
+                let _ = kill(pid, signal);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_primary_fails_over_inside_its_site_first_and_loses_nothing() {
+    if !may_run(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
+        return;
+    }
+    let s = Scenario::start("max-loss = '0'\nrejoin = 'rewind'");
+    s.serve(Synchronous);
+    let term = s.0.ticket(0, "db").unwrap().term;
+
+    s.0.node(0).machine().power_off();
+    s.wait_for_writes(&[1]);
+    assert_eq!(s.0.ticket(1, "db").unwrap().term, term, "{}", s.story());
+    s.wait("the node is back", || s.0.power_on(0).ok().filter(|()| s.0.is_whole(0)));
+    s.write_at(0);
+    s.wait_for([Synchronous, Primary, Synchronous, Synchronous]);
+
+    // The site is cut off while nothing but the guard works on the node of the primary.
+    s.signal(1, &["tierce-agent", "tierce-site"], Signal::SIGSTOP);
+    s.0.cut(0, true);
+    let primary = s.wait_for_writes(&[ROME, ROME + 1]);
+    s.assert_nothing_is_lost(primary);
+}
+
+#[test]
+fn a_planned_move_loses_nothing_and_the_ticket_leaves_with_the_last_copy() {
+    if !may_run(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
+        return;
+    }
+    let s = Scenario::start("max-loss = '16MiB'");
+    s.serve(Standby);
+
+    let file = s.0.file(0, "agent.toml");
+    let good = fs::read_to_string(&file).unwrap();
+    fs::write(&file, good.replace("/run/data/pg", "/run/data/other")).unwrap();
+    let (done, said) = s.tierce(0, "config reload");
+    assert!(!done && said.contains("the primary of db runs on this node"), "{said}");
+    fs::write(&file, good).unwrap();
+
+    s.must(2, &format!("nodes standby {}", Cluster::name(0)));
+    s.wait_for_writes(&[1]);
+    s.wait_for([Standby, Primary, Standby, Standby]);
+    let history = s.must(2, "tickets show db --history");
+    let moved = history.lines().find(|line| line.contains("promotes its copy"));
+    assert!(moved.is_some_and(|line| line.ends_with("and loses nothing")), "{history}");
+
+    // Somebody promotes a standby by hand. Its own node's agent stops it, and takes the cure.
+    let (acting, _) = s.0.acting(1).unwrap();
+    let other = machines(1).take(2).find(|n| *n != acting).unwrap();
+    s.store(other, &["run", "select pg_promote(false)"]);
+    let states = if other == ROME { [Diverged, Standby] } else { [Standby, Diverged] };
+    s.wait_for([Standby, Primary, states[0], states[1]]);
+    assert!(s.tierce(2, "tickets resume db --rejoin reseed").1.contains("has no copy of db"));
+    assert!(s.must(other, "tickets resume db --rejoin reseed").contains("is saved in"));
+    s.wait_for([Standby, Primary, Standby, Standby]);
+
+    // The only node of paris that is left has no copy.
+    s.must(2, &format!("nodes standby {}", Cluster::name(1)));
+    let primary = s.wait_for_writes(&[ROME, ROME + 1]);
+    s.assert_nothing_is_lost(primary);
+}

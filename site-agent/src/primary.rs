@@ -1,0 +1,224 @@
+//! The resource agent `ocf:tierce:primary`: the primary of a ticket's data, at a site of many nodes.
+//!
+//! It is this program under the name `primary`. A start promotes the node's copy, and a stop
+//! demotes it. The node's agent runs the copy as a standby at all other times.
+//!
+//! A start needs that agent, because the ledger must allow the promotion. A stop needs nobody: the
+//! start has left all that it needs in a file.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tierce_cib::xml::{Document, Element};
+use tierce_executor::turn;
+use tierce_site::commands::SOCKET;
+use tierce_ticket::data::{CopyRole, CopyStep};
+use tokio::time::timeout;
+
+use crate::agent::copies::node::{Wish, ask};
+use crate::config::Config;
+use crate::limits::{COPY_ACTION, COPY_POLL_SOON, DEMOTE_WAIT};
+use crate::runner::{Driver, RunPhase};
+
+/// The type of the resource agent. Its provider is `tierce`.
+pub const NAME: &str = "primary";
+
+const META_DATA: &str = r#"<?xml version="1.0"?>
+<resource-agent name="primary" version="1.0">
+<version>1.1</version>
+<longdesc lang="en">
+The primary of a ticket's data, at a site of Tierce's own nodes. A start promotes the copy on this
+node, and a stop demotes it. The command "tierce cluster add primary" adds this resource.
+</longdesc>
+<shortdesc lang="en">Promotes this node's copy of a ticket's data</shortdesc>
+<parameters>
+<parameter name="ticket" required="1">
+<longdesc lang="en">
+A ticket with [ticket.data] in agent.toml. The resource must depend on it by an rsc_ticket.
+</longdesc>
+<shortdesc lang="en">The ticket</shortdesc>
+<content type="string"/>
+</parameter>
+</parameters>
+<actions>
+<action name="start" timeout="60s"/>
+<action name="stop" timeout="20s"/>
+<action name="monitor" timeout="20s" interval="2s"/>
+<action name="meta-data" timeout="5s"/>
+</actions>
+</resource-agent>
+"#;
+
+/// The exit codes of OCF.
+const FAILED: u8 = 1;
+const UNIMPLEMENTED: u8 = 3;
+const NOT_CONFIGURED: u8 = 6;
+const NOT_RUNNING: u8 = 7;
+
+/// The node attribute with the score of a node's copy.
+pub fn attribute(ticket: &str) -> String {
+    format!("tierce-copy-{}", ticket.replace('/', "."))
+}
+
+/// How many resources of this agent a CIB has for each ticket.
+pub fn resources(doc: &Document) -> BTreeMap<String, usize> {
+    let all = doc.root().child("configuration").into_iter().flat_map(Element::descendants);
+    let mut counts = BTreeMap::new();
+    for rsc in all.filter(|e| (e.attr("provider"), e.attr("type")) == (Some("tierce"), Some(NAME)))
+    {
+        let pair = rsc.descendants().find(|pair| pair.attr("name") == Some("ticket"));
+        let ticket = pair.and_then(|pair| pair.attr("value")).unwrap_or_default();
+        *counts.entry(ticket.to_owned()).or_default() += 1;
+    }
+    counts
+}
+
+/// The agent's leave to promote a copy.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Promotion {
+    pub(crate) timeline: u32,
+    pub(crate) driver: Driver,
+    pub(crate) stop_budget: Duration,
+}
+
+/// The files of one ticket. They lie beside the node's socket, so a reboot removes them.
+pub(crate) struct Files {
+    /// The [`Promotion`], from before it begins until the copy is demoted.
+    promotion: PathBuf,
+    /// It is locked during a demotion, and during a start of the store.
+    pub(crate) lock: PathBuf,
+}
+
+impl Files {
+    pub(crate) fn of(socket: &Path, ticket: &str) -> Self {
+        let file = |end| socket.with_extension(format!("{}.{end}", ticket.replace('/', "%")));
+        Self { promotion: file("primary"), lock: file("lock") }
+    }
+
+    /// Whether the cluster runs the primary on this node.
+    pub(crate) async fn phase(&self) -> RunPhase {
+        if !self.promotion.exists() {
+            RunPhase::Stopped
+        } else if turn(&self.lock, Duration::ZERO).await.is_some() {
+            RunPhase::Running
+        } else {
+            RunPhase::Stopping
+        }
+    }
+
+    fn read(&self) -> Result<Option<Promotion>, String> {
+        let unreadable = |why: String| format!("{}: {why}", self.promotion.display());
+        match std::fs::read(&self.promotion) {
+            Ok(text) => serde_json::from_slice(&text).map_err(|e| unreadable(e.to_string())),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(e) => Err(unreadable(e.to_string())),
+        }
+    }
+}
+
+/// Refuses a file that takes a running primary's copy away, or makes it another store.
+pub(crate) fn check_reload(old: &Config, new: &Config, socket: &Path) -> Result<(), String> {
+    let copy = |c, name| {
+        let data = Config::ticket(c, name)?.data.as_ref()?;
+        Some((data.own_copy(c), data.store()))
+    };
+    let mut changed = old.tickets.iter().filter(|t| copy(old, &t.name) != copy(new, &t.name));
+    match changed.find(|t| Files::of(socket, &t.name).promotion.exists()) {
+        None => Ok(()),
+        Some(t) => Err(format!(
+            "the primary of {} runs on this node, and the file changes or removes its copy; move \
+             it first: tierce nodes standby {}",
+            t.name,
+            old.node.as_deref().unwrap_or_default()
+        )),
+    }
+}
+
+/// Carries out one action of OCF.
+pub fn run(action: &str) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let done = runtime.map_err(|e| (FAILED, format!("no runtime: {e}")));
+    done.and_then(|runtime| runtime.block_on(act(action))).map_or_else(
+        |(code, why)| {
+            eprintln!("ocf-exit-reason:{why}");
+            ExitCode::from(code)
+        },
+        ExitCode::from,
+    )
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+async fn act(action: &str) -> Result<u8, (u8, String)> {
+    if action == "meta-data" {
+        print!("{META_DATA}");
+        return Ok(0);
+    }
+    let (Some(socket), Some(ticket)) = (variable(SOCKET), variable("OCF_RESKEY_ticket")) else {
+        let why = "it needs the parameter ticket, and a site of Tierce's own nodes";
+        return match action {
+            "stop" => Ok(0),
+            "monitor" => Ok(NOT_RUNNING),
+            _ => Err((NOT_CONFIGURED, why.to_owned())),
+        };
+    };
+    let (socket, failed) = (Path::new(&socket), |why| (FAILED, why));
+    let files = Files::of(socket, &ticket);
+    let time = variable("OCF_RESKEY_CRM_meta_timeout").and_then(|ms| ms.parse().ok());
+    let time = time.map_or(COPY_ACTION, Duration::from_millis);
+    match action {
+        "monitor" => Ok(if runs(&files, time).await.map_err(failed)? { 0 } else { NOT_RUNNING }),
+        "stop" => stop(socket, &ticket, &files, time).await.map(|()| 0).map_err(failed),
+        "start" => {
+            // Only the cluster sets the term, and only for what it starts under the ticket.
+            let is_tied = variable("TIERCE_TICKET").as_ref() == Some(&ticket);
+            let is_alone = variable("OCF_RESKEY_CRM_meta_clone_max").is_none();
+            let Some(term) = variable("TIERCE_TERM").filter(|_| is_tied && is_alone) else {
+                let why = format!("only the cluster starts it, under {ticket}, and not as a clone");
+                return Err((NOT_CONFIGURED, why));
+            };
+            start(socket, &ticket, &term, &files, time).await.map(|()| 0).map_err(failed)
+        }
+        _ => Err((UNIMPLEMENTED, format!("there is no action {action}"))),
+    }
+}
+
+/// A copy that somebody has promoted by hand does not count. The node's agent demotes it (D3).
+async fn runs(files: &Files, time: Duration) -> Result<bool, String> {
+    let Some(promotion) = files.read()? else { return Ok(false) };
+    Ok(promotion.driver.position(time).await?.role == CopyRole::Primary)
+}
+
+async fn start(
+    socket: &Path,
+    ticket: &str,
+    term: &str,
+    files: &Files,
+    time: Duration,
+) -> Result<(), String> {
+    if runs(files, time).await? {
+        return Ok(());
+    }
+    let (promotion, _permit): (Promotion, _) = ask(socket, ticket, Wish::Promote).await?;
+    let text = serde_json::to_vec(&promotion).map_err(|e| e.to_string())?;
+    let written = tierce_link::write_private(&files.promotion, &text);
+    written.map_err(|e| format!("{}: {e}", files.promotion.display()))?;
+    let driver = promotion.driver.with("TIERCE_TERM", term);
+    driver.run(&CopyStep::Promote(promotion.timeline), time).await.map(drop)
+}
+
+async fn stop(socket: &Path, ticket: &str, files: &Files, time: Duration) -> Result<(), String> {
+    let Some(promotion) = files.read()? else { return Ok(()) };
+    let lock = turn(&files.lock, DEMOTE_WAIT.min(promotion.stop_budget / 4)).await;
+    promotion.driver.run(&CopyStep::Demote, time.min(promotion.stop_budget)).await?;
+    let _ = std::fs::remove_file(&files.promotion); // the guard's stop may have come first
+    drop(lock);
+    // The next primary waits for the final position.
+    let _ = timeout(COPY_POLL_SOON, ask::<()>(socket, ticket, Wish::Look)).await;
+    Ok(())
+}

@@ -129,12 +129,23 @@ stand_by() {
 
 paused() { rest 3 "$url/patroni" && [[ $answer == *'"pause": true'* ]]; }
 
+# Even a paused Patroni restarts a server that stops answering in the middle of its cycle. It says
+# "stopped" only when no such restart is under way.
+at_rest() {
+	milliseconds && begun=$now
+	TIERCE_TIMEOUT_MS=600000 stop
+	patch '{"pause": true}'
+	sleep 0.1
+	paused && [[ $answer == *'"state": "stopped"'* ]] && ! running
+}
+
 # Stops the server, and keeps Patroni from starting it until the next `stand_by`.
 pause() {
 	patch '{"pause": true}'
 	within 30 paused || fail "Patroni at $url does not pause"
-	milliseconds && begun=$now
-	TIERCE_TIMEOUT_MS=600000 stop
+	# Patroni shows the pause when a cycle begins. A stop during that cycle would cost seconds.
+	sleep 0.3
+	at_rest || within 30 at_rest || fail "Patroni at $url does not leave PostgreSQL stopped"
 }
 
 # Sets `problem` to what makes a promotion unsafe or impossible. It is empty if all is well.
@@ -392,12 +403,43 @@ save_log() {
 # Keeps this site's own configuration files, which a copy from the primary would replace.
 keep_config() { find "$1" -maxdepth 1 -name '*.conf' -exec cp -p -t "$2" {} +; }
 
+# Prints the primary's timeline, and an offset up to which its log is on disk. The commit puts that
+# offset beyond every record so far, even if the primary is idle.
+flush_there() {
+	there rewind psql -AtXqw -v ON_ERROR_STOP=1 <<<"set synchronous_commit = local;
+		do \$\$ begin perform pg_logical_emit_message(true, 'tierce', ''); end \$\$;
+		select left(pg_walfile_name(lsn), 8), lsn - '0/0' from pg_current_wal_flush_lsn() lsn;"
+}
+
+# A rewound copy is consistent only with the log that the primary has written during the rewind.
+# Until then it has no position, so the agent could not help it if that log did not arrive.
+# The arguments are what `flush_there` has printed before the rewind, and the size of a segment.
+complete_log() {
+	local timeline=${1%|*} at=${1#*|} size=$2 last length file
+	last=$(flush_there)
+	[[ ${last%|*} == "$timeline" ]] || fail "the primary has changed during the rewind"
+	last=${last#*|}
+	for (( ; at < last; at += length)); do
+		length=$((size - at % size))
+		((at + length <= last)) || length=$((last - at))
+		printf -v file 'pg_wal/%s%08X%08X' "$timeline" $((at >> 32)) $((at % (1 << 32) / size))
+		(umask 077 && as_user truncate -s "$size" "$directory/$file")
+		# COPY puts 25 bytes before the value, and 2 after it.
+		there rewind psql -AtXqw -v ON_ERROR_STOP=1 <<<"copy (
+			select pg_read_binary_file('$file', $((at % size)), $length, false)
+			) to stdout (format binary);" | tail -c +26 | head -c -2 |
+			as_user dd of="$directory/$file" bs=1M seek=$((at % size)) oflag=seek_bytes \
+				conv=notrunc,fsync status=none
+	done
+	sync "$directory/pg_wal"
+}
+
 checkpointed_there() {
 	[[ $(there rewind psql -AtXqw -c "select timeline_id from pg_control_checkpoint()") == "$1" ]]
 }
 
 rewind() {
-	local site=$1 shared=$2 end size settings timeline saved commits checkpointed rewind
+	local site=$1 shared=$2 end size settings timeline saved commits checkpointed rewind flushed
 	must identify_there
 	must there rewind psql -Xqw -c ''
 	# pg_rewind learns the primary's timeline from the checkpoint that Patroni makes there.
@@ -410,6 +452,7 @@ rewind() {
 	saved=$directory.saved-$timeline-$end
 	commits=$(save_log "$saved" "$shared" "$end" "$timeline" "$size")
 	keep_config "$directory" "$saved"
+	flushed=$(flush_there)
 	pause
 	checkpointed=$(pg_controldata "$directory" | sed -n "s/^Latest checkpoint's TimeLineID: *//p")
 	rewind=(there rewind pg_rewind -D "$directory" --source-server dbname=postgres)
@@ -422,6 +465,7 @@ rewind() {
 			-c "config_file=$settings" template1 </dev/null
 	fi
 	must "${rewind[@]}"
+	complete_log "$flushed" "$size"
 	keep_config "$saved" "$directory"
 	start_following "$site"
 	echo "{\"saved\": \"$saved\", \"transactions\": $commits}"

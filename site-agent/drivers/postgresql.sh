@@ -289,6 +289,37 @@ save_log() {
 # Keeps this site's own configuration files, which a copy from the primary would replace.
 keep_config() { find "$1" -maxdepth 1 -name '*.conf' -exec cp -p -t "$2" {} +; }
 
+# Prints the primary's timeline, and an offset up to which its log is on disk. The commit puts that
+# offset beyond every record so far, even if the primary is idle.
+flush_there() {
+	sql_there dbname=postgres <<<"set synchronous_commit = local;
+		do \$\$ begin perform pg_logical_emit_message(true, 'tierce', ''); end \$\$;
+		select left(pg_walfile_name(lsn), 8), lsn - '0/0' from pg_current_wal_flush_lsn() lsn;"
+}
+
+# A rewound copy is consistent only with the log that the primary has written during the rewind.
+# Until then it has no position, so the agent could not help it if that log did not arrive.
+# The arguments are what `flush_there` has printed before the rewind, and the size of a segment.
+complete_log() {
+	local timeline=${1%|*} at=${1#*|} size=$2 last length file
+	last=$(flush_there)
+	[[ ${last%|*} == "$timeline" ]] || fail "the primary has changed during the rewind"
+	last=${last#*|}
+	for (( ; at < last; at += length)); do
+		length=$((size - at % size))
+		((at + length <= last)) || length=$((last - at))
+		printf -v file 'pg_wal/%s%08X%08X' "$timeline" $((at >> 32)) $((at % (1 << 32) / size))
+		(umask 077 && as_user truncate -s "$size" "$directory/$file")
+		# COPY puts 25 bytes before the value, and 2 after it.
+		sql_there dbname=postgres <<<"copy (
+			select pg_read_binary_file('$file', $((at % size)), $length, false)
+			) to stdout (format binary);" | tail -c +26 | head -c -2 |
+			as_user dd of="$directory/$file" bs=1M seek=$((at % size)) oflag=seek_bytes \
+				conv=notrunc,fsync status=none
+	done
+	sync "$directory/pg_wal"
+}
+
 # Ends a rewind or a seed.
 finish() {
 	mark_standby
@@ -300,7 +331,7 @@ finish() {
 }
 
 rewind() {
-	local site=$1 shared=$2 end size timeline saved commits checkpointed said
+	local site=$1 shared=$2 end size timeline saved commits checkpointed said flushed
 	# pg_rewind learns the primary's timeline from its last checkpoint.
 	must sql_there dbname=postgres <<<"checkpoint;"
 	{ IFS='|' read -r end size && IFS='|' read -r _ timeline _; } <<<"$(sql <<<"
@@ -309,6 +340,7 @@ rewind() {
 	saved=$directory.saved-$timeline-$end
 	commits=$(save_log "$saved" "$shared" "$end" "$timeline" "$size")
 	keep_config "$directory" "$saved"
+	flushed=$(flush_there)
 	must as_user pg_ctl stop -m fast -t 600 -D "$directory"
 	checkpointed=$(pg_controldata "$directory" | sed -n "s/^Latest checkpoint's TimeLineID: *//p")
 	echo "$saved" >"$unfinished"
@@ -326,6 +358,7 @@ rewind() {
 		[[ $said == *"need to copy"* || $checkpointed != "$timeline" ]] || rm "$unfinished"
 		fail_with "$said"
 	fi
+	complete_log "$flushed" "$size"
 	keep_config "$saved" "$directory"
 	# One call for each file system is much faster than one for each file.
 	sync -f "$directory" "$directory/pg_wal"

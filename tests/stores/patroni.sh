@@ -86,7 +86,7 @@ table() {
 		((SECONDS < 60)) || { tail "$DATA.boot.log" >&2 && exit 1; }
 		sleep 0.2
 	done
-	echo 'driver = "patroni"'
+	echo "driver = \"${DRIVER:-patroni}\""
 	echo "params = { directory = \"$DATA\", config-file = \"$DATA.yml\" }"
 	echo "sites.$OTHER_SITE = \"$OTHER_ADDRESS\""
 }

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::disk::Disk;
 use crate::error::{Result, RigError};
-use crate::files::directory;
+use crate::files::{directory, tail};
 use crate::net::Net;
 use crate::proc::Proc;
 use crate::tierce::{Cluster, NAMES, Options, other};
@@ -244,9 +244,10 @@ impl Sites {
 
     /// The ends of the logs of the stores and the members, for an error.
     pub fn tails(&self) -> String {
-        let line = format!("cd {} && tail -n 15 *.log *.disk/*.log", self.folder.path().display());
-        let out = Command::new("sh").args(["-c", &line]).output();
-        let stores = out.map(|out| String::from_utf8_lossy(&out.stdout).into_owned());
-        format!("{}\n{}", stores.unwrap_or_default(), self.cluster.tails())
+        let logs = [PARIS, ROME]
+            .into_iter()
+            .flat_map(|site| ["log", "boot.log"].map(|end| self.data(site).with_extension(end)));
+        let stores: String = logs.filter(|log| log.exists()).map(|log| tail(&log)).collect();
+        stores + &self.cluster.tails()
     }
 }

@@ -1,5 +1,6 @@
 //! Waiting for something, following a file that others append to, directories that do not stay.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -128,12 +129,20 @@ impl Lines {
     }
 }
 
-/// The end of a log, for an error.
+/// The end of a log, for an error. Of the lines that differ only in their numbers, it keeps the
+/// last three. Otherwise a program that repeats itself would hide the cause.
 pub(crate) fn tail(path: &Path) -> String {
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    let from = lines.len().saturating_sub(LOG_TAIL);
-    format!("\n--- {}\n{}", path.display(), lines[from..].join("\n"))
+    let text = std::fs::read(path).unwrap_or_default();
+    let text = String::from_utf8_lossy(&text);
+    let mut counts = BTreeMap::new();
+    let rare = text.lines().rev().filter(|line| {
+        let count = counts.entry(line.replace(char::is_numeric, "")).or_insert(0);
+        *count += 1;
+        *count <= 3
+    });
+    let mut lines: Vec<&str> = rare.take(LOG_TAIL).collect();
+    lines.reverse();
+    format!("\n--- {}\n{}", path.display(), lines.join("\n"))
 }
 
 #[cfg(test)]
@@ -141,6 +150,17 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
+
+    #[test]
+    fn a_flood_does_not_hide_the_line_before_it() {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        writeln!(file, "the cause").unwrap();
+        for n in 0..1_000 {
+            writeln!(file, "[{n}] refused").unwrap();
+        }
+        let said = tail(file.path());
+        assert!(said.ends_with("the cause\n[997] refused\n[998] refused\n[999] refused"), "{said}");
+    }
 
     #[test]
     fn lines_come_once_and_only_when_they_are_whole() {

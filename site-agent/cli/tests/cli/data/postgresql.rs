@@ -89,7 +89,11 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     assert!(!done && said.contains("no room"), "{said}");
     assert_eq!(s.run(ROME, "select count(*) from big").trim(), "50000");
     s.sh(ROME, &format!("umount {saved} && rmdir {saved}")).unwrap();
+    // The rewound copy becomes consistent even if it cannot stream.
+    s.run(PARIS, "alter role tierce noreplication");
     let said = s.must(ROME, "tickets resume db --rejoin rewind");
+    s.wait_for_status(PARIS, "follow failed");
+    s.run(PARIS, "alter role tierce replication");
     let saved = said.split(" with ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
     assert!(saved.parse::<usize>().unwrap() >= lost, "{lost} were lost: {said}");
     s.wait_for(PARIS, [Primary, Standby]);

@@ -1,59 +1,20 @@
 #!/bin/bash
 # The data driver for MariaDB 10.11, with one server at each site.
-# The agent has this file built in. docs/data-drivers.md has the contract.
 #
 # An offset is the sequence number of a GTID. The one row of the table tierce.copy has the identity
 # of the database and its timeline. The first transaction of each timeline updates that row.
-set -euo pipefail
-shopt -s inherit_errexit
+# shellcheck source=site-agent/drivers/lib/common.sh
+declare -F fail >/dev/null || source "${BASH_SOURCE[0]%/*}/lib/common.sh"
 
-fail() {
-	echo "$*" >&2
-	exit 1
-}
-
-directory=${TIERCE_PARAM_directory:-}
-directory=${directory%/}
-[[ $directory == /* ]] || fail "params.directory must be the absolute path of the data directory"
-user=${TIERCE_PARAM_user:-mysql}
+read_directory ""
+user=${TIERCE_PARAM_user:-mysql} programs="mariadbd mysqld" directory_option=--datadir=
 socket=${TIERCE_PARAM_socket:-/run/mysqld/mysqld.sock}
 log=${TIERCE_PARAM_log:-$directory.log}
 credentials=${TIERCE_PARAM_credentials:-/etc/mysql/tierce.cnf}
 defaults=(${TIERCE_PARAM_config_file:+"--defaults-file=$TIERCE_PARAM_config_file"})
 # While this file is missing, the server has not been promoted since the driver started it.
 promoted=$directory/tierce.promoted
-others=()
-for site in ${TIERCE_SITES:-}; do
-	[[ $site == "$TIERCE_SITE" ]] || others+=("$site")
-done
 PATH=$PATH:/usr/sbin
-cd /
-
-as_user() { setpriv --reuid "$user" --regid "$user" --init-groups "$@"; }
-
-# Runs a program. If it fails, its first error is the driver's.
-must() {
-	local said
-	said=$("$@" 2>&1) || fail "$(grep -m 1 -i error <<<"$said" || echo "$said")"
-}
-
-milliseconds() { now=$((${EPOCHREALTIME/[.,]/} / 1000)); }
-
-# Sets `pids` to the server's processes. A server works in its data directory. If that was moved or
-# deleted, it still has its name as an argument.
-running() {
-	local process name words
-	pids=()
-	for process in /proc/[0-9]*; do
-		read -r name 2>/dev/null <"$process/comm" || continue
-		[[ $name == mariadbd || $name == mysqld ]] || continue
-		mapfile -t -d '' words 2>/dev/null <"$process/cmdline" || continue
-		if [[ $process/cwd -ef $directory || " ${words[*]} " == *" --datadir=$directory "* ]]; then
-			pids+=("${process#/proc/}")
-		fi
-	done
-	((${#pids[@]}))
-}
 
 # ----- talking to a server -----------------------------------------------------------------
 
@@ -215,7 +176,7 @@ position() {
 		more="\"written\": $written, \"replicas\": {${replicas#, }}"
 	elif [[ -v is[Connection_name] ]]; then
 		site=${is[Connection_name]}
-		[[ $site =~ ^[a-z0-9-]+$ ]] || site=set-by-hand
+		[[ $site =~ ^[[:alnum:]._-]+$ ]] || site=set-by-hand
 		more="\"upstream\": \"$site\""
 		! streaming || more+=', "streaming": true'
 	fi
@@ -533,7 +494,7 @@ seed() {
 	replace "$saved"
 	start_following "$1"
 	[[ -e $saved ]] || saved=
-	echo "{${saved:+\"saved\": \"$saved\"}}"
+	tell_saved "$saved"
 }
 
 # The copy is complete, so a failure here must not hide where the old one is. The agent repeats
@@ -568,7 +529,7 @@ rewind() {
 	replace "$directory.rewound"
 	rm -rf "$directory.rewound"
 	start_following "$1"
-	echo "{\"saved\": \"$saved\", \"transactions\": $count}"
+	tell_saved "$saved" "$count"
 }
 
 case ${1:-} in

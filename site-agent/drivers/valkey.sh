@@ -1,25 +1,19 @@
 #!/bin/bash
 # The data driver for Valkey, and for Redis 7 and later, with one server at each site.
-# The agent has this file built in. docs/data-drivers.md has the contract.
 #
 # The function `tierce` carries the system and the timeline. Unlike a key, a function survives
 # FLUSHALL and eviction. It travels in the replication stream, in snapshots and in the AOF.
-set -euo pipefail
-
-fail() {
-	echo "$*" >&2
-	exit 1
-}
+# shellcheck source=site-agent/drivers/lib/common.sh
+declare -F fail >/dev/null || source "${BASH_SOURCE[0]%/*}/lib/common.sh"
 
 # The driver's name chooses the programs and the defaults, which are Debian's.
 [[ ${0##*/} == redis ]] && product=redis || product=valkey
-directory=${TIERCE_PARAM_directory:-/var/lib/$product}
-directory=${directory%/}
+read_directory "/var/lib/$product"
 config=${TIERCE_PARAM_config_file:-/etc/$product/$product.conf}
-user=${TIERCE_PARAM_user:-$product}
+user=${TIERCE_PARAM_user:-$product} programs="redis-server valkey-server" directory_option="--dir "
 here=127.0.0.1:${TIERCE_PARAM_port:-6379}
 PATH=${TIERCE_PARAM_programs:+$TIERCE_PARAM_programs:}$PATH
-[[ $directory == /* && $config == /* ]] || fail "params.directory and config-file must be absolute"
+[[ $config == /* ]] || fail "params.config-file must be an absolute path"
 password=
 read -r password 2>/dev/null <"${TIERCE_PARAM_password_file:-}" || true
 # A former primary's record. Line 1 has the run ID, the system and the timeline of the promotion.
@@ -30,9 +24,6 @@ readonly NOBODY="127.0.0.1 0"
 # With these, a standby that is promoted by hand refuses all writes.
 readonly NO_TICKET="min-replicas-to-write 999 min-replicas-max-lag 10 replica-read-only yes"
 declare -A info
-cd /
-
-as_user() { setpriv --reuid "$user" --regid "$user" --init-groups "$@"; }
 
 # cli HOST:PORT [OPTIONS]: runs the commands on standard input, for at most `patience` seconds.
 patience=3
@@ -43,7 +34,7 @@ cli() {
 }
 
 # Sends the commands in one packet, so that no client's command runs between them.
-must() {
+send() {
 	local said
 	said=$(cli "$1" --pipe) || fail "$1: $(grep -m 1 -v '^All data' <<<"$said" || echo no answer)"
 }
@@ -89,22 +80,6 @@ look_here() {
 look_there() {
 	[[ $TIERCE_ADDRESS =~ ^[][A-Za-z0-9.:_-]+:[0-9]+$ ]] || fail "sites.$1 must be HOST:PORT"
 	look "$TIERCE_ADDRESS" || fail "$why"
-}
-
-# Sets `pids` to the server's processes. They all work in the data directory. If that was moved or
-# deleted, they still have its name as an argument.
-running() {
-	local process name words
-	pids=()
-	for process in /proc/[0-9]*; do
-		read -r name 2>/dev/null <"$process/comm" || continue
-		[[ $name == redis-server || $name == valkey-server ]] || continue
-		mapfile -t -d '' words 2>/dev/null <"$process/cmdline" || continue
-		if [[ $process/cwd -ef $directory || " ${words[*]} " == *" --dir $directory "* ]]; then
-			pids+=("${process#/proc/}")
-		fi
-	done
-	((${#pids[@]}))
 }
 
 read_record() {
@@ -192,12 +167,12 @@ start() {
 detach() {
 	look_here || fail "$why"
 	[[ ${info[role]} == slave ]] || fail "it is a primary"
-	must "$here" <<<"REPLICAOF $NOBODY
+	send "$here" <<<"REPLICAOF $NOBODY
 		CONFIG SET masteruser \"\" $NO_TICKET"
 }
 
 # Sets `patience` to the time until this percentage of the timeout has passed. Fails after that.
-within() {
+before() {
 	local left=$((TIERCE_TIMEOUT_MS * $1 / 100 - (${EPOCHREALTIME/[.,]/} - begun) / 1000))
 	((left > 0)) && printf -v patience '%d.%03d' $((left / 1000)) $((left % 1000))
 }
@@ -206,15 +181,15 @@ within() {
 # receive the rest of the stream. A server that does not answer is killed.
 demote() {
 	local signal begun=${EPOCHREALTIME/[.,]/}
-	if within 65 && look_here; then
+	if before 65 && look_here; then
 		[[ ${info[role]} == master ]] || return 0
-		if within 65 && (must "$here") <<<"REPLICAOF $NOBODY
+		if before 65 && (send "$here") <<<"REPLICAOF $NOBODY
 			CONFIG SET masteruser \"\" $NO_TICKET
 			CLIENT KILL TYPE normal
 			CLIENT KILL TYPE pubsub"; then
 			read_record
 			# If this fails, the copy is on timeline 0 after its next start.
-			if [[ $led_run == "${info[run_id]}" ]] && within 80 && look_here; then
+			if [[ $led_run == "${info[run_id]}" ]] && before 80 && look_here; then
 				echo "${info[master_repl_offset]}" >>"$record" || true
 			fi
 			return 0
@@ -223,7 +198,7 @@ demote() {
 	for signal in TERM:75 KILL:95; do
 		running || break
 		kill -s "${signal%:*}" "${pids[@]}" 2>/dev/null || true
-		while running && within "${signal#*:}"; do sleep 0.005; done
+		while running && before "${signal#*:}"; do sleep 0.005; done
 	done
 	! running || fail "$product-server does not stop: processes ${pids[*]}"
 }
@@ -237,19 +212,19 @@ promote() {
 	mkdir -p "${record%/*}"
 	echo "${info[run_id]} $system $wanted" >"$record"
 	sync "$record" "${record%/*}" "$directory"
-	must "$here" <<<"CONFIG SET repl-backlog-ttl 0 repl-diskless-sync-delay 0 $NO_TICKET
+	send "$here" <<<"CONFIG SET repl-backlog-ttl 0 repl-diskless-sync-delay 0 $NO_TICKET
 		ACL DELUSER tierce-$TIERCE_SITE"
 	# Without a backlog, writes do not advance the offset. A server that has had no primary since
 	# its start creates the backlog for its first replica, which this dump pretends to be.
 	if [[ ${info[repl_backlog_active]} == 0 ]]; then
-		must "$here" <<<"REPLICAOF NO ONE"
+		send "$here" <<<"REPLICAOF NO ONE"
 		cli "$here" --functions-rdb - >/dev/null || fail "it does not create a replication backlog"
 	fi
 	code="#!lua name=tierce\\nredis.register_function{function_name='tierce',"
 	code+=" flags={'no-writes', 'allow-stale'},"
 	code+=" callback=function() return 'tierce $system $wanted $timeline $offset' end}"
 	# A server whose memory is full would refuse the function.
-	must "$here" <<<"REPLICAOF NO ONE
+	send "$here" <<<"REPLICAOF NO ONE
 		CONFIG SET min-replicas-to-write 0 maxmemory 0
 		FUNCTION LOAD REPLACE \"$code\"
 		CONFIG SET maxmemory ${info[maxmemory]}"
@@ -263,9 +238,9 @@ promote() {
 connect() {
 	local host=${TIERCE_ADDRESS%:*} secret=${mark[1]}.${password//\\/\\\\}
 	secret=${secret//\"/\\\"}
-	must "$TIERCE_ADDRESS" <<<"ACL SETUSER tierce-$1 on \">$secret\" +ping +replconf +psync +sync"
+	send "$TIERCE_ADDRESS" <<<"ACL SETUSER tierce-$1 on \">$secret\" +ping +replconf +psync +sync"
 	rm -f "$record"
-	must "$here" <<<"CONFIG SET masteruser tierce-$1 masterauth \"$secret\" $NO_TICKET
+	send "$here" <<<"CONFIG SET masteruser tierce-$1 masterauth \"$secret\" $NO_TICKET
 		CONFIG SET repl-diskless-load disabled
 		REPLICAOF ${host//[\[\]]/} ${TIERCE_ADDRESS##*:}"
 }
@@ -278,7 +253,7 @@ follow() {
 	locate
 	[[ $role == standby ]] || fail "its state is $role"
 	((timeline)) || fail "it has lost its offset in a restart, so it must be reseeded"
-	[[ ${info[upstream]:-} == "$1" ]] || must "$here" <<<"REPLICAOF $NOBODY
+	[[ ${info[upstream]:-} == "$1" ]] || send "$here" <<<"REPLICAOF $NOBODY
 		CONFIG SET masteruser tierce-$1 masterauth none"
 	# The ledger names the new primary a moment before its promotion.
 	for ((n = 0; n < 20; n++)); do
@@ -334,7 +309,7 @@ seed() {
 	leads || fail "the server at $1 is not a primary"
 	last_sync=$((info[sync_full] + 3))
 	# A new replication ID rules out a partial resynchronization, which would keep the old data.
-	must "$here" <<<"REPLICAOF NO ONE
+	send "$here" <<<"REPLICAOF NO ONE
 		REPLICAOF $NOBODY"
 	connect "$1"
 	until look_here && [[ ${info[master_link_status]:-} == up ]]; do
@@ -347,7 +322,7 @@ seed() {
 			fail "the transfer from $1 fails; see the log of $product-server"
 		fi
 	done
-	echo "{${saved:+\"saved\": \"$saved\"}}"
+	tell_saved "$saved"
 }
 
 case ${1:-} in

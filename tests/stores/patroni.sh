@@ -3,6 +3,7 @@
 # here Patroni copies the database to rome before the agent has the ticket. Further actions:
 #   database DIR   makes a new database
 #   member TAGS    runs a second member of the site's cluster
+# DRIVER is the path of a driver to try instead of the built-in one.
 # RIG_PATRONI is a folder with other programs `patroni` and `patronictl` than Debian's.
 set -eu
 for bin in /usr/lib/postgresql/*/bin; do PATH=$bin:$PATH; done

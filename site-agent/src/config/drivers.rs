@@ -30,10 +30,20 @@ pub(crate) struct Shipped {
     pub(crate) optional: &'static [&'static str],
 }
 
+/// Joins a driver's files into one script, with what all drivers use before them.
+macro_rules! script {
+    ($($name:literal),+) => {
+        concat!(
+            include_str!("../../drivers/lib/common.sh"),
+            $(include_str!(concat!("../../drivers/", $name, ".sh"))),+
+        )
+    };
+}
+
 pub(super) const SHIPPED: &[Shipped] = &[
     Shipped {
         names: &["postgresql"],
-        script: include_str!("../../drivers/postgresql.sh"),
+        script: script!("lib/postgres", "postgresql"),
         unit: Unit::Bytes,
         waits: Waits::ForAll,
         required: &[("directory", "/var/lib/postgresql/15/main")],
@@ -41,7 +51,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
     },
     Shipped {
         names: &["patroni"],
-        script: include_str!("../../drivers/patroni.sh"),
+        script: script!("lib/postgres", "patroni"),
         unit: Unit::Bytes,
         waits: Waits::ForAll,
         required: &[("directory", "/var/lib/postgresql/15/main")],
@@ -49,7 +59,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
     },
     Shipped {
         names: &["mariadb"],
-        script: include_str!("../../drivers/mariadb.sh"),
+        script: script!("mariadb"),
         unit: Unit::Transactions,
         waits: Waits::ForOne,
         required: &[("directory", "/var/lib/mysql")],
@@ -57,7 +67,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
     },
     Shipped {
         names: &["valkey", "redis"],
-        script: include_str!("../../drivers/valkey.sh"),
+        script: script!("valkey"),
         unit: Unit::Bytes,
         waits: Waits::Never,
         required: &[("password-file", "/etc/tierce/redis.password")],

@@ -437,10 +437,27 @@ check_seed() {
 	[[ -z $why ]] || fail "$why"
 }
 
+# Whether the primary has a session of this user that may be the dump.
+dumping_there() {
+	[[ -n $(sql_there "select id from $OTHER_SESSIONS and command <> 'Binlog Dump'
+		and user = substring_index(user(), '@', 1)" 2>/dev/null) ]]
+}
+
+# mariadb-dump would wait for hours for a primary that has lost its power.
 dump() {
+	local pid n seen=$SECONDS
 	echo "set sql_log_bin = 0;"
-	there mariadb-dump --all-databases --single-transaction --gtid --master-data --routines \
-		--events --dump-history --hex-blob --max-allowed-packet 1G || return
+	mariadb-dump --defaults-file="$credentials" --protocol tcp -h "$host" -P "$port" \
+		--all-databases --single-transaction --gtid --master-data --routines --events \
+		--dump-history --hex-blob --max-allowed-packet 1G &
+	pid=$!
+	for ((n = 1; ; n++)); do
+		kill -0 $pid 2>/dev/null || break
+		sleep 0.1
+		((n % 50)) || ! dumping_there || seen=$SECONDS
+		((SECONDS - seen < 60)) || { kill $pid && fail "error: the primary sends no more data"; }
+	done
+	wait $pid || return
 	# The server hangs if one system variable is assigned straight to this one.
 	echo "reset slave all; set @at = @@gtid_slave_pos; set global gtid_binlog_state = @at;"
 }
@@ -461,8 +478,10 @@ load() (
 	server &
 	pid=$!
 	trap '{ kill -s KILL $pid; wait; } 2>/dev/null' EXIT
+	SECONDS=0
 	until sql <<<"" 2>/dev/null; do
 		kill -0 $pid 2>/dev/null || fail "MariaDB does not start: $(last_complaint)"
+		((SECONDS < 600)) || fail "MariaDB does not answer: $(last_complaint)"
 		sleep 0.05
 	done
 	must restore
@@ -471,6 +490,8 @@ load() (
 	trap - EXIT
 )
 
+stopped() { ! running; }
+
 # Replaces the copy, and moves the old one to this place. The old copy stays until the new one is
 # complete. Its server stops first, because the machine may have memory for only one.
 replace() {
@@ -478,7 +499,7 @@ replace() {
 	rm -rf "$new"
 	trap 'rm -rf "$directory.seeding"' EXIT
 	! running || kill "${pids[@]}"
-	while running; do sleep 0.05; done
+	within 600 stopped || fail "MariaDB does not stop: processes ${pids[*]}"
 	directory=$new socket=$new/seed.sock load
 	find "$new" -exec sync {} +
 	[[ ! -e $directory ]] || rmdir "$directory" 2>/dev/null || mv -T "$directory" "$1"

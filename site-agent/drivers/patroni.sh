@@ -123,8 +123,6 @@ there() (
 	PGHOST=$host PGPORT=$port PGDATABASE=postgres as_user "${@:2}"
 )
 
-peer=dbname=postgres
-
 # ----- the actions ---------------------------------------------------------------------------
 
 position() {

@@ -11,7 +11,7 @@ if [[ -z $config && $directory =~ ^/var/lib/postgresql/([0-9]+/[^/]+)$ ]]; then
 fi
 readonly NO_TICKET="synchronous_standby_names = 'FIRST 1 (\"no-ticket\")'"
 
-peer=${TIERCE_ADDRESS:-}
+peer+=" ${TIERCE_ADDRESS:-}"
 there() { as_user "${@:2}"; }
 checkpoint_there() { must sql_there <<<"checkpoint;"; }
 halt() { stop_patiently; }

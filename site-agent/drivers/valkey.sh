@@ -291,7 +291,7 @@ save() {
 
 # The server keeps its data until it has received the whole snapshot of the primary.
 seed() {
-	local saved='' last_sync stalled=0
+	local saved='' last_sync busy stalled=0
 	look_there "$1"
 	leads || fail "the server at $1 is not a primary"
 	if ! running && ! (start); then
@@ -307,15 +307,18 @@ seed() {
 	[[ $role == empty ]] || save
 	look_there "$1"
 	leads || fail "the server at $1 is not a primary"
-	last_sync=$((info[sync_full] + 3))
+	last_sync=$((info[sync_full] + 3 * ${#others[@]}))
 	# A new replication ID rules out a partial resynchronization, which would keep the old data.
 	send "$here" <<<"REPLICAOF NO ONE
 		REPLICAOF $NOBODY"
 	connect "$1"
 	until look_here && [[ ${info[master_link_status]:-} == up ]]; do
 		sleep 0.2
+		running || fail "$product-server has ended during the transfer; see its log"
+		busy=${info[master_sync_in_progress]:-0}
 		look_there "$1"
-		((info[connected_slaves])) && stalled=0 || stalled=$((stalled + 1))
+		# A standby that is online is another one, and proves nothing about this transfer.
+		[[ $busy == 1 || ${info[*]} == *state=wait_bgsave* ]] && stalled=0 || stalled=$((stalled + 1))
 		if ! leads || ((info[sync_full] > last_sync || stalled > 50)); then
 			look_here && [[ ${info[loading]} == 1 ]] && continue
 			detach

@@ -41,7 +41,7 @@ create() {
 
 table() {
 	cat <<-END
-		driver = "$product"
+		driver = "${DRIVER:-$product}"
 		sites.$OTHER_SITE = "$OTHER_ADDRESS:6379"
 		params.password-file = "$DATA.password"
 		params.config-file = "$DATA.conf"

@@ -1,7 +1,6 @@
 # shellcheck shell=bash
 # What the drivers postgresql and patroni have in common. Each of them defines these:
-#   there USER PROGRAM...  runs a client for the site in TIERCE_ADDRESS, as `replication` or `rewind`
-#   peer                   the connection string for that client
+#   there USER PROGRAM...  runs a client for the site in TIERCE_ADDRESS, as replication or rewind
 #   checkpoint_there       returns when that site has a checkpoint on its present timeline
 #   halt                   stops the server, which stays down
 #   start_following SITE   starts the server after a rewind or a seed
@@ -10,7 +9,6 @@ declare -F fail >/dev/null || source "${BASH_SOURCE[0]%/*}/common.sh"
 
 read_directory ""
 user=${TIERCE_PARAM_user:-postgres} programs="postgres postmaster" directory_option="-D "
-declare peer
 version=
 [[ ! $directory =~ ^/var/lib/postgresql/([0-9]+)/[^/]+$ ]] || version=${BASH_REMATCH[1]}
 [[ ! -r $directory/PG_VERSION ]] || read -r version <"$directory/PG_VERSION" || true
@@ -40,7 +38,10 @@ sql() {
 		"dbname=postgres replication=database options='-c statement_timeout=0'"
 }
 
-# The same at the site in TIERCE_ADDRESS.
+# The connection string for the site in TIERCE_ADDRESS. Without keepalives, a transfer from a
+# primary that has lost its power would wait for hours.
+peer="keepalives_idle=3 keepalives_interval=2 tcp_user_timeout=20000"
+
 sql_there() { there rewind psql -AtXqw -v ON_ERROR_STOP=1 "$peer dbname=postgres"; }
 identify_there() { there replication psql -AtXqw -c IDENTIFY_SYSTEM "$peer replication=true"; }
 

@@ -201,6 +201,20 @@ start_following() {
 	within 30 running || fail "Patroni does not start PostgreSQL; see the log of Patroni"
 }
 
+# Patroni takes a new copy for a primary that has crashed. Its crash recovery would write a
+# checkpoint that the primary lacks, on the primary's own timeline. So a recovery begins here, and
+# ends at its first record.
+begin_recovery() {
+	local said
+	rm -f "$1/standby.signal"
+	as_user touch "$1/recovery.signal"
+	said=$(as_user postgres --single -D "$1" -c config_file=/dev/null -c restore_command=false \
+		-c hot_standby=off -c recovery_init_sync_method=syncfs -c recovery_target_lsn=0/1 \
+		-c recovery_target_action=shutdown template1 2>&1 </dev/null) || true
+	rm "$1/recovery.signal"
+	[[ $(pg_controldata "$1") == *"in archive recovery"* ]] || fail_with "$said"
+}
+
 seed() {
 	local system
 	must identify_there
@@ -210,7 +224,7 @@ seed() {
 	[[ $answer != *database_system_identifier* || $answer == *"\"$system\""* ]] ||
 		fail "this Patroni cluster has another database; stop Patroni, type patronictl remove," \
 			"move $directory away, and start Patroni as a standby cluster"
-	replace "$1"
+	replace "$1" begin_recovery
 }
 
 case ${1:-} in

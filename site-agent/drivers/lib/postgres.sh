@@ -311,12 +311,14 @@ rewind() {
 	tell_saved "$saved" "$commits"
 }
 
-# The old copy stays in place until the new one is complete.
+# The old copy stays in place until the new one is complete. The arguments are the site, and perhaps
+# a function that prepares the new copy.
 replace() {
 	local new=$directory.seeding own saved
 	rm -rf "$new"
 	trap 'rm -rf "$directory.seeding"' EXIT
 	must there replication pg_basebackup -w -d "$peer" -D "$new" --checkpoint fast
+	"${2:-true}" "$new"
 	as_user touch "$new/standby.signal"
 	halt
 	touch "$unfinished"

@@ -22,7 +22,11 @@ pub(in crate::agent) async fn drain(shared: Arc<Shared>, ticket: TicketId, term:
         let read = shared.member.read(move |m, _| {
             let (registry, me) = (m.registry()?, &m.settings().name);
             let t = registry.ticket(ticket)?;
-            let release = t.release(me, term, leaving);
+            // A copy that has lost its history cannot tell where its log ended.
+            let own =
+                t.data.as_ref().and_then(|data| data.copies.get(me.as_str())?.report.position);
+            let lost = failed && own.is_some_and(|at| at.timeline == 0);
+            let release = if lost { Release::Now } else { t.release(me, term, leaving) };
             let lives = |site| registry.session_of(site).is_some();
             let alive = matches!(&release, Release::AfterSuccessor(to) if lives(to));
             Some((release, t.name.clone(), alive))

@@ -313,6 +313,10 @@ impl Task {
                 (Ok(seen), _) if seen.role == CopyRole::Empty => {
                     return Err("the copy has no data".to_owned());
                 }
+                // This copy's history is unknown, so a retry would only delay the failover.
+                (Ok(seen), Ok(_)) if seen.position.is_some_and(|at| at.timeline == 0) => {
+                    return self.fork(driver, &seen).await;
+                }
                 (Ok(seen), Ok(_)) => self.fork(driver, &seen).await,
                 (_, Err(why)) | (Err(why), _) => Err(why),
             };

@@ -553,7 +553,17 @@ rewind() {
 	tell_saved "$saved" "$count"
 }
 
+# Copies this standby below a folder, for a trial.
+snapshot() {
+	command -v mariadb-backup >/dev/null || fail "a trial needs the package mariadb-backup"
+	install -d -o "$user" -g "$user" -m 700 "$1$directory"
+	must as_user mariadb-backup "${defaults[@]}" --backup --socket="$socket" --user="$user" \
+		--datadir="$directory" --tmpdir="$TMPDIR" --target-dir="$1$directory"
+	must as_user mariadb-backup --no-defaults --prepare --target-dir="$1$directory"
+	echo "$directory"
+}
+
 case ${1:-} in
-position | start | demote | promote | follow | detach | synchronize | rewind | seed) "$@" ;;
+position | start | demote | promote | follow | detach | synchronize | rewind | seed | snapshot) "$@" ;;
 *) fail "there is no action ${1:-}" ;;
 esac

@@ -92,7 +92,23 @@ start_following() {
 
 seed() { replace "$1"; }
 
+# Copies this standby below a folder, for a trial. The copy's links keep their usual targets.
+snapshot() {
+	local link target mapped=() paths=("$directory")
+	for link in "$directory"/pg_tblspc/*; do
+		target=$(readlink "$link") || continue
+		mapped+=(-T "${target//=/\\=}=$1${target//=/\\=}") paths+=("$target")
+	done
+	read_lock
+	must as_user pg_basebackup -w -h "${lock[4]:-}" -p "${lock[3]:-}" -D "$1$directory" \
+		--checkpoint fast --no-sync --no-manifest "${mapped[@]}"
+	for link in "$1$directory"/pg_tblspc/*; do
+		! target=$(readlink "$link") || ln -sfT "${target#"$1"}" "$link"
+	done
+	printf '%s\n' "${paths[@]}"
+}
+
 case ${1:-} in
-position | start | demote | promote | follow | detach | synchronize | rewind | seed) "$@" ;;
+position | start | demote | promote | follow | detach | synchronize | rewind | seed | snapshot) "$@" ;;
 *) fail "there is no action ${1:-}" ;;
 esac

@@ -328,8 +328,20 @@ seed() {
 	tell_saved "$saved"
 }
 
+# Copies this standby below a folder, for a trial. With `appendonly`, the server would ignore the
+# snapshot. But it accepts one as an AOF of the old kind, which is a single file.
+snapshot() {
+	local rdb aof said copy=$1$directory
+	rdb=$(cli "$here" <<<"CONFIG GET dbfilename") aof=$(cli "$here" <<<"CONFIG GET appendfilename")
+	install -d -o "$user" -m 750 "$copy"
+	said=$(patience=0 cli "$here" --rdb "$copy/${rdb#*$'\n'}") || fail "${said##*$'\n'}"
+	ln "$copy/${rdb#*$'\n'}" "$copy/${aof#*$'\n'}"
+	chown -R "$user" "$copy"
+	echo "$directory"
+}
+
 case ${1:-} in
-position | start | demote | promote | follow | detach | seed) "$@" ;;
+position | start | demote | promote | follow | detach | seed | snapshot) "$@" ;;
 rewind) seed "$2" ;; # there is no log to undo
 synchronize) fail "$product cannot make writes wait for a standby, so max-loss cannot be 0" ;;
 *) fail "there is no action ${1:-}" ;;

@@ -87,6 +87,9 @@ use crate::out::Format;
 /// Reads a command line (its first word is the program's name) and does what it says.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut args: Vec<OsString> = args.into_iter().collect();
+    if args.first().is_some_and(|name| name == drill::rehearse::PROGRAM) {
+        return drill::rehearse::main();
+    }
     if args.first().is_some_and(|name| Path::new(name).ends_with("crm_simulate")) {
         args.insert(1, "crm-simulate".into());
     }

@@ -62,6 +62,8 @@ running() {
 		read -r name 2>/dev/null <"$process/comm" || continue
 		[[ " $programs " == *" $name "* ]] || continue
 		mapfile -t -d '' words 2>/dev/null <"$process/cmdline" || continue
+		# The server of a trial has the same arguments, but another root.
+		[[ $process/root -ef / || ! -e $process/root ]] || words=()
 		if [[ $process/cwd -ef $directory ||
 			" ${words[*]} " == *" $directory_option$directory "* ]]; then
 			pids+=("${process#/proc/}")

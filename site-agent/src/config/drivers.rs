@@ -24,6 +24,8 @@ pub(crate) struct Shipped {
     pub(crate) unit: Unit,
     /// How far it can keep the promise of `max-loss = "0"`.
     pub(crate) waits: Waits,
+    /// Whether it has the action `snapshot`.
+    pub(crate) snapshots: bool,
     /// The parameters that must be absolute paths, each with an example.
     pub(crate) required: &'static [(&'static str, &'static str)],
     /// Its other parameters.
@@ -46,6 +48,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         script: script!("lib/postgres", "postgresql"),
         unit: Unit::Bytes,
         waits: Waits::ForAll,
+        snapshots: true,
         required: &[("directory", "/var/lib/postgresql/15/main")],
         optional: &["user", "log", "config-file", "programs", "wal-keep-size"],
     },
@@ -54,6 +57,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         script: script!("lib/postgres", "patroni"),
         unit: Unit::Bytes,
         waits: Waits::ForAll,
+        snapshots: false,
         required: &[("directory", "/var/lib/postgresql/15/main")],
         optional: &["config-file", "url", "curl-config", "user", "programs"],
     },
@@ -62,6 +66,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         script: script!("mariadb"),
         unit: Unit::Transactions,
         waits: Waits::ForOne,
+        snapshots: true,
         required: &[("directory", "/var/lib/mysql")],
         optional: &["socket", "credentials", "config-file", "master-options", "user", "log"],
     },
@@ -70,6 +75,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         script: script!("valkey"),
         unit: Unit::Bytes,
         waits: Waits::Never,
+        snapshots: true,
         required: &[("password-file", "/etc/tierce/redis.password")],
         optional: &["directory", "config-file", "port", "user", "programs"],
     },

@@ -85,6 +85,9 @@ impl Service {
         timeout: Duration,
         term: Term,
     ) {
+        if matches!(action, Action::Start | Action::Stop) {
+            super::trial::end(&self.data);
+        }
         if action == Action::Start {
             self.ready_names(index);
         }

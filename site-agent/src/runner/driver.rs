@@ -61,6 +61,17 @@ impl Driver {
         self
     }
 
+    /// The same with further variables.
+    pub(super) fn with(mut self, env: BTreeMap<String, String>) -> Self {
+        self.env.extend(env);
+        self
+    }
+
+    /// Copies the standby below a folder, for a trial. Returns what the driver has printed.
+    pub(super) async fn snapshot(&self, folder: &Path, time: Duration) -> Result<String, String> {
+        self.call("snapshot", vec![folder.display().to_string()], None, time).await
+    }
+
     /// Asks the store what it is doing.
     pub(crate) async fn position(&self, time: Duration) -> Result<Observation, String> {
         let said = self.call("position", Vec::new(), None, time).await?;

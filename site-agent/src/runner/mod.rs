@@ -21,6 +21,7 @@
 //! | `driver` | runs the driver of a ticket's data |
 //! | `handler` | runs a handler |
 //! | `stop_ticket` | what the guard runs when this process cannot |
+//! | `trial` | starts a ticket for the drill `rehearse`, and ends such a trial |
 //! | `settings` | a ticket's settings with defaults filled in |
 //!
 //! A ticket with nothing to run at this site is a plain entry. 10,000 of them cost one map, and no
@@ -43,6 +44,7 @@ mod readiness;
 mod service;
 mod settings;
 mod stop_ticket;
+pub mod trial;
 mod watched;
 mod watching;
 

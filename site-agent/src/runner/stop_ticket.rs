@@ -80,6 +80,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     let local = Setting { routes: Vec::new(), dns: None, ..setting.clone() };
     endpoints.prepare(&local);
     let shut = endpoints.shut(&local);
+    super::trial::end(&config.data);
     let _turn = turn(&lock_path(&config.data, name), LOCK_WAIT).await;
 
     let mut env = Owner::of(config).marks(name);

@@ -31,6 +31,10 @@ pub(crate) enum Kind {
     /// L2: Does every step of a switch-over except the moves. Changes nothing.
     #[command(alias = "L2", alias = "shadow", after_help = HELP)]
     Observe(SwitchArgs),
+    /// L2: Starts a ticket's service on a copy of its data, in a network of its own, and throws it
+    /// away. Type it as root on the machine of a standby site.
+    #[command(after_help = TRIAL_HELP)]
+    Rehearse(RehearseArgs),
     /// L3: Switches over a ticket that no client needs. Mark the ticket as a canary first:
     /// `tierce sites set SITE --attribute tierce.canary=yes --ticket TICKET`.
     #[command(alias = "L3", after_help = HELP)]
@@ -133,6 +137,45 @@ pub(crate) struct SwitchArgs {
     report: Option<PathBuf>,
 }
 
+const TRIAL_HELP: &str = "\
+Production goes on meanwhile. The probes and the commands run inside the trial, so they reach only
+the copy. Ctrl-C ends the trial, and so does any real start or stop of a resource at this site.
+
+Exit codes:
+  0    the service has started and answered
+  1    a step has failed, or the agent has ended the trial
+  113  a failed check or another drill prevented the start
+  130  the drill was interrupted";
+
+/// The options of a `rehearse` drill.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RehearseArgs {
+    /// The ticket.
+    #[arg(long, value_name = "TICKET")]
+    ticket: String,
+    /// Probe the service at tcp://HOST:PORT or http://HOST:PORT/PATH. May be repeated.
+    #[arg(long = "probe", value_name = "URL")]
+    probes: Vec<Target>,
+    /// A shell command that stores the number in $TIERCE_NUMBER in the copy.
+    #[arg(long, value_name = "COMMAND", requires = "read")]
+    write: Option<String>,
+    /// A shell command that prints the stored numbers, at least those from $TIERCE_FIRST on.
+    #[arg(long, value_name = "COMMAND", requires = "write")]
+    read: Option<String>,
+    /// Fail if a probe has no answer this long after the last start [default: 30s].
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    budget: Option<Duration>,
+    /// Leave this resource out. May be repeated.
+    #[arg(long, value_name = "RESOURCE")]
+    skip: Vec<String>,
+    /// Keep the copy on the disk of this folder [default: /var/tmp].
+    #[arg(long, value_name = "DIR")]
+    scratch: Option<PathBuf>,
+    /// Write report.json, report.html and junit.xml into this folder.
+    #[arg(long, value_name = "DIR")]
+    report: Option<PathBuf>,
+}
+
 fn hold(text: &str) -> Result<Duration, String> {
     match duration(text)? {
         d if d <= MAX_HOLD => Ok(d),
@@ -161,6 +204,7 @@ impl Kind {
             }
             Self::Lab(args) => args.drill(),
             Self::Observe(args) => args.drill(Level::Observe),
+            Self::Rehearse(args) => args.drill(),
             Self::Canary(args) => args.drill(Level::Canary),
             Self::SwitchOver(args) => args.drill(Level::SwitchOver),
         }
@@ -174,6 +218,17 @@ impl LabArgs {
         let expect = Expect { allowance: Some(ms(self.allowance)), ..Expect::default() };
         let drill = Drill { expect, lab, ..Drill::bare(Level::Lab) };
         (drill, Way { report: self.report, keep: self.keep })
+    }
+}
+
+impl RehearseArgs {
+    fn drill(self) -> (Drill, Way) {
+        let Self { ticket, probes, write, read, budget, skip, scratch, report } = self;
+        let (ticket, abort) =
+            (Some(ticket), Abort { outage: budget.map(Span), ..Abort::default() });
+        let bare = Drill::bare(Level::Rehearse);
+        let drill = Drill { ticket, probes, write, read, skip, scratch, abort, ..bare };
+        (drill, Way { report, keep: false })
     }
 }
 

@@ -63,6 +63,11 @@ pub(super) struct Drill {
     /// too.
     #[serde(default)]
     pub(super) resolvers: Vec<SocketAddr>,
+    /// The resources that a trial leaves out.
+    #[serde(default)]
+    pub(super) skip: Vec<String>,
+    /// The folder whose disk holds the files of a trial.
+    pub(super) scratch: Option<PathBuf>,
     /// What ends it.
     #[serde(default)]
     pub(super) abort: Abort,
@@ -161,6 +166,8 @@ impl Drill {
             read: None,
             probe_every: None,
             resolvers: Vec::new(),
+            skip: Vec::new(),
+            scratch: None,
             abort: Abort::default(),
             expect: Expect::default(),
             lab: None,
@@ -286,22 +293,27 @@ impl Drill {
         }
         let plan = level == Level::Plan;
         let lab = level == Level::Lab;
+        let trial = level == Level::Rehearse;
+        let probes = looks || trial;
         let keys = [
-            ("ticket", self.ticket.is_some(), looks || plan),
+            ("ticket", self.ticket.is_some(), probes || plan),
             ("site", self.site.is_some(), plan),
             ("to", self.to.is_some(), looks),
             ("hold", self.hold.is_some(), looks),
             ("baseline", self.baseline.is_some(), looks),
             ("observers", !self.observers.is_empty(), looks),
-            ("probes", !self.probes.is_empty(), looks),
-            ("write", self.write.is_some(), looks),
-            ("read", self.read.is_some(), looks),
-            ("probe-every", self.probe_every.is_some(), looks),
+            ("probes", !self.probes.is_empty(), probes),
+            ("write", self.write.is_some(), probes),
+            ("read", self.read.is_some(), probes),
+            ("probe-every", self.probe_every.is_some(), probes),
             ("resolvers", !self.resolvers.is_empty(), looks),
-            ("abort", self.abort != Abort::default(), looks),
-            ("[abort] deadline", self.abort.deadline.is_some(), level.moves() || !looks),
+            ("abort", self.abort != Abort::default(), probes),
+            ("[abort] deadline", self.abort.deadline.is_some(), level.moves() || !probes),
+            ("[abort] errors", self.abort.errors.is_some(), !trial),
+            ("skip", !self.skip.is_empty(), trial),
+            ("scratch", self.scratch.is_some(), trial),
             ("[expect] score", self.expect.score.is_some(), !plan),
-            ("[expect] allowance", self.expect.allowance.is_some(), !plan),
+            ("[expect] allowance", self.expect.allowance.is_some(), !plan && !trial),
             ("lab", self.lab.is_some(), lab),
         ];
         let idle = keys.into_iter().filter(|(_, given, useful)| *given && !useful);
@@ -312,7 +324,7 @@ impl Drill {
                 (key, what, "leave it out, or choose another level")
             })
             .collect();
-        if looks && self.ticket.is_none() {
+        if probes && self.ticket.is_none() {
             let what = "no ticket is named".to_owned();
             found.push(("level", what, "say which one: ticket = \"NAME\""));
         }
@@ -473,7 +485,7 @@ mod tests {
     #[test]
     fn every_file_of_the_page_and_of_the_package_is_sound() {
         let samples = samples();
-        assert_eq!(samples.len(), 4);
+        assert_eq!(samples.len(), 5);
         for text in samples {
             assert!(parse(&text).is_ok(), "{}", error(&text));
         }
@@ -509,6 +521,8 @@ mod tests {
         for (text, line, word) in [
             (SOUND.replace("switch-over", "plan"), 3, "does nothing at level plan"),
             (SOUND.replace("switch-over", "lab"), 2, "does nothing at level lab"),
+            (SOUND.replace("switch-over", "rehearse"), 3, "does nothing at level rehearse"),
+            (more("skip = ['web']"), 4, "does nothing at level switch-over"),
             (SOUND.replace("switch-over", "L5"), 1, "stays so when the conductor dies"),
             (SOUND.replace("ticket = 'web'", ""), 1, "no ticket"),
             (SOUND.replace("5m", "2h"), 3, "longer than"),

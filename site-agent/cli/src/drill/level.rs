@@ -15,6 +15,8 @@ pub(super) enum Level {
     /// All of a switch-over but the moves.
     #[serde(alias = "L2")]
     Observe,
+    /// A trial start at a standby site, on a copy of the data.
+    Rehearse,
     /// A switch-over of a ticket that is there to be moved.
     #[serde(alias = "L3")]
     Canary,
@@ -36,7 +38,7 @@ pub(super) struct About {
 }
 
 /// The levels that there are.
-pub(super) const LEVELS: [About; 5] = [
+pub(super) const LEVELS: [About; 6] = [
     About {
         level: Level::Plan,
         does: "says what the loss of a site would do now, with predicted times",
@@ -57,6 +59,13 @@ pub(super) const LEVELS: [About; 5] = [
         touches: "nothing; the service is asked by the probes",
         time: "baseline + hold: some 13 s",
         risk: "none",
+    },
+    About {
+        level: Level::Rehearse,
+        does: "starts the service at this standby site, isolated and on a copy",
+        touches: "nothing; it reads the standby's data",
+        time: "one copy of the data + one start",
+        risk: "this machine's disk and memory are busy",
     },
     About {
         level: Level::Canary,
@@ -84,6 +93,7 @@ impl Level {
             Self::Plan => "plan",
             Self::Lab => "lab",
             Self::Observe => "observe",
+            Self::Rehearse => "rehearse",
             Self::Canary => "canary",
             Self::SwitchOver => "switch-over",
             Self::FaultInjection => "fault-injection",
@@ -91,7 +101,14 @@ impl Level {
     }
 
     pub(super) fn number(self) -> u8 {
-        self as u8
+        match self {
+            Self::Plan => 0,
+            Self::Lab => 1,
+            Self::Observe | Self::Rehearse => 2,
+            Self::Canary => 3,
+            Self::SwitchOver => 4,
+            Self::FaultInjection => 5,
+        }
     }
 
     /// Whether a ticket of the cluster is looked at, or moved.

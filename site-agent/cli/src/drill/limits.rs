@@ -73,3 +73,15 @@ pub(super) const MAX_NAME: usize = 64;
 pub(super) const WRITE_WAIT: Duration = Duration::from_secs(3);
 /// A read command that runs longer is killed, and its phase fails.
 pub(super) const READ_WAIT: Duration = Duration::from_secs(10);
+/// The folder whose disk holds the files of a trial, unless told otherwise.
+pub(super) const TRIAL_SCRATCH: &str = "/var/tmp";
+/// A trial needs so many bytes beside the copy of the data.
+pub(super) const TRIAL_SPARE: u64 = 256 << 20;
+/// It gets at most so many bytes beside twice the data.
+pub(super) const TRIAL_ROOM: u64 = 8 << 30;
+/// Its probes may go unanswered for this long, unless told otherwise.
+pub(super) const TRIAL_PATIENCE: Duration = Duration::from_secs(30);
+/// It says this often how far its snapshot is.
+pub(super) const TRIAL_PROGRESS: Duration = Duration::from_secs(5);
+/// Its processes add this to their nice value.
+pub(super) const TRIAL_NICE: i32 = 5;

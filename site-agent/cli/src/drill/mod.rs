@@ -20,6 +20,7 @@
 //! | `plan` | L0: what a loss would do |
 //! | `preflight` | whether the day is good: pure |
 //! | `switch` | L2 to L4: looked at only, or there and back again |
+//! | `rehearse` | L2: a trial start at a standby site, on a copy of the data |
 //! | `switchover` | the steps of a switch-over, and what ends it |
 //! | `watch`, `probe` | what is seen meanwhile |
 //! | `writer` | numbered writes, for the RPO |
@@ -36,6 +37,7 @@ mod limits;
 mod plan;
 mod preflight;
 mod probe;
+pub(crate) mod rehearse;
 mod reports;
 mod rollback;
 mod schedule;
@@ -197,6 +199,9 @@ pub(crate) fn run(ctx: &Ctx, args: DrillArgs) -> Result<Exit, Failure> {
 /// Whether it could be begun now.
 fn perform_check(ctx: &Ctx, drill: &Drill) -> Result<Exit, Failure> {
     sound(drill)?;
+    if drill.level == Level::Rehearse {
+        return rehearse::check(ctx, drill);
+    }
     if drill.level.asks_cluster() {
         return switch::check(ctx, drill);
     }
@@ -215,6 +220,7 @@ fn perform(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {
         Level::Plan => plan::run(ctx, drill, way),
         Level::Lab => lab(ctx, drill, way),
         Level::Observe | Level::Canary | Level::SwitchOver => switch::run(ctx, drill, way),
+        Level::Rehearse => rehearse::run(ctx, drill, way),
         Level::FaultInjection => Err(no_such("L5")),
     }
 }

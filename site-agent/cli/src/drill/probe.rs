@@ -86,7 +86,7 @@ impl Target {
         host.parse::<IpAddr>().is_err().then(|| Self { resolver: Some(resolver), ..self.clone() })
     }
 
-    fn host(&self) -> Option<&str> {
+    pub(super) fn host(&self) -> Option<&str> {
         let (host, _) = self.address.rsplit_once(':')?;
         Some(host.trim_start_matches('[').trim_end_matches(']'))
     }

@@ -59,7 +59,7 @@ fn look(ctx: &Ctx, drill: &Drill) -> Result<Scene, Failure> {
     Ok(scene)
 }
 
-fn ask_member(client: &Client, ticket: &str) -> Result<Seen, Failure> {
+pub(super) fn ask_member(client: &Client, ticket: &str) -> Result<Seen, Failure> {
     let status = client.status_of_site()?;
     match client.look(Ask::Ticket { name: ticket.to_owned() })? {
         Reply::Ticket(ticket) => {
@@ -110,19 +110,20 @@ pub(super) fn check(ctx: &Ctx, drill: &Drill) -> Result<Exit, Failure> {
     if passed {
         return Ok(Exit::Ok);
     }
-    let failure = refusal(ticket, &checks);
+    let failure = refusal(drill, &checks);
     failure.tell();
     Ok(Exit::Unwell(failure.view.code))
 }
 
-fn refusal(ticket: &str, checks: &[Check]) -> Failure {
+pub(super) fn refusal(drill: &Drill, checks: &[Check]) -> Failure {
+    let (level, ticket) = (drill.level.word(), drill.ticket());
     let bad: Vec<String> =
         checks.iter().filter(|c| !c.passed).map(|c| format!("{}: {}", c.name, c.reason)).collect();
     Failure::new(
         codes::NOT_NOW,
         format!("the drill is refused: {}", bad.join("; ")),
         "nothing was moved and nothing was changed",
-        format!("tierce drill run switch-over --check --ticket {ticket}; tierce status"),
+        format!("tierce drill run {level} --check --ticket {ticket}; tierce status"),
         "drill on a day on which every check passes",
     )
 }
@@ -268,14 +269,14 @@ pub(super) fn say(checks: &[Check], timeline: &Timeline) {
 }
 
 /// Nothing was touched. The report says so too.
-fn refuse(
+pub(super) fn refuse(
     ctx: &Ctx,
     drill: &Drill,
     way: &Way,
     mut report: Report,
     timeline: &Timeline,
 ) -> Result<Exit, Failure> {
-    let failure = refusal(drill.ticket(), &report.preflight);
+    let failure = refusal(drill, &report.preflight);
     report.verdict = Verdict::Refused;
     report.summary.clone_from(&failure.view.error);
     report.close(timeline);

@@ -426,7 +426,7 @@ fn a_drill_that_is_none_and_a_report_that_is_none_say_what_there_is() {
         assert!(list.contains(word), "{word}: {list}");
     }
     let json = tierce(&["drill", "list", "-o", "json"]).ok().json();
-    assert_eq!(json["drills"].as_array().unwrap().len(), 5);
+    assert_eq!(json["drills"].as_array().unwrap().len(), 6);
     for name in ["L5", "nonsense", "/nonexistent/web.toml"] {
         let run = tierce(&["drill", "run", name]).failed(105);
         assert!(run.err.contains("switch-over (L4)"), "{run:#?}");

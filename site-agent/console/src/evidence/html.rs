@@ -78,6 +78,9 @@ pub fn page(r: &Report) -> String {
             let _ = writeln!(out, "<p class=\"bad\">{word}: {}</p>", escaped(text));
         }
     }
+    for what in &r.not_tried {
+        let _ = writeln!(out, "<p>Not tried: {}</p>", escaped(what));
+    }
     if !r.lanes.is_empty() || !r.answers_ms.is_empty() {
         out += "<h2>What ran where</h2>\n<div class=\"scroll\">";
         picture(&mut out, r);

@@ -177,6 +177,8 @@ pub struct Report {
     pub phases: Vec<PhaseReport>,
     /// Looked at afterwards.
     pub validation: Vec<Check>,
+    /// What a trial has left out.
+    pub not_tried: Vec<String>,
     /// What losses would do (the drill that only thinks).
     pub losses: Vec<Loss>,
     /// Names of the sites.

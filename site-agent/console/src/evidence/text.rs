@@ -24,6 +24,7 @@ pub fn scorecard(r: &Report) -> String {
         let (overlap, stale) = (r.overlap_ms, r.stale_answers);
         let _ = writeln!(out, "overlap {overlap} ms; stale answers {stale}");
     }
+    not_tried(&mut out, &r.not_tried);
     if let Some(score) = &r.score {
         let _ = writeln!(out, "{}", plain(&score.line()));
     }
@@ -103,6 +104,13 @@ fn phases(out: &mut String, r: &Report) {
             let (place, what) = (plain(&l.place), plain(&l.what));
             let _ = writeln!(out, "{:>10.1} ms  {place:<8}  {what}", l.after_ms);
         }
+    }
+}
+
+/// What a trial has left out, one a line.
+pub fn not_tried(out: &mut String, all: &[String]) {
+    for what in all {
+        let _ = writeln!(out, "not tried: {}", plain(what));
     }
 }
 

@@ -22,6 +22,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Error, ErrorKind, Result, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -54,6 +55,9 @@ fn act(words: &[String]) -> Result<Value> {
         let (site, system) = (variable("TIERCE_SITE")?, variable("TIERCE_TENANT")?);
         return server::serve(&std::net::TcpListener::bind(listen)?, file, site, system);
     }
+    if let ("snapshot", Some(folder)) = (action, words.get(1)) {
+        return snapshot(folder);
+    }
     // Only a refused connection proves that no server runs. A silent one may accept writes.
     let mut server = match Connection::open(listen, PATIENCE) {
         Err(e) if e.kind() == ErrorKind::ConnectionRefused => {
@@ -72,6 +76,16 @@ fn act(words: &[String]) -> Result<Value> {
 
 fn variable(name: &str) -> Result<String> {
     std::env::var(name).map_err(|_| Error::other(format!("{name} is not set")))
+}
+
+/// The log only grows, so its whole records are a consistent copy.
+fn snapshot(folder: &str) -> Result<Value> {
+    let path = variable("TIERCE_PARAM_file")?;
+    let (log, copy) = (std::fs::read(&path)?, PathBuf::from(format!("{folder}{path}")));
+    copy.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    std::fs::write(copy, &log[..log.len() - log.len() % RECORD as usize])?;
+    println!("{path}");
+    Ok(Value::Null)
 }
 
 /// The server gets its own process group, because the agent may kill the driver's.

@@ -538,7 +538,7 @@ fn refused(what: &str, e: &Unanswered) -> Why {
 }
 
 /// Signals that end a drill, from now on.
-fn listen() -> std::io::Result<Signals> {
+pub(super) fn listen() -> std::io::Result<Signals> {
     let (tell, heard) = watch::channel((0, ""));
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -560,7 +560,7 @@ fn listen() -> std::io::Result<Signals> {
 }
 
 /// The next signal after those that `signals` has seen.
-async fn again(signals: &mut Signals) -> &'static str {
+pub(super) async fn again(signals: &mut Signals) -> &'static str {
     if signals.changed().await.is_err() {
         std::future::pending::<()>().await; // nobody listens any more: no signal will come
     }

@@ -14,6 +14,11 @@ fn a_synchronous_database_loses_nothing_and_heals_by_itself() {
         return;
     };
     s.wait_for(PARIS, [Primary, Synchronous]);
+    let sql = "mariadb --no-defaults --socket $DATA.sock -BNe";
+    let write = "create table if not exists app.drill select count(*) n from app.t;
+        insert into app.drill values ($TIERCE_NUMBER)";
+    s.rehearse(&format!("{sql} \"{write}\""), &format!("{sql} 'select n from app.drill'"));
+    assert_eq!(s.run(ROME, "show tables in app"), "t\n");
     println!("{}", s.must(PARIS, "tickets move db --to rome"));
     s.wait_for(PARIS, [Synchronous, Primary]);
 

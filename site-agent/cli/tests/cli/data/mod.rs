@@ -5,6 +5,7 @@ mod mariadb;
 mod nodes;
 mod patroni;
 mod postgresql;
+mod trial;
 mod valkey;
 
 use std::ops::{Deref, DerefMut};
@@ -39,12 +40,14 @@ impl DerefMut for Scenario {
 impl Scenario {
     /// Paris has a database and gets the ticket. Rome has no data yet. `None`: the test is skipped.
     fn start(store: &str, settings: &str) -> Option<Self> {
+        // The demo's store takes an empty file for a copy.
+        let rome = if store == "demo" { Standby } else { CopyState::Empty };
         let store = Store::of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), store);
         let needs = store.needs().unwrap();
         may_run(&needs.iter().map(String::as_str).collect::<Vec<_>>()).then_some(())?;
         let options = Options { lease: Lease::THREE_SECONDS, ..Options::one_ticket("unused", 1) };
         let mut s = Self(Sites::start(store, settings, options).unwrap());
-        s.wait_for(PARIS, [Standby, CopyState::Empty]);
+        s.wait_for(PARIS, [Standby, rome]);
         s.must(PARIS, "tickets grant db --to paris");
         s.write_at(PARIS).unwrap();
         s.write_at(ROME).unwrap();

@@ -58,6 +58,11 @@ fn fails_over_and_heals_by_itself(store: &str) {
     s.cluster.start_daemon(ROME).unwrap();
     s.wait_for(PARIS, [Primary, Standby]);
 
+    let cli = "redis-cli --no-auth-warning -a sesame";
+    let write = format!("{cli} get hello | grep world && {cli} sadd drill $TIERCE_NUMBER");
+    s.rehearse(&write, &format!("{cli} smembers drill"));
+    assert_eq!(s.run(ROME, "exists drill"), "0\n");
+
     // Only the guard can end the writes of a site whose agent is frozen.
     s.cluster.freeze_daemon(PARIS, true).unwrap();
     s.wait_for_writes(ROME);

@@ -1,0 +1,230 @@
+//! Decides whether a trial can run on this machine, and what it gets. It changes nothing.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::net::{IpAddr, ToSocketAddrs as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use nix::ifaddrs::getifaddrs;
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use tierce_agent::config::{Config, RouteConfig, TicketConfig};
+use tierce_agent::runner::trial::{Trial, TrialResource};
+use tierce_ticket::data::Unit;
+use tierce_wire::control::{CopyState, StatusView, TicketState, TicketView};
+
+use super::super::file::Drill;
+use super::super::limits::{TRIAL_PATIENCE, TRIAL_ROOM, TRIAL_SCRATCH, TRIAL_SPARE};
+use super::super::preflight::Seen;
+use super::super::probe::Target;
+use super::inside::Order;
+use super::sandbox;
+use crate::evidence::report::Check;
+
+/// A trial before its start.
+#[derive(Default)]
+pub(super) struct Prepared {
+    pub(super) checks: Vec<Check>,
+    pub(super) order: Order,
+    /// How many of the ticket's parts are tried, and how many it has.
+    pub(super) parts: (usize, usize),
+    pub(super) not_tried: Vec<String>,
+    /// The mount points that are empty in the trial.
+    pub(super) hidden: Vec<String>,
+    /// The sum of the timeouts of the starts.
+    pub(super) longest: Duration,
+}
+
+fn check(name: &str, found: Result<String, String>) -> Check {
+    Check::new(name, found.is_ok(), found.unwrap_or_else(|why| why))
+}
+
+pub(super) fn prepare(drill: &Drill, path: &Path, config: &Config, seen: &Seen) -> Prepared {
+    let mut p = Prepared::default();
+    p.checks.push(check("machine", machine(config, seen)));
+    p.checks.push(check("standby", standby(&seen.status, &seen.ticket)));
+    if p.checks.iter().any(|check| !check.passed) {
+        return p;
+    }
+    let nothing = TicketConfig::default();
+    let ticket = config.ticket(drill.ticket()).unwrap_or(&nothing);
+    let term = seen.ticket.term.unwrap_or(0) + 1;
+    let parts = Trial::new(config, ticket, term, &drill.skip).and_then(|trial| {
+        let data = trial.data.iter().map(|_| "the data");
+        let tried: Vec<&str> = data.chain(trial.resources.iter().map(TrialResource::id)).collect();
+        (p.parts, p.longest) =
+            ((tried.len(), tried.len() + trial.not_tried.len()), trial.longest());
+        p.not_tried.clone_from(&trial.not_tried);
+        match (tried.is_empty(), trial.not_tried.is_empty()) {
+            (false, _) => Ok(format!("it starts {}", tried.join(", "))),
+            (true, true) => Err(format!("the ticket starts nothing in {}", path.display())),
+            (true, false) => Err(format!("none can be tried: {}", trial.not_tried.join(", "))),
+        }
+    });
+    p.checks.push(check("parts", parts));
+    p.not_tried.extend(ticket.address.iter().map(|_| "the address on its interface".to_owned()));
+    p.not_tried.extend(ticket.routes().first().map(|_| "the route".to_owned()));
+    p.not_tried.extend(ticket.dns.iter().map(|_| "the DNS update".to_owned()));
+
+    let scratch = drill.scratch.clone().unwrap_or_else(|| TRIAL_SCRATCH.into());
+    let room = room(&scratch, ticket);
+    p.checks.push(check("disk space", room.clone().map(|(_, words)| words)));
+
+    // An overlay keeps its file system busy, so a resource could not hand that disk over.
+    let all = config.tickets.iter().flat_map(|ticket| &ticket.resources);
+    let mounting = all.filter(|resource| resource.agent.ends_with(":Filesystem"));
+    let real: Vec<PathBuf> =
+        mounting.filter_map(|r| r.params.get("directory")).map(PathBuf::from).collect();
+    let table = std::fs::read("/proc/self/mounts").unwrap_or_default();
+    let (mounts, hidden): (Vec<_>, Vec<_>) =
+        sandbox::mounts(&String::from_utf8_lossy(&table), &real).into_iter().partition(|m| m.1);
+    p.hidden = hidden.iter().map(|(point, _)| point.display().to_string()).collect();
+
+    let here = |probe: &&Target| probe.site.as_ref().is_none_or(|site| *site == config.site);
+    let (probes, others): (Vec<_>, Vec<_>) = drill.probes.iter().partition(here);
+    p.not_tried.extend(others.iter().map(|probe| format!("{probe} (it probes another site)")));
+    p.order = Order {
+        config: path.to_owned(),
+        ticket: ticket.name.clone(),
+        term,
+        skip: drill.skip.clone(),
+        scratch: (scratch, room.map_or(0, |(bytes, _)| bytes)),
+        mounts: mounts.into_iter().map(|(point, _)| point).collect(),
+        addresses: addresses(ticket).into_iter().collect(),
+        hosts: hosts(ticket, probes.iter().filter_map(|probe| probe.host())),
+        probes: probes.iter().map(ToString::to_string).collect(),
+        write_and_read: drill.write.clone().zip(drill.read.clone()),
+        every: drill.every(),
+        patience: drill.abort.outage.map_or(TRIAL_PATIENCE, Duration::from),
+    };
+    p
+}
+
+fn machine(config: &Config, seen: &Seen) -> Result<String, String> {
+    let (site, asked) = (&config.site, &seen.status.member);
+    let is_roots = |path: PathBuf| path.metadata().is_ok_and(|file| file.uid() == 0);
+    if asked != site {
+        Err(format!("this machine is {site}, and the agent is {asked}; type the command there"))
+    } else if config.cluster.is_some() {
+        Err("a site with a [cluster] cannot run a trial; use a switch-over drill".to_owned())
+    } else if !nix::unistd::geteuid().is_root() || !is_roots(config.data.join("locks")) {
+        Err("both this command and the agent must run as root".to_owned())
+    } else {
+        Ok(format!("the trial runs on this machine, at {site}"))
+    }
+}
+
+/// Whether the site that answers stands by, and no start is about to come.
+pub(super) fn standby(status: &StatusView, ticket: &TicketView) -> Result<String, String> {
+    let (site, name) = (&status.member, &ticket.name);
+    let copy = ticket.copies.iter().find(|copy| copy.site == *site);
+    let usable = [CopyState::Synchronous, CopyState::Standby, CopyState::Lagging];
+    let at_rest = [TicketState::Held, TicketState::Hold, TicketState::Free];
+    if ticket.site.as_ref() == Some(site) && ticket.state != TicketState::Free {
+        let others: Vec<&str> =
+            ticket.sites.keys().filter(|other| *other != site).map(String::as_str).collect();
+        let others = if others.is_empty() { "a standby".to_owned() } else { others.join(" or ") };
+        Err(format!("{site} holds {name}; type this command on the machine of {others}"))
+    } else if !at_rest.contains(&ticket.state) {
+        Err(format!("the state of {name} is {}, so a real start may come", ticket.state))
+    } else if let Some(copy) = copy {
+        let words = format!("the copy at {site} is {}: {}", copy.state, copy.detail);
+        if usable.contains(&copy.state) { Ok(words) } else { Err(words) }
+    } else {
+        Ok(format!("{site} does not hold {name}"))
+    }
+}
+
+/// The size of the scratch file system, and the same in words.
+fn room(scratch: &Path, ticket: &TicketConfig) -> Result<(u64, String), String> {
+    let (folder, other) = (scratch.display(), "name a folder on another disk with --scratch");
+    let disk = statfs(scratch).map_err(|e| format!("{folder}: {e}; {other}"))?;
+    if disk.filesystem_type() == TMPFS_MAGIC {
+        return Err(format!("{folder} is in memory; {other}"));
+    }
+    let free = disk.blocks_available() * disk.block_size() as u64;
+    // Without a directory, only the size of the file system limits the snapshot.
+    let data = match &ticket.data {
+        Some(data) => data.params.get("directory").and_then(|directory| size(directory)),
+        None => Some(0),
+    };
+    let bytes = Unit::Bytes;
+    match fit(data, free) {
+        Ok(most) => {
+            Ok((most, format!("it may use {} of {} in {folder}", bytes.of(most), bytes.of(free))))
+        }
+        Err(least) => Err(format!(
+            "it needs {}, and may use only half of the {} that are free in {folder}; {other}",
+            bytes.of(least),
+            bytes.of(free)
+        )),
+    }
+}
+
+/// Half of the free space stays for production. The error is the size that does not fit.
+fn fit(data: Option<u64>, free: u64) -> Result<u64, u64> {
+    let least = data.map_or(0, |data| data + data / 8) + TRIAL_SPARE;
+    let wanted = data.map_or(u64::MAX, |data| 2 * data + TRIAL_ROOM);
+    if least > free / 2 { Err(least) } else { Ok(wanted.min(free / 2).min(least.max(1 << 40))) }
+}
+
+/// `du` fails if the store removes a file meanwhile, but it still prints the sum.
+fn size(directory: &str) -> Option<u64> {
+    let out = Command::new("du").args(["-skL", "--", directory]).output().ok()?;
+    let kib: u64 = String::from_utf8_lossy(&out.stdout).split('\t').next()?.parse().ok()?;
+    Some(kib * 1024)
+}
+
+/// The addresses that this machine would have as the holder.
+fn addresses(ticket: &TicketConfig) -> BTreeSet<IpAddr> {
+    let own = getifaddrs().into_iter().flatten().filter_map(|entry| {
+        let address = entry.address?;
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+        v4.or(address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())))
+    });
+    let routed = ticket.routes().into_iter().filter_map(|route| {
+        let prefix = match route {
+            RouteConfig::Bgp(bgp) => bgp.prefix,
+            RouteConfig::Ospf(ospf) => ospf.prefix,
+            RouteConfig::Router(router) => router.prefix,
+        };
+        prefix.split('/').next()?.parse().ok()
+    });
+    let named = ticket.dns.iter().flat_map(|dns| dns.addresses.clone());
+    let all = own.chain(routed).chain(named).chain(ticket.address.iter().map(|a| a.ip));
+    all.filter(|address| !address.is_loopback()).collect()
+}
+
+/// The ticket's name has this site's addresses. The names of other probes have their present ones.
+fn hosts<'a>(ticket: &TicketConfig, probed: impl Iterator<Item = &'a str>) -> String {
+    let (mut lines, mut own) = (String::new(), "");
+    if let Some(dns) = &ticket.dns {
+        own = dns.name.trim_end_matches('.');
+        for address in &dns.addresses {
+            let _ = writeln!(lines, "{address} {own}");
+        }
+    }
+    for name in probed.filter(|name| *name != own && name.parse::<IpAddr>().is_err()) {
+        for address in (name, 0).to_socket_addrs().into_iter().flatten() {
+            let _ = writeln!(lines, "{} {name}", address.ip());
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trial_leaves_half_of_the_free_space() {
+        const GIB: u64 = 1 << 30;
+        assert_eq!(fit(Some(GIB), 100 * GIB), Ok(2 * GIB + TRIAL_ROOM));
+        assert_eq!(fit(Some(40 * GIB), 100 * GIB), Ok(50 * GIB));
+        assert_eq!(fit(Some(48 * GIB), 100 * GIB), Err(54 * GIB + TRIAL_SPARE));
+        assert_eq!(fit(None, 100 * GIB), Ok(50 * GIB));
+        assert_eq!(fit(Some(0), TRIAL_SPARE), Err(TRIAL_SPARE));
+    }
+}

@@ -208,7 +208,7 @@ async fn start(
     let text = serde_json::to_vec(&promotion).map_err(|e| e.to_string())?;
     let written = tierce_link::write_private(&files.promotion, &text);
     written.map_err(|e| format!("{}: {e}", files.promotion.display()))?;
-    let driver = promotion.driver.with("TIERCE_TERM", term);
+    let driver = promotion.driver.with([("TIERCE_TERM".to_owned(), term.to_owned())].into());
     driver.run(&CopyStep::Promote(promotion.timeline), time).await.map(drop)
 }
 

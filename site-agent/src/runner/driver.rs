@@ -55,14 +55,8 @@ impl Driver {
         Self { words, env, addresses: data.sites.clone(), tag }
     }
 
-    /// The same driver with one more variable.
-    pub(crate) fn with(mut self, name: &str, value: &str) -> Self {
-        self.env.insert(name.to_owned(), value.to_owned());
-        self
-    }
-
     /// The same with further variables.
-    pub(super) fn with(mut self, env: BTreeMap<String, String>) -> Self {
+    pub(crate) fn with(mut self, env: BTreeMap<String, String>) -> Self {
         self.env.extend(env);
         self
     }

@@ -81,7 +81,9 @@ pub(super) async fn one(
     tag: Option<Tag>,
 ) -> Result<String, String> {
     let mut command = Command::new(program);
-    tag.into_iter().for_each(|tag| tag.give(&mut command));
+    if let Some(tag) = tag {
+        tag.give(&mut command);
+    }
     command.args(arguments).env_clear().envs(env).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|e| format!("cannot be run: {e}"))?;

@@ -70,7 +70,7 @@ struct Service {
 
 #[derive(Clone, Debug, Args)]
 struct Primary {
-    /// A ticket with [ticket.data] [default: the only ticket in agent.toml].
+    /// A ticket that has data [default: the only ticket in agent.toml].
     #[arg(long)]
     ticket: Option<String>,
     /// An IP address that follows the primary and starts after it.
@@ -215,7 +215,9 @@ impl Primary {
             let start = [("name", "start"), ("interval", "0"), ("timeout", "60s")];
             element(doc, operations, "op", &format!("{name}-start"), &start);
         }
-        self.address.into_iter().for_each(|address| add_address(doc, group, &name, address));
+        if let Some(address) = self.address {
+            add_address(doc, group, &name, address);
+        }
         tie(doc, &top, ticket);
         let (constraints, score) = (section(doc, "constraints"), primary::attribute(ticket));
         let id = format!("{name}-rank");

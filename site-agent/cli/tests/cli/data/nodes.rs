@@ -1,6 +1,7 @@
 //! PostgreSQL at two sites of three nodes. The first two nodes of each site have a copy.
 
 use std::collections::BTreeSet;
+use std::fmt::Write as _;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
@@ -36,8 +37,8 @@ impl Scenario {
             s.0.shell(n, "chmod 755 /run/data/.. && chown postgres /run/data/").unwrap();
             s.store(n, &["create"]).unwrap();
             let (site, node) = (NAMES[n / NODES], Cluster::name(n));
-            table +=
-                &format!("sites.{site}.'{node}' = 'host={node} user=tierce password=sesame'\n");
+            writeln!(table, "sites.{site}.'{node}' = 'host={node} user=tierce password=sesame'")
+                .unwrap();
         }
         for n in 0..THIRD {
             let file = s.0.file(n, "agent.toml");
@@ -133,7 +134,9 @@ impl Scenario {
             self.must(n, "cluster add primary --ticket db");
         }
         self.must(2, "tickets grant db --to paris");
-        COPIES.into_iter().for_each(|n| self.write_at(n));
+        for n in COPIES {
+            self.write_at(n);
+        }
         self.wait_for([Primary, standby, standby, standby]);
         self.wait("all is well", || (self.0.acting(1)?.1.verdict == Health::Ok).then_some(()));
     }

@@ -53,7 +53,9 @@ fn a_synchronous_cluster_loses_nothing_and_heals_by_itself() {
     let before = s.acknowledged(ROME).len();
     s.boot_without_agent(ROME).unwrap();
     wait_for_standby_leader(&s, ROME);
-    assert_eq!(s.run(ROME, "select pg_is_in_recovery()"), "t\n");
+    // The script pre-promote may stop the server once more.
+    let ask = || s.call(ROME, &["run", "select pg_is_in_recovery()"]).ok();
+    assert_eq!(s.wait(PARIS, "rome answers", ask), "t\n");
     assert_eq!(s.acknowledged(ROME).len(), before);
     s.cluster.start_daemon(ROME).unwrap();
     s.wait_for(PARIS, [Primary, Synchronous]);

@@ -109,6 +109,7 @@ snapshot() {
 }
 
 case ${1:-} in
-position | start | demote | promote | follow | detach | synchronize | rewind | seed | snapshot) "$@" ;;
+position | start | demote | promote | follow | detach | synchronize) "$@" ;;
+rewind | seed | snapshot) "$@" ;;
 *) fail "there is no action ${1:-}" ;;
 esac

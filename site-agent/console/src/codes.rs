@@ -8,6 +8,8 @@ pub const ERROR: u8 = 1;
 pub const USAGE: u8 = 64;
 /// A member or a server that the command needs does not answer.
 pub const UNAVAILABLE: u8 = 69;
+/// The daemon is busy. Try again.
+pub const RETRY: u8 = 75;
 /// A configuration or input file is invalid.
 pub const CONFIG: u8 = 78;
 /// No daemon listens on the control socket.

@@ -33,7 +33,7 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Adds a service under its ticket, or fence devices.
+    /// Adds a service under its ticket, the primary of its data, or fence devices.
     Add(add::AddArgs),
     /// Starts a resource that `tierce cluster stop` has stopped.
     Start {

@@ -1,4 +1,4 @@
-//! The resource agent `ocf:tierce:primary`: the primary of a ticket's data, at a site of many nodes.
+//! The resource agent `ocf:tierce:primary`: the primary of a ticket's data on a node of a site.
 //!
 //! It is this program under the name `primary`. A start promotes the node's copy, and a stop
 //! demotes it. The node's agent runs the copy as a standby at all other times.

@@ -360,14 +360,16 @@ impl CopyScene<'_> {
         let sites: Vec<MemberName> = self.others.iter().flat_map(|c| c.site().parse()).collect();
         let tenure = Tenure { holder: None, planned: data.ended, sites: &sites };
         let fit = |name| data.takeover(name, tenure).is_ok();
-        let ahead = |other: &&CopyName| matches!(data.lineage(other), Some(Lineage::Within { offset }) if offset > self.seen.end());
+        let own = self.seen.end();
+        let ahead =
+            |other| matches!(data.lineage(other), Some(Lineage::Within { offset }) if offset > own);
         let was_primary = |name: &CopyName| data.head().is_some_and(|head| head.copy == *name);
         let mut rivals = self.others.iter().filter(|c| !self.is_remote(c) && !was_primary(c));
         if was_primary(me) {
             Rank::Primary
         } else if !fit(me) {
             Rank::Unfit
-        } else if rivals.any(|other| ahead(&other) && fit(other)) {
+        } else if rivals.any(|other| ahead(other) && fit(other)) {
             Rank::Behind
         } else {
             Rank::Newest

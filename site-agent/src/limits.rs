@@ -172,6 +172,10 @@ pub const NODE_UNHEARD: Duration = Duration::from_secs(5);
 pub const RANK_EVERY: Duration = Duration::from_millis(250);
 /// How long `ocf:tierce:primary` waits for an agent that restarts.
 pub const AGENT_RETURNS: Duration = Duration::from_secs(2);
+/// How long its monitor waits for the agent's answer.
+pub const AGENT_PING: Duration = Duration::from_millis(200);
+/// Its monitor fails when the agent has not answered for so long.
+pub const AGENT_AWAY: Duration = Duration::from_secs(10);
 /// How long a demotion on a node waits for a start of the store that is under way.
 pub const DEMOTE_WAIT: Duration = Duration::from_millis(500);
 /// The longest pause after a rewind or a seed has failed.

@@ -4,7 +4,8 @@
 //! demotes it. The node's agent runs the copy as a standby at all other times.
 //!
 //! A start needs that agent, because the ledger must allow the promotion. A stop needs nobody: the
-//! start has left all that it needs in a file.
+//! start has left all that it needs in a file. The monitor fails if the agent stays away, because
+//! commits would wait for ever for a standby that is lost.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,8 +21,10 @@ use tokio::time::timeout;
 
 use crate::agent::copies::node::{Wish, ask};
 use crate::config::Config;
-use crate::limits::{COPY_ACTION, COPY_POLL_SOON, DEMOTE_WAIT};
-use crate::runner::{Driver, RunPhase};
+use crate::limits::{
+    AGENT_AWAY, AGENT_PING, AGENT_RETURNS, COPY_ACTION, COPY_POLL_SOON, DEMOTE_WAIT,
+};
+use crate::runner::{self, Driver, RunPhase};
 
 /// The type of the resource agent. Its provider is `tierce`.
 pub const NAME: &str = "primary";
@@ -51,6 +54,8 @@ A ticket with [ticket.data] in agent.toml. The resource must depend on it by an 
 </actions>
 </resource-agent>
 "#;
+
+const NO_AGENT: &str = "tierce-agent does not answer on this node; restart it";
 
 /// The exit codes of OCF.
 const FAILED: u8 = 1;
@@ -84,10 +89,12 @@ pub(crate) struct Promotion {
     pub(crate) stop_budget: Duration,
 }
 
-/// The files of one ticket. They lie beside the node's socket, so a reboot removes them.
+/// The files of one ticket. They lie beside the node's socket.
 pub(crate) struct Files {
     /// The [`Promotion`], from before it begins until the copy is demoted.
     promotion: PathBuf,
+    /// Since when the agent has not answered the monitor, in nanoseconds since the boot.
+    unanswered: PathBuf,
     /// It is locked during a demotion, and during a start of the store.
     pub(crate) lock: PathBuf,
 }
@@ -95,7 +102,11 @@ pub(crate) struct Files {
 impl Files {
     pub(crate) fn of(socket: &Path, ticket: &str) -> Self {
         let file = |end| socket.with_extension(format!("{}.{end}", ticket.replace('/', "%")));
-        Self { promotion: file("primary"), lock: file("lock") }
+        // No primary survives a reboot, but the folder may.
+        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+        let of_boot = |end| file(format!("{}.{end}", boot.trim()));
+        let lock = file("lock".to_owned());
+        Self { promotion: of_boot("primary"), unanswered: of_boot("unanswered"), lock }
     }
 
     /// Whether the cluster runs the primary on this node.
@@ -172,7 +183,8 @@ async fn act(action: &str) -> Result<u8, (u8, String)> {
     let time = variable("OCF_RESKEY_CRM_meta_timeout").and_then(|ms| ms.parse().ok());
     let time = time.map_or(COPY_ACTION, Duration::from_millis);
     match action {
-        "monitor" => Ok(if runs(&files, time).await.map_err(failed)? { 0 } else { NOT_RUNNING }),
+        "monitor" if !runs(&files, time).await.map_err(failed)? => Ok(NOT_RUNNING),
+        "monitor" => check_agent(socket, &ticket, &files).await.map(|()| 0).map_err(failed),
         "stop" => stop(socket, &ticket, &files, time).await.map(|()| 0).map_err(failed),
         "start" => {
             // Only the cluster sets the term, and only for what it starts under the ticket.
@@ -194,6 +206,29 @@ async fn runs(files: &Files, time: Duration) -> Result<bool, String> {
     Ok(promotion.driver.position(time).await?.role == CopyRole::Primary)
 }
 
+async fn ping(socket: &Path, ticket: &str, files: &Files, time: Duration) -> bool {
+    let answers = matches!(timeout(time, ask::<()>(socket, ticket, Wish::Ping)).await, Ok(Ok(_)));
+    if answers {
+        let _ = std::fs::remove_file(&files.unanswered);
+    }
+    answers
+}
+
+/// One monitor waits only briefly, because a stop may be waiting for it.
+async fn check_agent(socket: &Path, ticket: &str, files: &Files) -> Result<(), String> {
+    if ping(socket, ticket, files, AGENT_PING).await {
+        return Ok(());
+    }
+    let now = runner::now().as_nanos();
+    let since = std::fs::read_to_string(&files.unanswered).ok().and_then(|text| text.parse().ok());
+    match since.map(|since| Duration::from_nanos(now.saturating_sub(since))) {
+        Some(silence) if silence >= AGENT_AWAY => return Err(NO_AGENT.to_owned()),
+        Some(_) => {}
+        None => drop(std::fs::write(&files.unanswered, now.to_string())),
+    }
+    Ok(())
+}
+
 async fn start(
     socket: &Path,
     ticket: &str,
@@ -203,6 +238,9 @@ async fn start(
 ) -> Result<(), String> {
     if runs(files, time).await? {
         return Ok(());
+    }
+    if !ping(socket, ticket, files, AGENT_RETURNS).await {
+        return Err(NO_AGENT.to_owned());
     }
     let (promotion, _permit): (Promotion, _) = ask(socket, ticket, Wish::Promote).await?;
     let text = serde_json::to_vec(&promotion).map_err(|e| e.to_string())?;

@@ -81,6 +81,8 @@ readonly POSITION="select
 			when :'problem' <> '' then :'problem'
 			when current_setting('max_wal_senders')::int < $SENDERS
 			then 'max_wal_senders must be at least $SENDERS; raise it at the standbys first'
+			when ${#others[@]} > 0 and current_setting('listen_addresses') in ('', 'localhost')
+			then 'listen_addresses lets no other copy connect; change it, and stop the server'
 			when standby then case when pg_is_wal_replay_paused() then 'its replay is paused; '
 				'see the log of PostgreSQL, then: select pg_wal_replay_resume()' end
 			when current_setting('default_transaction_read_only')::bool

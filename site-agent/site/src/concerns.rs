@@ -94,8 +94,17 @@ pub fn has_agent(doc: &Document, node: &str) -> bool {
 
 /// The nodes that are up, and neither on standby nor in maintenance.
 pub fn usable(doc: &Document) -> Vec<&str> {
+    up_without(doc, &["standby", "maintenance"])
+}
+
+/// The nodes that are up, and not on standby.
+pub fn in_service(doc: &Document) -> Vec<&str> {
+    up_without(doc, &["standby"])
+}
+
+fn up_without<'a>(doc: &'a Document, marks: &[&str]) -> Vec<&'a str> {
     let rests = |e: &Element<'_>| {
-        matches!(e.attr("name"), Some("standby" | "maintenance")) && is_true(e.attr("value"))
+        e.attr("name").is_some_and(|name| marks.contains(&name)) && is_true(e.attr("value"))
     };
     let resting = section(doc, "nodes").filter(rests);
     let resting: Vec<_> = resting.filter_map(|e| e.parent()?.parent()?.attr("uname")).collect();
@@ -229,8 +238,8 @@ impl Look<'_> {
                 self.say(
                     format!("node {node} is lost and not known to be off"),
                     &format!(
-                        "if you see that it is off: tierce nodes confirm-off {node} --note \
-                         HOW_YOU_KNOW"
+                        "wait for its fencing; if that fails, and you see that it is off: \
+                         tierce nodes confirm-off {node} --note HOW_YOU_KNOW"
                     ),
                     &format!("if you see that it is off: stonith_admin --confirm {node}"),
                 );

@@ -122,7 +122,10 @@ impl DataConfig {
         t: &TicketConfig,
         error: &mut impl FnMut(&'static str, &str, &str),
     ) {
-        for key in self.sites.keys() {
+        for (key, address) in &self.sites {
+            if address.trim().is_empty() {
+                error("sites", &format!("the address of {key} is empty"), "write it");
+            }
             let copy = match key.parse::<CopyName>() {
                 Ok(copy) => copy,
                 Err(why) => {
@@ -282,8 +285,9 @@ mod tests {
             ("postgresql", "a.n9 = 'x'", "not among the `nodes` of a"),
             ("postgresql", "a.n1 = 'x', 'b.n1' = 'x'", "not among the `nodes` of b"),
             ("postgresql", "a.n1 = 'x', 'a.n1' = 'y'", "appears twice"),
+            ("postgresql", "a.n1 = ''", "is empty"),
             ("postgresql", "a.n1 = 1", "SITE.NODE"),
-            ("postgresql", "a = { n1 = '', n2 = '', n3 = '', n4 = '', n5 = '' }", "at most 4"),
+            ("postgresql", "a = { n1 = '1', n2 = '2', n3 = '3', n4 = '4', n5 = '5' }", "at most 4"),
             ("mariadb", "a.n1 = 'x', a.n2 = 'y'", "only one standby"),
         ] {
             let (Ok(got) | Err(got)) = own_copy(driver, sites);

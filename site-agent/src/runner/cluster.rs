@@ -127,7 +127,8 @@ fn read(text: String, tickets: &[String], last: Look) -> Result<Look, String> {
     let elsewhere: Vec<String> = elsewhere.map(|(name, _)| name.clone()).collect();
     concerns.extend(could_not_start(&mut doc, &elsewhere)?);
     let (names, primaries) = (concerns::names(&doc), crate::primary::resources(&doc));
-    Ok(Look { version, tickets, concerns, names, primaries, ..last })
+    let in_service = concerns::in_service(&doc).into_iter().map(str::to_owned).collect();
+    Ok(Look { version, tickets, concerns, names, primaries, in_service, ..last })
 }
 
 /// What is wrong in a cluster of Tierce's own nodes, by its CIB alone.

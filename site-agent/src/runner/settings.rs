@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tierce_executor::{ResourceSpec, Settings as ExecutorSettings};
+use tierce_ticket::ids::CopyName;
 use tierce_ticket::timing::Timing;
 
 use super::limits;
@@ -59,7 +60,8 @@ pub(crate) struct Setting {
     pub(crate) name: String,
     pub(crate) plan: Plan,
     pub(crate) specs: Vec<Work>,
-    pub(crate) has_data: bool,
+    /// The copies of its data, at all sites.
+    pub(crate) copies: Vec<CopyName>,
     pub(crate) loss: Loss,
     pub(crate) gates: Vec<GateConfig>,
     pub(crate) address: Option<AddressConfig>,
@@ -97,7 +99,7 @@ impl Setting {
             name: name.to_owned(),
             plan: Plan::default(),
             specs: Vec::new(),
-            has_data: false,
+            copies: Vec::new(),
             loss: Loss::Stop,
             gates: Vec::new(),
             address: None,
@@ -179,7 +181,12 @@ impl Setting {
             name: ticket.name.clone(),
             plan,
             specs,
-            has_data: ticket.data.is_some(),
+            copies: ticket
+                .data
+                .iter()
+                .flat_map(|d| d.sites.keys())
+                .flat_map(|k| k.parse())
+                .collect(),
             loss,
             gates: ticket.gates.clone(),
             address: ticket.address.clone(),

@@ -20,6 +20,7 @@ use crate::config::{Cluster, Config};
 pub(super) struct Watched {
     /// Whose it is; none: the site is one machine.
     cluster: Option<Cluster>,
+    site: String,
     nodes: Nodes,
     look: Look,
     /// When the look under way, or the last one, began.
@@ -35,7 +36,16 @@ impl Watched {
         let (cluster, patience) = (config.cluster(), config.timing().promise);
         let trouble = cluster.as_ref().map(|_| "it was not asked yet".to_owned());
         let (look, begun) = (Look::default(), HolderTime::default());
-        Self { cluster, nodes, look, begun, looking: false, trouble, patience }
+        Self {
+            cluster,
+            site: config.site.clone(),
+            nodes,
+            look,
+            begun,
+            looking: false,
+            trouble,
+            patience,
+        }
     }
 
     /// Whether this node's agent acts for a Pacemaker; none: the cluster is another one.
@@ -66,6 +76,10 @@ impl Watched {
     /// start it. `since` is when this agent last acted on the ticket.
     pub(super) fn idle(&self, setting: &Setting, since: HolderTime) -> Option<Concern> {
         let seen = self.look.tickets.get(&setting.name).filter(|_| self.begun > since)?;
+        if let Some((what, next)) = self.no_primary(setting).filter(|_| !seen.used || seen.stranded)
+        {
+            return Some(Concern { what, next });
+        }
         if self.is_own() && !seen.used && !setting.plan.endpoints {
             let name = &setting.name;
             let next = format!("tierce cluster set RESOURCE --ticket {name}");
@@ -80,22 +94,32 @@ impl Watched {
         seen.idle.clone().or_else(|| seen.missing.clone()).or_else(revoked)
     }
 
+    /// Why this cluster cannot promote a copy of a ticket's data, and what helps.
+    fn no_primary(&self, Setting { name, copies, .. }: &Setting) -> Option<(String, String)> {
+        let here = copies.iter().filter(|copy| copy.site() == self.site);
+        let nodes: Vec<&str> = here.filter_map(|copy| copy.node()).collect();
+        let first = nodes.first().filter(|_| self.look.tickets.contains_key(name))?;
+        let has_node = self.look.in_service.iter().any(|node| nodes.contains(&node.as_str()));
+        match self.look.primaries.get(name) {
+            None => Some((
+                format!("no resource promotes the data of {name}"),
+                format!("tierce cluster add primary --ticket {name}"),
+            )),
+            Some(1) if has_node => None,
+            Some(1) => Some((
+                format!("each node with a copy of {name} is down or on standby"),
+                format!("start one, or: tierce nodes online {first}"),
+            )),
+            Some(count) => Some((
+                format!("{count} resources promote the data of {name}, so none may start"),
+                "keep one ocf:tierce:primary: tierce cib show --resources".to_owned(),
+            )),
+        }
+    }
+
     /// What is wrong in the cluster.
     pub(super) fn concerns<'a>(&self, tickets: impl Iterator<Item = &'a Setting>) -> Vec<Concern> {
-        let looked = |t: &&Setting| t.has_data && self.look.tickets.contains_key(&t.name);
-        let primaries = tickets.filter(looked).filter_map(|Setting { name, .. }| {
-            match self.look.primaries.get(name) {
-                None => Some((
-                    format!("no resource promotes the data of {name}"),
-                    format!("tierce cluster add primary --ticket {name}"),
-                )),
-                Some(1) => None,
-                Some(count) => Some((
-                    format!("{count} resources promote the data of {name}, so none may start"),
-                    "keep one ocf:tierce:primary: tierce cib show --resources".to_owned(),
-                )),
-            }
-        });
+        let primaries = tickets.filter_map(|setting| self.no_primary(setting));
         let mut all: Vec<_> = primaries.chain(self.look.concerns.clone()).collect();
         if self.acts() == Some(true) {
             let heard = self.nodes.heard(self.patience, clock::now());
@@ -125,7 +149,13 @@ impl Watched {
     }
 
     /// Why a ticket is of no use in this cluster.
-    pub(super) fn blocked(&self, ticket: &str) -> Option<String> {
+    pub(super) fn blocked(&self, setting: &Setting) -> Option<String> {
+        let ticket = &setting.name;
+        // A missing resource does not block: a grant may follow its creation at once.
+        let has_resource = self.look.primaries.get(ticket) == Some(&1);
+        if let Some((what, next)) = self.no_primary(setting).filter(|_| has_resource) {
+            return Some(format!("{what}; {next}"));
+        }
         let seen = self.look.tickets.get(ticket).filter(|_| self.acts() == Some(true))?;
         let why = || {
             format!("no resource of this Pacemaker depends on it: add an rsc_ticket for {ticket}")
@@ -227,6 +257,11 @@ impl Service {
         match (full.machine.phase(), seen) {
             (RunPhase::Running, Seen { failed: Some(why), .. }) if acts || own => {
                 self.step(now, index, Input::Hopeless(why));
+            }
+            (RunPhase::Running, Seen { granted: true, stranded: true, .. }) if own => {
+                if let Some(why) = self.watched.blocked(&full.setting) {
+                    self.step(now, index, Input::Hopeless(why));
+                }
             }
             _ if own => {} // it hears from this agent alone who may run what
             (RunPhase::Running, Seen { granted, aside, allowed, .. })

@@ -223,7 +223,7 @@ impl Service {
         for full in &self.full {
             let Some(id) = full.id else { continue };
             let mut found = full.checks.readiness();
-            let unused = self.watched.blocked(&full.setting.name);
+            let unused = self.watched.blocked(&full.setting);
             if let Some(why) = full.setting.plan.forbidden.as_ref().or(unused.as_ref()) {
                 found.get_or_insert_with(TicketReadiness::default).blocked = Some(why.clone());
             }

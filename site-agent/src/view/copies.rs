@@ -148,7 +148,8 @@ impl Scene {
                 }
                 CopyState::Lagging if data.max_loss.is_zero() && report.streaming => {
                     let text = format!("the copy of {name} at {at} is not synchronous yet");
-                    (Cause::NoFailover, text, "wait: tierce status --watch".to_owned())
+                    let next = "wait; if it stays so, compare [ticket.data.sites] on all machines";
+                    (Cause::NoFailover, text, next.to_owned())
                 }
                 CopyState::Lagging => {
                     let why = t.loss_of(at, &self.facts.sites()).err()?;
@@ -159,7 +160,23 @@ impl Scene {
             };
             Some(finding(Severity::Degraded, cause, text, next))
         };
-        data.copies_at(&t.data_sites(&self.facts.sites())).iter().filter_map(of_copy).collect()
+        // A cluster does not monitor a resource that is in maintenance.
+        let holder = t.holder().map(|(_, site, _)| site).filter(|_| serves);
+        let unpromoted = holder.filter(|site| {
+            let is_down = |copy: &CopyName| {
+                let role = self.report(data, copy).map_or(CopyRole::Unknown, |report| report.role);
+                copy.node().is_some() && ![CopyRole::Primary, CopyRole::Unknown].contains(&role)
+            };
+            data.head()
+                .is_some_and(|head| head.copy.is_at(site) && data.ended && is_down(&head.copy))
+        });
+        let unpromoted = unpromoted.map(|site| {
+            let text = format!("no copy of {name} accepts writes");
+            let next = format!("wait for a promotion; if none comes, at {site}: tierce cluster");
+            finding(Severity::Critical, Cause::NotRunning, text, next)
+        });
+        let all = data.copies_at(&t.data_sites(&self.facts.sites()));
+        all.iter().filter_map(of_copy).chain(unpromoted).collect()
     }
 
     /// The command that gives a free ticket to the site that loses least, although it loses data.

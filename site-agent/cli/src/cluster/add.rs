@@ -233,6 +233,10 @@ impl Primary {
 impl Service {
     fn add_to(&self, doc: &mut Document, ticket: Option<&str>) -> Result<(), Failure> {
         let agent = match self.agent.split(':').collect::<Vec<_>>()[..] {
+            ["ocf", "tierce", primary::NAME] => {
+                let what = "the primary needs more than a service gets";
+                return Err(usage(what, "tierce cluster add primary"));
+            }
             ["ocf", provider, kind] => {
                 vec![("class", "ocf"), ("provider", provider), ("type", kind)]
             }
@@ -450,7 +454,7 @@ mod tests {
                 assert_eq!(doc.write().contains("rsc_ticket"), ticket.is_some());
             }
         }
-        for agent in ["nginx", "lsb:tierce-agent", "lsb:../../sbin/reboot"] {
+        for agent in ["nginx", "ocf:tierce:primary", "lsb:tierce-agent", "lsb:../../sbin/reboot"] {
             assert!(added(&format!("add service w {agent}"), None).is_err(), "{agent}");
         }
     }

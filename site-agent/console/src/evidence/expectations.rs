@@ -36,7 +36,7 @@ impl Expectations {
         let mut found = Vec::new();
         if let Some(most) = self.outage {
             let was = r.outage_ms();
-            let text = format!("{was:.0} ms at the most; expected: {}", span(most));
+            let text = format!("was {was:.0} ms; the limit is {}", span(most));
             found.push(Check::new("expected outage", was <= most.as_secs_f64() * 1e3, text));
         }
         if let (Some(least), Some(score)) = (self.score, &r.score) {

@@ -136,8 +136,8 @@ impl Link {
         turn(&Files::of(&node.socket, ticket.as_str()).lock, COPY_ACTION).await
     }
 
-    /// Tells the site's cluster how good this copy is. `None`: this node has no copy any more.
-    pub(super) fn rank(&self, ticket: &TicketName, rank: Option<Rank>) {
+    /// Tells the site's cluster how good this copy is.
+    pub(super) fn rank(&self, ticket: &TicketName, rank: Rank) {
         if let Self::Node(node) = self {
             node.rank(ticket.as_str(), rank);
         }

@@ -128,9 +128,14 @@ fn changes(member: &Member, wanted: &Wanted) -> Vec<Command> {
         let op = match (t.data.as_deref(), wanted.get(t.name.as_str())) {
             (None, None) => return None,
             (Some(data), Some((max_loss, copies))) if data.max_loss == *max_loss => {
+                // The node of the primary refuses a file without its copy, and goes on serving.
                 let known = data.copies_at([site]);
-                let same = known == *copies || copies.is_empty() && known == [site.into()];
-                (!same).then(|| DataOp::Declare { site: site.clone(), copies: copies.clone() })?
+                let primary = data.head().map(|head| &head.copy).filter(|_| !data.ended);
+                let kept = primary.filter(|copy| copy.node().is_some() && known.contains(copy));
+                let copies: BTreeSet<_> = copies.iter().chain(kept).cloned().collect();
+                let copies = Vec::from_iter(copies);
+                let same = known == copies || copies.is_empty() && known == [site.into()];
+                (!same).then(|| DataOp::Declare { site: site.clone(), copies })?
             }
             (_, wanted) => DataOp::Configure { max_loss: wanted.map(|(max_loss, _)| *max_loss) },
         };

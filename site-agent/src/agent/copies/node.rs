@@ -51,7 +51,7 @@ pub(super) struct Node {
 #[derive(Default)]
 struct State {
     facts: BTreeMap<String, CopyFacts>,
-    ranks: BTreeMap<String, Option<Rank>>,
+    ranks: BTreeMap<String, Rank>,
     /// The tickets that have more than one resource for their primary.
     doubled: Vec<String>,
 }
@@ -61,6 +61,8 @@ struct State {
 pub(crate) enum Wish {
     /// The answer is a [`Promotion`]. The task waits until the connection ends.
     Promote,
+    /// Shows that the agent lives. The answer is empty.
+    Ping,
     /// The primary was demoted. The answer is empty.
     Look,
     /// The answer says what was saved.
@@ -104,7 +106,7 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     let mut stream = loop {
         match UnixStream::connect(wishes(socket)).await {
             Ok(stream) => break stream,
-            Err(e) if Instant::now() >= until || matches!(wish, Wish::Look) => return Err(gone(e)),
+            Err(e) if Instant::now() >= until => return Err(gone(e)),
             Err(_) => sleep(TURN_RETRY).await,
         }
     };
@@ -210,7 +212,7 @@ impl Node {
 
     // ----- the site's cluster --------------------------------------------------------------
 
-    pub(super) fn rank(&self, ticket: &str, rank: Option<Rank>) {
+    pub(super) fn rank(&self, ticket: &str, rank: Rank) {
         self.state().ranks.insert(ticket.to_owned(), rank);
     }
 
@@ -220,8 +222,8 @@ impl Node {
         let (mut version, mut published) = (String::new(), BTreeMap::new());
         loop {
             sleep(RANK_EVERY).await;
-            let ranks = self.state().ranks.clone();
-            if ranks.is_empty() {
+            let scores = self.scores();
+            if scores.is_empty() {
                 continue;
             }
             let Some(text) = self.ask_node(Question::NewCib(version.clone())).await else {
@@ -234,8 +236,8 @@ impl Node {
                 };
                 (version, published, self.state().doubled) = read;
             }
-            let changes = ranks.iter().filter_map(|(ticket, rank)| {
-                let (name, value) = (primary::attribute(ticket), rank.map(score));
+            let changes = scores.into_iter().filter_map(|(name, score)| {
+                let value = Some(score.to_owned());
                 let differs = published.get(&name) != value.as_ref();
                 differs.then(|| Change::Attribute { node: node.clone(), name, value })
             });
@@ -244,6 +246,22 @@ impl Node {
                 self.ask_node(Question::Status(changes)).await;
             }
         }
+    }
+
+    /// The attributes of this node, with the location scores of the primaries.
+    fn scores(&self) -> Vec<(String, &'static str)> {
+        let (config, state) = (self.config.get(), self.state());
+        let scores = config.tickets.iter().filter_map(|t| {
+            let score = match (t.data.as_ref()?.own_copy(&config), state.ranks.get(&t.name)) {
+                (None, _) => "-INFINITY",
+                (_, None | Some(Rank::Unfit)) => "1",
+                (_, Some(Rank::Behind)) => "50",
+                (_, Some(Rank::Newest)) => "100",
+                (_, Some(Rank::Primary)) => "1000",
+            };
+            Some((primary::attribute(&t.name), score))
+        });
+        scores.collect()
     }
 
     async fn ask_node(&self, what: Question) -> Option<String> {
@@ -258,6 +276,7 @@ impl Node {
         let Ok(Ok((ticket, wish))) = heard else { return };
         let serve = async {
             match wish {
+                Wish::Ping => say(&mut writer, &Ok::<(), String>(())).await,
                 Wish::Look => {
                     self.copies.wake(&ticket);
                     say(&mut writer, &Ok::<(), String>(())).await
@@ -302,17 +321,6 @@ impl Node {
         };
         Ok((promotion, permit))
     }
-}
-
-/// The location score of a rank. A node without a copy has 0.
-fn score(rank: Rank) -> String {
-    match rank {
-        Rank::Unfit => "1",
-        Rank::Behind => "50",
-        Rank::Newest => "100",
-        Rank::Primary => "1000",
-    }
-    .to_owned()
 }
 
 /// The version of a CIB, a node's attributes, and the tickets with several primaries.

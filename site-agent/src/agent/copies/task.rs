@@ -62,7 +62,6 @@ pub(super) async fn run(
             Err(None) => {}
         }
     }
-    task.link.rank(&task.name, None);
 }
 
 struct Task {
@@ -165,7 +164,7 @@ impl Task {
         for _ in 0..COPY_STEPS {
             let known = self.known().await?;
             let rank = self.ask(&known, &seen, |_, scene| scene.rank());
-            self.link.rank(&self.name, Some(rank));
+            self.link.rank(&self.name, rank);
             let mut step = self.ask(&known, &seen, CopyManager::next);
             if let Some(CopyStep::Rewind { .. } | CopyStep::Seed(_)) = step {
                 let failure = self.rejoin_failed.as_ref();

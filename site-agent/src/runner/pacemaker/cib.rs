@@ -45,6 +45,8 @@ pub(in crate::runner) struct Seen {
     pub(in crate::runner) idle: Option<Concern>,
     /// A part that clients need does not run at this moment.
     pub(in crate::runner) missing: Option<Concern>,
+    /// That part stays down, although nobody has stopped it and no node is lost.
+    pub(in crate::runner) stranded: bool,
 }
 
 /// A resource that depends on a ticket; with a role, only in that role.

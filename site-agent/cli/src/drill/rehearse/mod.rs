@@ -149,6 +149,21 @@ pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> 
     Ok(if report.passed() { Exit::Ok } else { Exit::Unwell(code) })
 }
 
+/// The command line that repeats this drill.
+fn command(drill: &Drill) -> String {
+    let probes = drill.probes.iter().map(|probe| ("probe", probe.to_string()));
+    let options = [("ticket", drill.ticket().to_owned())]
+        .into_iter()
+        .chain(probes)
+        .chain(drill.write.clone().map(|write| ("write", write)))
+        .chain(drill.read.clone().map(|read| ("read", read)))
+        .chain(drill.skip.iter().map(|resource| ("skip", resource.clone())))
+        .chain(drill.scratch.iter().map(|folder| ("scratch", folder.display().to_string())));
+    options.fold("tierce drill run rehearse".to_owned(), |line, (name, value)| {
+        format!("{line} --{name} {}", shlex::try_quote(&value).unwrap_or_default())
+    })
+}
+
 /// The report as it stays if this process is killed.
 fn begin(drill: &Drill, seen: &Seen, prepared: &Prepared) -> Report {
     let (ticket, to) = (drill.ticket().to_owned(), seen.status.member.clone());
@@ -160,7 +175,7 @@ fn begin(drill: &Drill, seen: &Seen, prepared: &Prepared) -> Report {
         aim: aim.hypothesis,
         verdict: Verdict::Aborted,
         summary: "aborted: the drill was killed, and its trial with it".to_owned(),
-        again: format!("tierce drill run rehearse --ticket {ticket}"),
+        again: command(drill),
         scope: Some(Scope { ticket, from, to, hypothesis }),
         preflight: prepared.checks.clone(),
         not_tried: prepared.not_tried.clone(),

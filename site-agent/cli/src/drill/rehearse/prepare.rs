@@ -108,7 +108,7 @@ fn machine(config: &Config, seen: &Seen) -> Result<String, String> {
     if asked != site {
         Err(format!("this machine is {site}, and the agent is {asked}; type the command there"))
     } else if config.cluster.is_some() {
-        Err("a site with a [cluster] cannot run a trial; use a switch-over drill".to_owned())
+        Err("a site of many nodes cannot run a trial; use a switch-over drill".to_owned())
     } else if !nix::unistd::geteuid().is_root() || !is_roots(config.data.join("locks")) {
         Err("both this command and the agent must run as root".to_owned())
     } else {
@@ -126,7 +126,9 @@ pub(super) fn standby(status: &StatusView, ticket: &TicketView) -> Result<String
         let others: Vec<&str> =
             ticket.sites.keys().filter(|other| *other != site).map(String::as_str).collect();
         let others = if others.is_empty() { "a standby".to_owned() } else { others.join(" or ") };
-        Err(format!("{site} holds {name}; type this command on the machine of {others}"))
+        Err(format!(
+            "{site} holds {name}; a trial needs a standby site of one machine; try {others}"
+        ))
     } else if !at_rest.contains(&ticket.state) {
         Err(format!("the state of {name} is {}, so a real start may come", ticket.state))
     } else if let Some(copy) = copy {

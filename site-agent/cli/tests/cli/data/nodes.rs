@@ -171,6 +171,25 @@ fn the_primary_fails_over_inside_its_site_first_and_loses_nothing() {
     s.0.cut(0, true);
     let primary = s.wait_for_writes(&[ROME, ROME + 1]);
     s.assert_nothing_is_lost(primary);
+
+    // The agent on the primary's node hangs. The acting one must not: the site would be lost.
+    let (acting, _) = s.0.acting(1).unwrap();
+    let other = if primary == ROME { ROME + 1 } else { ROME };
+    s.wait("the other copy at rome is synchronous", || {
+        (s.0.ticket(1, "db")?.copies[2 + other - ROME].state == Synchronous).then_some(())
+    });
+    let (from, to) = if primary == acting { (other, primary) } else { (primary, other) };
+    if from != primary {
+        s.must(to, &format!("cluster move primary-db --to {}", Cluster::name(from)));
+        s.wait_for_writes(&[from]);
+        s.must(to, "cluster move primary-db --clear");
+        s.wait("the former primary is synchronous", || {
+            (s.0.ticket(1, "db")?.copies[2 + to - ROME].state == Synchronous).then_some(())
+        });
+    }
+    s.signal(from, &["tierce-agent"], Signal::SIGSTOP);
+    s.wait_for_writes(&[to]);
+    s.assert_nothing_is_lost(to);
 }
 
 #[test]
@@ -209,4 +228,6 @@ fn a_planned_move_loses_nothing_and_the_ticket_leaves_with_the_last_copy() {
     s.must(2, &format!("nodes standby {}", Cluster::name(1)));
     let primary = s.wait_for_writes(&[ROME, ROME + 1]);
     s.assert_nothing_is_lost(primary);
+    let (done, said) = s.tierce(primary, "tickets move db --to paris");
+    assert!(!done && said.contains("tierce nodes online"), "{said}");
 }

@@ -126,7 +126,7 @@ fn a_trial_sees_the_data_and_reaches_nothing_of_production() {
     s.run(PARIS, "create tablespace space location '/run/space'");
     let table = "create table drill tablespace space as select 42::int8 n";
     s.run(PARIS, &format!("set synchronous_commit = remote_apply; {table}"));
-    s.end_trial(s.begin_trial(PARIS, &["--ticket", "db"]), 113, "on the machine of rome");
+    s.end_trial(s.begin_trial(PARIS, &["--ticket", "db"]), 113, "try rome");
 
     // Each of these works on the machine, and must fail in the trial.
     let tierce = env!("CARGO_BIN_EXE_tierce");

@@ -65,7 +65,8 @@ impl Down {
         let next = match self {
             Self::Lost { node } => {
                 format!(
-                    "if you see that it is off: tierce nodes confirm-off {node} --note HOW_YOU_KNOW"
+                    "wait for its fencing; if that fails, and you see that it is off: \
+                     tierce nodes confirm-off {node} --note HOW_YOU_KNOW"
                 )
             }
             Self::Unplugged { node, .. } => {

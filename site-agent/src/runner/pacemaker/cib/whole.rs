@@ -94,7 +94,8 @@ impl Needs {
             missing.push((why, name));
         }
         seen.missing = missing.iter().min().map(|(down, name)| down.told(name));
-        if !blamed.is_empty() && !excused && !seen.changing {
+        seen.stranded = !missing.is_empty() && !excused && !seen.changing;
+        if !blamed.is_empty() && seen.stranded {
             seen.failed =
                 seen.failed.take().or_else(|| blamed.first().map(|name| Down::Failed.why(name)));
             seen.blamed.extend(blamed);

@@ -1,12 +1,18 @@
 #!/bin/bash
 # The demo's store for the rig. postgresql.sh has the contract. It has no client that writes.
 set -eu
-cd "$(dirname "$0")/../.."
-program=$(realpath -m "${CARGO_TARGET_DIR:-target}/debug/tierce-lab")
+
+# The store is part of tierce-lab, which was built beside this machine's agent.
+create() {
+	local agent
+	agent=$(readlink "/proc/$(pgrep -ox tierce-agent)/exe")
+	mkdir "$DATA.bin"
+	ln -s "${agent%/*}/tierce-lab" "$DATA.bin/demo-store"
+}
 
 case $1 in
-needs) echo "$program" ;;
-create) mkdir "$DATA.bin" && ln -s "$program" "$DATA.bin/demo-store" ;;
+needs) echo /usr/bin/pgrep ;;
+create) create ;;
 table)
 	echo "driver = \"$DATA.bin/demo-store\""
 	echo "params = { file = \"$DATA\", listen = \"$ADDRESS:7000\" }"

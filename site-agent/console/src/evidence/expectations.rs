@@ -86,7 +86,7 @@ mod tests {
         assert!(r.passed() && r.validation.len() == 1, "{r:?}");
         let r = judged(&aim(119), Verdict::Passed);
         assert_eq!(r.verdict, Verdict::Failed);
-        assert!(r.summary.starts_with("failed: expected outage 120 ms"), "{}", r.summary);
+        assert!(r.summary.starts_with("failed: expected outage was 120 ms"), "{}", r.summary);
         assert!(r.summary.ends_with("all else passed"), "{}", r.summary);
         let r = judged(&aim(119), Verdict::Failed);
         assert!(r.summary.starts_with("failed: all is well; expected outage"), "{}", r.summary);

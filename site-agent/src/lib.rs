@@ -15,6 +15,7 @@
 //! | [`runner`] | everything that happens on this node because of orders |
 //! | [`routes`] | announces the routes of tickets through built-in speakers or a running daemon |
 //! | `facts`, `view` | what the member knows, and what an operator reads of it |
+//! | `copy_facts` | what the task of a copy needs to know from the member |
 //! | `control` | the control socket |
 //! | `history` | decisions, kept for questions |
 //! | `health` | what is wrong at this site, in the form in which the other sites read it |
@@ -31,6 +32,7 @@ mod authority;
 mod cli;
 pub mod config;
 mod control;
+mod copy_facts;
 mod facts;
 mod format;
 mod health;

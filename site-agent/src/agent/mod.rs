@@ -20,7 +20,7 @@
 //! - `leave`: how the agent ends.
 
 mod certificate;
-pub(crate) mod copies;
+mod copies;
 mod decided;
 mod failed;
 mod follow;

@@ -126,7 +126,7 @@ fn read(text: String, tickets: &[String], last: Look) -> Result<Look, String> {
     let elsewhere = tickets.iter().filter(|(_, seen)| seen.used && !seen.granted);
     let elsewhere: Vec<String> = elsewhere.map(|(name, _)| name.clone()).collect();
     concerns.extend(could_not_start(&mut doc, &elsewhere)?);
-    let (names, primaries) = (concerns::names(&doc), crate::primary::resources(&doc));
+    let (names, primaries) = (concerns::names(&doc), super::primaries::resources(&doc));
     let in_service = concerns::in_service(&doc).into_iter().map(str::to_owned).collect();
     Ok(Look { version, tickets, concerns, names, primaries, in_service, ..last })
 }

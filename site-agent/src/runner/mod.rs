@@ -39,6 +39,7 @@ mod machine;
 mod memory;
 pub(crate) mod nodes;
 mod pacemaker;
+pub(crate) mod primaries;
 mod processes;
 mod readiness;
 mod service;

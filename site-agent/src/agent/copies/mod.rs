@@ -9,7 +9,7 @@
 
 mod drain;
 mod link;
-pub(crate) mod node;
+pub(super) mod node;
 mod progress;
 mod task;
 
@@ -27,7 +27,6 @@ use tokio::time::sleep;
 
 pub(super) use drain::drain;
 use link::Link;
-pub(crate) use link::facts;
 
 use super::tickets::equal_files;
 use crate::config::Cluster;

@@ -9,31 +9,28 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
 use tierce_scheduler::history::Change;
 use tierce_site::concerns::attributes;
 use tierce_site::control::{Question, question};
-use tierce_ticket::data::{CopyRole, DataOp, Rank, Rejoin};
+use tierce_ticket::data::{CopyRole, DataOp, Rank};
 use tierce_wire::control::{API_VERSION, Ask, CopyFacts, Reply, Request};
-use tokio::io::{
-    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
-};
+use tokio::io::{AsyncReadExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::link::Link;
 use super::start_tasks;
 use crate::agent::StartError;
 use crate::control;
 use crate::limits::{
-    AGENT_RETURNS, COPY_COMMIT, COPY_POLL, MAX_REQUEST_BYTES, RANK_EVERY, REQUEST_WAIT, TURN_RETRY,
+    COPY_COMMIT, COPY_POLL, MAX_REQUEST_BYTES, RANK_EVERY, REQUEST_WAIT, TURN_RETRY,
 };
+use crate::primary::wish::{Wish, hear, say, wishes};
 use crate::primary::{self, Promotion};
 use crate::runner::{Copies, CopyRequest, Driver, Permit};
 use crate::shared::InForce;
@@ -56,24 +53,6 @@ struct State {
     doubled: Vec<String>,
 }
 
-/// What a program on this node asks of a copy's task.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum Wish {
-    /// The answer is a [`Promotion`]. The task waits until the connection ends.
-    Promote,
-    /// Shows that the agent lives. The answer is empty.
-    Ping,
-    /// The primary was demoted. The answer is empty.
-    Look,
-    /// The answer says what was saved.
-    Rejoin(Rejoin),
-}
-
-/// The socket for [`Wish`]es lies beside that of the node process.
-fn wishes(socket: &Path) -> PathBuf {
-    socket.with_extension("copies")
-}
-
 /// Starts the tasks that last as long as this process.
 pub(in crate::agent) fn start(config: &InForce, socket: &Path) -> Result<(), StartError> {
     let path = wishes(socket);
@@ -94,46 +73,11 @@ pub(in crate::agent) fn start(config: &InForce, socket: &Path) -> Result<(), Sta
     Ok(())
 }
 
-/// Asks the agent on this node. `socket` is that of the node process. Returns the answer and the
-/// open connection.
-pub(crate) async fn ask<T: DeserializeOwned>(
-    socket: &Path,
-    ticket: &str,
-    wish: Wish,
-) -> Result<(T, UnixStream), String> {
-    let until = Instant::now() + AGENT_RETURNS;
-    let gone = |e: std::io::Error| format!("the agent of this node does not answer: {e}");
-    let mut stream = loop {
-        match UnixStream::connect(wishes(socket)).await {
-            Ok(stream) => break stream,
-            Err(e) if Instant::now() >= until => return Err(gone(e)),
-            Err(_) => sleep(TURN_RETRY).await,
-        }
-    };
-    say(&mut stream, &(ticket, wish)).await.map_err(gone)?;
-    let answer: Result<T, String> = hear(&mut BufReader::new(&mut stream)).await.map_err(gone)?;
-    Ok((answer?, stream))
-}
-
 /// The nodes in this node's ring. `None`: it does not answer, or has no quorum.
 pub(super) async fn members(socket: &Path) -> Option<Vec<String>> {
     let text = timeout(COPY_POLL, question(socket, &Question::State)).await.ok()?.ok()?;
     let state: tierce_site::State = serde_json::from_str(&text).ok()?;
     state.quorate.then_some(state.members)
-}
-
-async fn say(to: &mut (impl AsyncWrite + Unpin), what: &impl Serialize) -> std::io::Result<()> {
-    let mut line = serde_json::to_vec(what)?;
-    line.push(b'\n');
-    to.write_all(&line).await
-}
-
-async fn hear<T: DeserializeOwned>(
-    from: &mut BufReader<impl AsyncRead + Unpin>,
-) -> std::io::Result<T> {
-    let mut line = Vec::new();
-    from.read_until(b'\n', &mut line).await?;
-    Ok(serde_json::from_slice(&line)?)
 }
 
 impl Node {

@@ -7,27 +7,25 @@
 //! start has left all that it needs in a file. The monitor fails if the agent stays away, because
 //! commits would wait for ever for a standby that is lost.
 
-use std::collections::BTreeMap;
+pub(crate) mod wish;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_cib::xml::{Document, Element};
 use tierce_executor::turn;
 use tierce_site::commands::SOCKET;
 use tierce_ticket::data::{CopyRole, CopyStep};
 use tokio::time::timeout;
 
-use crate::agent::copies::node::{Wish, ask};
+use self::wish::{Wish, ask};
 use crate::config::Config;
 use crate::limits::{
     AGENT_AWAY, AGENT_PING, AGENT_RETURNS, COPY_ACTION, COPY_POLL_SOON, DEMOTE_WAIT,
 };
+pub use crate::runner::primaries::{NAME, attribute, resources};
 use crate::runner::{self, Driver, RunPhase};
-
-/// The type of the resource agent. Its provider is `tierce`.
-pub const NAME: &str = "primary";
 
 const META_DATA: &str = r#"<?xml version="1.0"?>
 <resource-agent name="primary" version="1.0">
@@ -62,24 +60,6 @@ const FAILED: u8 = 1;
 const UNIMPLEMENTED: u8 = 3;
 const NOT_CONFIGURED: u8 = 6;
 const NOT_RUNNING: u8 = 7;
-
-/// The node attribute with the score of a node's copy.
-pub fn attribute(ticket: &str) -> String {
-    format!("tierce-copy-{}", ticket.replace('/', "."))
-}
-
-/// How many resources of this agent a CIB has for each ticket.
-pub fn resources(doc: &Document) -> BTreeMap<String, usize> {
-    let all = doc.root().child("configuration").into_iter().flat_map(Element::descendants);
-    let mut counts = BTreeMap::new();
-    for rsc in all.filter(|e| (e.attr("provider"), e.attr("type")) == (Some("tierce"), Some(NAME)))
-    {
-        let pair = rsc.descendants().find(|pair| pair.attr("name") == Some("ticket"));
-        let ticket = pair.and_then(|pair| pair.attr("value")).unwrap_or_default();
-        *counts.entry(ticket.to_owned()).or_default() += 1;
-    }
-    counts
-}
 
 /// The agent's leave to promote a copy.
 #[derive(Debug, Serialize, Deserialize)]

@@ -27,7 +27,7 @@ use crate::timing::Timing;
 
 /// What the failover controller wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum Proposal {
     /// Ask a voter for its vote.
     Ask {
         /// Whom.
@@ -147,7 +147,7 @@ pub struct FailoverController {
     /// The inputs of the last attempt that granted nothing. No grant is possible until they change.
     in_vain: Option<Looked>,
     lead: Option<(RaftTerm, VoterTime)>,
-    wishes: Vec<Wish>,
+    proposals: Vec<Proposal>,
 }
 
 /// What the failover controller looks at.
@@ -247,9 +247,9 @@ impl FailoverController {
         self.undecided = Some(index);
     }
 
-    /// Next wish.
-    pub fn poll(&mut self) -> Option<Wish> {
-        if self.wishes.is_empty() { None } else { Some(self.wishes.remove(0)) }
+    /// Next proposal.
+    pub fn poll(&mut self) -> Option<Proposal> {
+        if self.proposals.is_empty() { None } else { Some(self.proposals.remove(0)) }
     }
 
     /// Sessions and tickets under suspicion, for status.
@@ -257,7 +257,7 @@ impl FailoverController {
         self.suspicions.keys().copied()
     }
 
-    /// Checks sessions and tickets, and queues wishes. Does nothing unless this member leads.
+    /// Checks sessions and tickets, and queues proposals. Does nothing unless this member leads.
     pub fn tick(&mut self, scene: &Scene<'_>) {
         if self.lead.is_none() {
             return;
@@ -272,7 +272,7 @@ impl FailoverController {
         }
         let ops = self.decide(scene, ready);
         if !ops.is_empty() {
-            self.wishes.push(Wish::Decide(ops));
+            self.proposals.push(Proposal::Decide(ops));
         }
     }
 
@@ -321,15 +321,15 @@ impl FailoverController {
                 s.asked = Some(scene.now);
                 let others =
                     scene.voters.iter().filter(|v| **v != scene.me && !s.votes.contains_key(v));
-                let ask = |v: &MemberId| Wish::Ask { voter: *v, target: *target, device_proof };
-                self.wishes.extend(others.map(ask));
+                let ask = |v: &MemberId| Proposal::Ask { voter: *v, target: *target, device_proof };
+                self.proposals.extend(others.map(ask));
             }
             let with_me = s.votes.keys().chain([&scene.me]);
             if scene.promises.vote_on(*target).is_none()
                 && quorum::has_majority(scene.voters, with_me)
                 && scene.promises.may_fence(scene.now, *target, device_proof, scene.registry)
             {
-                self.wishes.push(Wish::VoteHere { target: *target, device_proof });
+                self.proposals.push(Proposal::VoteHere { target: *target, device_proof });
             }
         }
         ready

@@ -36,7 +36,7 @@ pub enum SwitchOff {
 
 /// What is to be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum Proposal {
     /// Ask a voter how long it has heard nothing, or tell it of a proof.
     Ask {
         /// Whom.
@@ -105,9 +105,9 @@ impl RemoteFencing {
     }
 
     /// Checks each site, and returns what to do.
-    pub fn tick(&mut self, scene: &Scene<'_>) -> Vec<Wish> {
-        let mut wishes = Vec::new();
-        self.tell_proofs(scene, &mut wishes);
+    pub fn tick(&mut self, scene: &Scene<'_>) -> Vec<Proposal> {
+        let mut proposals = Vec::new();
+        self.tell_proofs(scene, &mut proposals);
         let sites: Vec<_> =
             self.switches.iter().map(|(site, when)| (site.clone(), *when)).collect();
         for (site, when) in sites {
@@ -124,17 +124,17 @@ impl RemoteFencing {
                 continue;
             }
             let ended = scene.registry.session_of(&site).is_none();
-            if ended || about.no_majority_hears(scene, &mut wishes) {
+            if ended || about.no_majority_hears(scene, &mut proposals) {
                 about.ordered = Some(scene.now);
-                wishes.push(Wish::SwitchOff { site, sessions });
+                proposals.push(Proposal::SwitchOff { site, sessions });
             }
         }
-        wishes
+        proposals
     }
 
     /// Resends each proof until it has taken effect. A message may be lost, or the leader may be
     /// new.
-    fn tell_proofs(&mut self, scene: &Scene<'_>, wishes: &mut Vec<Wish>) {
+    fn tell_proofs(&mut self, scene: &Scene<'_>, proposals: &mut Vec<Proposal>) {
         let again = scene.timing.promise / 4;
         self.proven.retain(|session, _| {
             let open = scene.registry.open_sessions().any(|(id, _)| id == *session);
@@ -144,7 +144,7 @@ impl RemoteFencing {
             if told.is_none_or(|at| scene.now.since(at) >= again) {
                 *told = Some(scene.now);
                 let others = scene.voters.iter().filter(|v| **v != scene.me);
-                wishes.extend(others.map(|voter| Wish::Ask {
+                proposals.extend(others.map(|voter| Proposal::Ask {
                     voter: *voter,
                     session: *session,
                     device_proof: true,
@@ -180,7 +180,7 @@ impl RemoteFencing {
 impl About {
     /// Whether a majority has not heard the site for so long that it stops. If that is not known
     /// yet, asks the other voters.
-    fn no_majority_hears(&mut self, scene: &Scene<'_>, wishes: &mut Vec<Wish>) -> bool {
+    fn no_majority_hears(&mut self, scene: &Scene<'_>, proposals: &mut Vec<Proposal>) -> bool {
         let left = scene.promises.free_at(FenceTarget::Session(self.session)).since(scene.now);
         if left > lost_at(scene.timing) {
             self.deaf.clear();
@@ -195,7 +195,7 @@ impl About {
         if self.asked.is_none_or(|at| scene.now.since(at) >= again) {
             self.asked = Some(scene.now);
             let others = scene.voters.iter().filter(|v| **v != scene.me);
-            wishes.extend(others.map(|voter| Wish::Ask {
+            proposals.extend(others.map(|voter| Proposal::Ask {
                 voter: *voter,
                 session: self.session,
                 device_proof: false,

@@ -66,10 +66,10 @@ impl Fixture {
             own_durable: &BTreeSet::new(),
         };
         self.failover.tick(&scene);
-        let wishes = std::iter::from_fn(|| self.failover.poll());
-        let ops = wishes.filter_map(|w| match w {
-            Wish::Decide(ops) => Some(ops),
-            Wish::Ask { .. } | Wish::VoteHere { .. } => None,
+        let proposals = std::iter::from_fn(|| self.failover.poll());
+        let ops = proposals.filter_map(|w| match w {
+            Proposal::Decide(ops) => Some(ops),
+            Proposal::Ask { .. } | Proposal::VoteHere { .. } => None,
         });
         ops.flatten().collect()
     }
@@ -121,7 +121,7 @@ fn tickets_that_nobody_may_have_are_looked_at_again_only_when_something_changed(
     fixture.failover.readiness("rome".parse().unwrap(), report);
     let grant = |n| Op::Grant { ticket: TicketId(n), to: rome, automatic: true };
     assert_eq!(fixture.decided(at(3)), [grant(1), grant(2), grant(3)], "a report is news");
-    assert_eq!(fixture.decided(at(4)).len(), 3, "a decision that was not taken is wished again");
+    assert_eq!(fixture.decided(at(4)).len(), 3, "a decision that was not taken is proposed again");
 }
 
 #[test]

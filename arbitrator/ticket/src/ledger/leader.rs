@@ -378,7 +378,7 @@ mod tests {
         l.receive(at(212), MemberId(3), wants(262_144));
         assert_eq!(sent(&drain(&mut l)), ["3: snapshot 1030@1 bytes 262144..262147 of 262147"]);
         l.receive(at(212), MemberId(3), wants(262_144));
-        assert!(sent(&drain(&mut l)).is_empty(), "a doubled wish is not granted twice");
+        assert!(sent(&drain(&mut l)).is_empty(), "a doubled request is not granted twice");
         // Unanswered, it goes out again with the heartbeat after an election's time.
         l.receive(at(213), MemberId(2), matched(1, 1_030, 0));
         let parts = |l: &mut Ledger, now| {

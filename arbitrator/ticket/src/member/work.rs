@@ -7,7 +7,7 @@ use crate::audit::Finding;
 use crate::command::Command;
 use crate::durable::Record;
 use crate::entry::{Entry, FenceTarget, FenceVote, Payload};
-use crate::failover::Wish;
+use crate::failover::Proposal;
 use crate::holder::{Holder, Request};
 use crate::ids::{LogIndex, MemberId, MemberName, Term, TicketId};
 use crate::ledger::{LedgerEffect, Snapshot};
@@ -303,24 +303,24 @@ impl Member {
         let voters = f.ledger.configuration().0.voter_ids();
         let mut failover = std::mem::take(&mut f.failover);
         failover.tick(&f.scene(now, &voters));
-        let mut wishes = Vec::new();
+        let mut proposals = Vec::new();
         while let Some(w) = failover.poll() {
-            wishes.push(w);
+            proposals.push(w);
         }
         f.failover = failover;
         let mut busy = false;
-        for wish in wishes {
-            match wish {
-                Wish::Ask { voter, target, device_proof } => {
+        for proposal in proposals {
+            match proposal {
+                Proposal::Ask { voter, target, device_proof } => {
                     self.ask_for_vote(voter, target, device_proof);
                 }
-                Wish::VoteHere { target, device_proof } => {
+                Proposal::VoteHere { target, device_proof } => {
                     if let Some(f) = &mut self.formed {
                         let vote = f.promises.fence(now.voter, target, device_proof, &f.registry);
                         self.write_vote(now, vote);
                     }
                 }
-                Wish::Decide(ops) => {
+                Proposal::Decide(ops) => {
                     let ops = self.with_signatures(ops);
                     if let Some(f) = &mut self.formed
                         && let Ok(index) = f.ledger.propose(now.voter, now.wall_ms, ops)
@@ -337,15 +337,15 @@ impl Member {
     pub(super) fn run_remote_fencing(&mut self, now: Now) {
         let Some(f) = &self.formed else { return };
         let voters = f.ledger.configuration().0.voter_ids();
-        for wish in self.remote_fencing.tick(&f.scene(now, &voters)) {
-            match wish {
-                remote_fencing::Wish::Ask { voter, session, device_proof } => {
+        for proposal in self.remote_fencing.tick(&f.scene(now, &voters)) {
+            match proposal {
+                remote_fencing::Proposal::Ask { voter, session, device_proof } => {
                     if device_proof {
                         self.own_device_proof(session); // signatures may have begun since
                     }
                     self.ask_for_vote(voter, FenceTarget::Session(session), device_proof);
                 }
-                remote_fencing::Wish::SwitchOff { site, sessions } => {
+                remote_fencing::Proposal::SwitchOff { site, sessions } => {
                     self.effects.push_back(Effect::SwitchOff { site, sessions });
                 }
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tierce_ticket::delegation::Remaining;
 use tierce_ticket::entry::{FenceTarget, Op, Payload};
-use tierce_ticket::failover::{FailoverController, Scene, Wish};
+use tierce_ticket::failover::{FailoverController, Proposal, Scene};
 use tierce_ticket::ids::{MemberName, RaftTerm};
 use tierce_ticket::message::Readiness;
 use tierce_ticket::registry::{Event, Holding, Registry};
@@ -151,8 +151,8 @@ pub fn failover_at(w: &World, i: usize) -> (FailoverController, Vec<Op>) {
     let mut ops = Vec::new();
     for _ in 0..2 {
         failover.tick(&scene); // first it begins to suspect, then it counts
-        while let Some(wish) = failover.poll() {
-            if let Wish::Decide(batch) = wish {
+        while let Some(proposal) = failover.poll() {
+            if let Proposal::Decide(batch) = proposal {
                 ops = batch;
             }
         }

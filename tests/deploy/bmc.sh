@@ -1,6 +1,7 @@
 #!/bin/sh
 # A BMC for a machine of pages.sh: OpenIPMI's simulator. Its power-off ends all processes of the
-# machine. Nothing switches the machine on again.
+# machine, and takes its link down. Otherwise its namespace would go on answering for a service's
+# address. Nothing switches the machine on again.
 #
 #   bmc.sh FOLDER ADDRESS      FOLDER/pid has the process that the machine ends with
 set -eu
@@ -10,7 +11,7 @@ cat >chassis <<END
 cd "$1"
 case "\$2 \$3 \$4" in
 "get power "*) if [ -e off ]; then echo power:0; else echo power:1; fi ;;
-"set power 0") kill -KILL "\$(cat pid)"; touch off ;;
+"set power 0") kill -KILL "\$(cat pid)"; ip link set "to-${1##*/}" down; touch off ;;
 esac
 exit 0
 END

@@ -74,6 +74,7 @@ const PROSE: &[&str] = &[
     "refused",
     "removed",
     "required",
+    "supplied",
     "that",
     "the",
     "too",

@@ -5,13 +5,21 @@
 # Patroni starts, reconfigures and promotes PostgreSQL, as this driver tells it over REST. The
 # driver reads positions from PostgreSQL and stops it by signals, because both must work while
 # Patroni or etcd hangs. The script pre-promote keeps Patroni from promoting by itself.
+#
+# At a site of many nodes, each copy is a member of the site's Patroni cluster. The dynamic
+# configuration applies to all members, so only the leader changes it. The others follow the leader.
 # shellcheck source=site-agent/drivers/lib/postgres.sh
 declare -F observe >/dev/null || source "${BASH_SOURCE[0]%/*}/lib/postgres.sh"
 
 config=${TIERCE_PARAM_config_file:-/etc/patroni/config.yml}
 url=${TIERCE_PARAM_url:-http://127.0.0.1:8008}
 # The script pre-promote allows one promotion of the server that this file names.
-permit=$directory/tierce.promote
+permit=$home/tierce.promote
+# A member that is not the leader cannot leave the leader. It counts as detached without this file.
+following=$home.following
+# During a rewind or a seed the data directory is here, and a decoy is in its usual place.
+hidden=$home.rejoining
+[[ ! -e $home/README.tierce ]] || directory=$hidden
 
 # Whether the server answers this condition with true. Only a new session sees a reload for sure.
 holds() { [[ $(sql <<<"select $1;" 2>/dev/null) == t ]]; }
@@ -24,19 +32,36 @@ rest() {
 		${TIERCE_PARAM_curl_config:+-K "$TIERCE_PARAM_curl_config"} 2>&1)
 }
 
+fail_unanswered() { fail "Patroni at $url or its etcd does not answer: ${answer%%$'\n'*}"; }
+
 # `dynamic` reads Patroni's dynamic configuration. `patch` changes it, and wakes Patroni up.
-dynamic() {
-	within 4 rest 3 "$@" "$url/config" ||
-		fail "Patroni at $url or its etcd does not answer: ${answer%%$'\n'*}"
-}
+dynamic() { within 4 rest 3 "$@" "$url/config" || fail_unanswered; }
 patch() { dynamic -X PATCH -d "$1"; }
+
+# Sets `leader` from the members in `answer`. It is empty if nobody has the leader key.
+read_leader() {
+	leader=
+	[[ ! $answer =~ \"name\":\ \"([^\"]+)\",\ \"role\":\ \"(standby_)?leader\" ]] ||
+		leader=${BASH_REMATCH[1]}
+}
+
+ask_leader() {
+	within 4 rest 3 "$url/cluster" || fail_unanswered
+	read_leader
+}
+
+# Whether another copy of this site has the leader key. If so, it sets `leader`.
+is_led() {
+	[[ $TIERCE_SITE == *.* ]] || return 1
+	ask_leader
+	[[ -n $leader && $leader != "$TIERCE_SITE" ]]
+}
 
 # Makes the cluster a standby cluster. The arguments are a note, and perhaps a host and a port.
 # Patroni needs a restore_command for a standby cluster without a host. It applies that command and
 # primary_conninfo together, so the note in it tells what the server has taken on.
 stand_by() {
 	local keys="\"restore_command\": \"false # $1\"" key
-	[[ ! -e $unfinished ]] || fail "$directory is half rewound, so it must be reseeded"
 	# In a new table, Patroni would keep a null as a value. Of two equal keys, the last one counts.
 	dynamic
 	if [[ $answer == *'"standby_cluster": {'* ]]; then
@@ -50,35 +75,62 @@ stand_by() {
 		\"maximum_lag_on_failover\": $((1 << 62))}"
 }
 
-paused() { rest 3 "$url/patroni" && [[ $answer == *'"pause": true'* ]]; }
-
-# Even a paused Patroni restarts a server that stops answering in the middle of its cycle. It says
-# "stopped" only when no such restart is under way.
-at_rest() {
-	stop_patiently
-	patch '{"pause": true}'
-	sleep 0.1
-	paused && [[ $answer == *'"state": "stopped"'* ]] && ! running
+# Exchanges the data directory with the decoy. Patroni would fill a missing directory.
+exchange() {
+	local said
+	said=$(python3 -c 'if True:
+		import ctypes, os, sys
+		one, other = map(os.fsencode, sys.argv[1:])
+		if ctypes.CDLL(None, use_errno=True).renameat2(-100, one, -100, other, 2):
+			sys.exit(os.strerror(ctypes.get_errno()))
+		' "$home" "$hidden" 2>&1) || fail "$home cannot be renamed: $said; is it a mount point?"
+	sync "${home%/*}/"
 }
 
-# Stops the server, and keeps Patroni from starting it until the next `stand_by`.
+remove_decoy() {
+	[[ -e $hidden/README.tierce ]] || return 0
+	chmod u+w "$hidden"
+	rm -r "$hidden"
+}
+
+# Stops the server, and hides its directory. Patroni cannot start a server in the decoy, so it
+# gives its leader key up. A pause would affect all members, and any of them could end it.
 halt() {
-	patch '{"pause": true}'
-	within 30 paused || fail "Patroni at $url does not pause"
-	# Patroni shows the pause when a cycle begins. A stop during that cycle would cost seconds.
+	stop_patiently
+	[[ $directory == "$home" ]] || return 0
+	[[ -e $home ]] || as_user mkdir -m 700 "$home"
+	remove_decoy
+	mkdir "$hidden"
+	echo "Tierce rewinds or replaces this data directory in $hidden." >"$hidden/README.tierce"
+	[[ ! -e $home/PG_VERSION ]] || install -m 444 "$home/PG_VERSION" "$hidden"
+	chmod 555 "$hidden"
+	sync "$hidden"/* "$hidden"
+	exchange
+	directory=$hidden
+	# Patroni may have begun to start the server again.
 	sleep 0.3
-	at_rest || within 30 at_rest || fail "Patroni at $url does not leave PostgreSQL stopped"
+	stop_patiently
+}
+
+# Gives the data directory back to Patroni.
+reveal() {
+	[[ ! -e $unfinished ]] || fail "$directory is half rewound, so it must be reseeded"
+	[[ $directory != "$home" ]] || return 0
+	exchange
+	remove_decoy
+	directory=$home
 }
 
 # Sets `problem` to what makes a promotion unsafe or impossible. It is empty if all is well.
+# Sets `leader` if Patroni answers.
 check() {
 	local nl=$'\n' text=$'\n' key q="[\"']?" end=$' *(#[^\n]*)?\n' others
 	problem=
 	[[ ! -r $config ]] || text+=$(<"$config")$nl
-	if ! [[ $text =~ $nl\ +pre_promote:\ +$q(/[^\ ]*pre-promote)\ "$config $directory"$q$end &&
+	if ! [[ $text =~ $nl\ +pre_promote:\ +$q(/[^\ ]*pre-promote)\ "$config $home"$q$end &&
 		-x ${BASH_REMATCH[1]} ]]; then
 		problem="Patroni can promote without the ticket; $config needs "
-		problem+="pre_promote: /PATH/pre-promote $config $directory"
+		problem+="pre_promote: /PATH/pre-promote $config $home"
 		return
 	fi
 	# The other site knows this standby by its name.
@@ -89,16 +141,24 @@ check() {
 	done
 	if ! rest "$1" --fail-early "$url/config" "$url/cluster"; then
 		problem="Patroni at $url or its etcd does not answer"
-	elif [[ $answer =~ \"synchronous_mode\":\ \"?(true|on|quorum) ]]; then
+		return
+	fi
+	read_leader
+	if [[ $answer =~ \"synchronous_mode\":\ \"?(true|on|quorum) ]]; then
 		problem="Patroni has synchronous_mode on, which Tierce does not support; switch it off"
 	elif [[ $answer == *'"pause": true'* ]]; then
 		problem="Patroni is paused; type: patronictl -c $config resume"
-	elif [[ $answer == *'"members": '*'"name": '*'"name": '* ]]; then
-		others=$(jq -rs --arg me "$TIERCE_SITE" '[.[1].members[]
-			| select(.name != $me and .tags.nofailover != true).name] | join(", ")' <<<"$answer")
-		[[ -z $others ]] ||
-			problem="Tierce cannot stop a primary on member $others; tag it nofailover: true"
 	fi
+	# jq is slow to start, so it runs only if some member is not a copy.
+	others=${answer#*'"members": '}
+	for key in "$TIERCE_SITE" ${TIERCE_SITES:-}; do
+		[[ ${key%.*} != "${TIERCE_SITE%.*}" ]] || others=${others//"\"name\": \"$key\""/'"copy": 1'}
+	done
+	[[ $others == *'"name": '* ]] || return 0
+	others=$(jq -r '[.[] | select(.name and .tags.nofailover != true).name] | join(", ")' \
+		<<<"${others%]*}]")
+	[[ -z $others ]] ||
+		problem="Tierce cannot stop a primary on member $others; tag it nofailover: true"
 }
 
 # Sets `host` and `port` from TIERCE_ADDRESS.
@@ -125,11 +185,32 @@ there() (
 
 # ----- the actions ---------------------------------------------------------------------------
 
+# A standby's shutdown never ends while another member is connected that has more log. Its data is
+# shut down by then, and only the sender is left. Patroni would keep the leader key for ever.
+hangs_in_shutdown() {
+	read_lock
+	[[ ${lock[7]:-} == stopping* && $(pg_controldata "$directory") == *"shut down in recovery"* ]]
+}
+
 position() {
+	local upstream="substring(current_setting('restore_command') from '^false # follows (.+)')" seen
 	[[ -d $directory || -e $unfinished ]] ||
 		fail "$directory does not exist; it must be data_dir of $config"
 	check 1
-	observe "substring(current_setting('restore_command') from '^false # follows (.+)')" "$problem"
+	if hangs_in_shutdown; then
+		echo '{"role": "stopped"}'
+	elif [[ $TIERCE_SITE != *.* || ! -v leader ]]; then
+		observe "$upstream" "$problem"
+	elif [[ $leader == "$TIERCE_SITE" ]]; then
+		seen=$(observe "$upstream" "$problem")
+		echo "{\"elected\": true, ${seen#\{}"
+	else
+		# The member follows what its leader follows, or else the leader.
+		[[ " $TIERCE_SITES " != *" $leader "* ]] || upstream="coalesce($upstream, '$leader')"
+		[[ -e $following ]] || upstream=null
+		seen=$(observe "$upstream" "$problem")
+		echo "{\"elected\": false, ${seen#\{}"
+	fi
 }
 
 forget_promotion() {
@@ -137,13 +218,34 @@ forget_promotion() {
 	remove_placeholders
 }
 
+await_start() {
+	within "$1" running || fail "Patroni does not start PostgreSQL; see the log of Patroni"
+}
+
 start() {
+	! hangs_in_shutdown || sleep 2
+	! hangs_in_shutdown || kill -s QUIT "${lock[0]}" 2>/dev/null || true
+	reveal
 	forget_promotion
-	stand_by started
-	within 5 running || fail "Patroni does not start PostgreSQL; see the log of Patroni"
+	is_led || stand_by started
+	await_start 6
+}
+
+# The site's cluster has stopped or fenced the old primary. The leader key of a member that has died
+# stays until its ttl ends, and Patroni keeps the request until then.
+elect() {
+	stand_by electing
+	until ask_leader && [[ $leader == "$TIERCE_SITE" ]]; do
+		rest 1 -X POST -d "{\"candidate\": \"$TIERCE_SITE\"}" "$url/failover" || true
+		sleep 0.2
+	done
 }
 
 promote() {
+	# The fork in the ledger is true only if the server has received no log since `detach`.
+	if is_led || ! holds "current_setting('restore_command') like 'false # detached at %'"; then
+		fail "the Patroni cluster has changed since this copy was detached"
+	fi
 	read_lock
 	printf '%s\n' "${lock[@]:0:3}" | as_user tee "$permit" >/dev/null
 	reserve_timelines "$1"
@@ -159,13 +261,20 @@ promote() {
 
 stand_by_for() {
 	address
-	stand_by "follows $1" "$host" "$port"
+	touch "$following"
+	is_led || stand_by "follows $1" "$host" "$port"
 }
 
 follow() {
+	local told="current_setting('restore_command') = 'false # follows $1'"
+	must sql <<<"alter system set $NO_TICKET; select pg_reload_conf();"
 	stand_by_for "$1"
-	within 2 holds "current_setting('restore_command') = 'false # follows $1'
+	[[ ${leader:-} != "$1" ]] || told=true
+	within 2 holds "$told
 		and exists (select from pg_stat_wal_receiver where status = 'streaming')" && return
+	! is_led || holds "$told" ||
+		fail "Patroni's leader $leader does not follow $1; repair that copy, or type:" \
+			"patronictl -c $config switchover"
 	must identify_there
 	fail "it receives no log from $1; see the logs of Patroni and PostgreSQL"
 }
@@ -175,8 +284,13 @@ follow() {
 detach() {
 	local note="detached at $EPOCHREALTIME"
 	forget_promotion
-	until stand_by "$note" && within 1 holds "current_setting('restore_command') = 'false # $note'
-		and current_setting('primary_conninfo') = ''"; do :; done
+	rm -f "$following"
+	while :; do
+		! is_led || return 0
+		stand_by "$note"
+		! within 1 holds "current_setting('restore_command') = 'false # $note'
+			and current_setting('primary_conninfo') = ''" || break
+	done
 	must sql <<<"select pg_wal_replay_resume(); $(until_sql "$REPLAYED_ALL")"
 	check 3
 	[[ -z $problem ]] || fail "$problem"
@@ -197,8 +311,10 @@ checkpoint_there() {
 }
 
 start_following() {
+	forbid_commits
+	reveal
 	stand_by_for "$1"
-	within 30 running || fail "Patroni does not start PostgreSQL; see the log of Patroni"
+	await_start 30
 }
 
 # Patroni takes a new copy for a primary that has crashed. Its crash recovery would write a
@@ -223,11 +339,12 @@ seed() {
 	# Patroni exits if the data directory does not match the identifier in etcd.
 	[[ $answer != *database_system_identifier* || $answer == *"\"$system\""* ]] ||
 		fail "this Patroni cluster has another database; stop Patroni, type patronictl remove," \
-			"move $directory away, and start Patroni as a standby cluster"
+			"move $home away, and start Patroni as a standby cluster"
 	replace "$1" begin_recovery
 }
 
 case ${1:-} in
-position | start | demote | promote | follow | detach | synchronize | rewind | seed) "$@" ;;
+position | start | demote | promote | follow | detach | synchronize) "$@" ;;
+elect | rewind | seed) "$@" ;;
 *) fail "there is no action ${1:-}" ;;
 esac

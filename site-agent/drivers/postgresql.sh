@@ -9,7 +9,6 @@ if [[ -z $config && $directory =~ ^/var/lib/postgresql/([0-9]+/[^/]+)$ ]]; then
 	debian=/etc/postgresql/${BASH_REMATCH[1]}/postgresql.conf
 	[[ ! -e $debian ]] || config=$debian
 fi
-readonly NO_TICKET="synchronous_standby_names = 'FIRST 1 (\"no-ticket\")'"
 
 peer+=" ${TIERCE_ADDRESS:-}"
 there() { as_user "${@:2}"; }
@@ -34,9 +33,7 @@ start() {
 	running && return
 	mark_standby
 	rm -f "$directory/postmaster.pid"
-	# If somebody promotes the standby by hand, its commits wait for ever. So none is acknowledged.
-	grep -qxF "$NO_TICKET" <(tail -n 1 "$directory/postgresql.auto.conf") ||
-		as_user tee -a "$directory/postgresql.auto.conf" >/dev/null <<<"$NO_TICKET"
+	forbid_commits
 	remove_placeholders
 	options="-c hot_standby=on -c wal_log_hints=on -c wal_retrieve_retry_interval=1s"
 	options+=" -c wal_receiver_timeout=5s -c wal_keep_size=${TIERCE_PARAM_wal_keep_size:-1GB}"
@@ -85,8 +82,7 @@ detach() {
 }
 
 start_following() {
-	printf "primary_conninfo = %s\nprimary_slot_name = ''\n" "$(conninfo "$1")" |
-		as_user tee -a "$directory/postgresql.auto.conf" >/dev/null
+	add_settings "primary_conninfo = $(conninfo "$1")" "primary_slot_name = ''"
 	start
 }
 

@@ -176,6 +176,8 @@ pub const AGENT_RETURNS: Duration = Duration::from_secs(2);
 pub const AGENT_PING: Duration = Duration::from_millis(200);
 /// Its monitor fails when the agent has not answered for so long.
 pub const AGENT_AWAY: Duration = Duration::from_secs(10);
+/// How long its monitor lets the store's own cluster elect another copy.
+pub const STORE_ELECTS: Duration = Duration::from_secs(20);
 /// How long a demotion on a node waits for a start of the store that is under way.
 pub const DEMOTE_WAIT: Duration = Duration::from_millis(500);
 /// The longest pause after a rewind or a seed has failed.

@@ -75,6 +75,8 @@ pub fn gather(config: &Config) -> (Parcel, Redactions) {
 pub(crate) fn redactor(config: &Config) -> Redactor {
     let mut redactor = Redactor::default();
     shown::file(config, &mut redactor);
+    let copies = config.tickets.iter().flat_map(|t| &t.data).flat_map(|data| data.sites.keys());
+    copies.for_each(|copy| redactor.name(copy));
     redactor
 }
 

@@ -13,12 +13,22 @@ tierce() {
 	esac
 }
 
-# The machines have no systemd. This starts the two units of docs/patroni.md as they are written.
-systemctl() {
-	[ "$*" = "enable --now etcd patroni" ] || return 1
-	setsid -f runuser -u etcd -- etcd --data-dir /var/lib/etcd/default >/var/log/etcd.log 2>&1
-	cd / && setsid -f runuser -u postgres -- patroni /etc/patroni/config.yml >/var/log/patroni.log 2>&1
-}
+# The machines have no systemd. This starts the units of etcd and Patroni as Debian has them.
+systemctl() (
+	cd /
+	case "$*" in "enable --now "*) shift 2 ;; "restart "*) shift ;; *) return 1 ;; esac
+	for unit; do
+		case $unit in
+		etcd)
+			# shellcheck disable=SC1091 # a file of that machine
+			set -a && . /etc/default/etcd
+			setsid -f runuser -u etcd -- etcd --data-dir /var/lib/etcd/default
+			;;
+		patroni) setsid -f runuser -u postgres -- patroni /etc/patroni/config.yml ;;
+		*) return 1 ;;
+		esac >"/var/log/$unit.log" 2>&1
+	done
+)
 
 has_drill() {
 	mkdir -p /etc/tierce/drills

@@ -3,6 +3,7 @@
 # here Patroni copies the database to rome before the agent has the ticket. Further actions:
 #   database DIR   makes a new database
 #   member TAGS    runs a second member of the site's cluster
+# At a site of many nodes, ETCD is the address of the node that runs the site's etcd and no Patroni.
 # DRIVER is the path of a driver to try instead of the built-in one.
 # RIG_PATRONI is a folder with other programs `patroni` and `patronictl` than Debian's.
 set -eu
@@ -10,6 +11,7 @@ for bin in /usr/lib/postgresql/*/bin; do PATH=$bin:$PATH; done
 PATH=${RIG_PATRONI:+$RIG_PATRONI:}$PATH
 export PGHOST=@pg # an abstract socket belongs to its machine
 cd /
+name=${SITE:-}${ETCD:+.$ADDRESS} api=${ETCD:+$ADDRESS} etcd=${ETCD:-127.0.0.1}:2379
 
 as() { setpriv --reuid postgres --regid postgres --init-groups "$@"; }
 
@@ -29,13 +31,15 @@ configure() {
 	cat <<-END
 		scope: orders-$SITE
 		name: $1
-		restapi: {listen: "127.0.0.1:800$3", connect_address: "127.0.0.1:800$3"}
-		etcd3: {host: "127.0.0.1:2379"}
+		restapi: {listen: "0.0.0.0:800$3", connect_address: "${api:-127.0.0.1}:800$3"}
+		etcd3: {host: "$etcd"}
 		watchdog: {mode: "off"}
 		bootstrap:
 		  dcs:
 		    failsafe_mode: true
 		    loop_wait: 2
+		    ttl: 20
+		    retry_timeout: 8
 		    standby_cluster: {host: $OTHER_ADDRESS, port: 5432}
 		    postgresql:
 		      parameters: {wal_keep_size: 1GB, wal_retrieve_retry_interval: 1s,
@@ -58,8 +62,8 @@ configure() {
 
 create() {
 	install "$DRIVERS/../../deploy/files/usr/share/tierce/patroni/pre-promote" "$DATA.pre-promote"
-	configure "$SITE" "$DATA" 8 >"$DATA.yml"
-	[ "$SITE" != paris ] || database "$DATA"
+	configure "$name" "$DATA" 8 >"$DATA.yml"
+	[ "$SITE${EMPTY:-}" != paris ] || database "$DATA"
 }
 
 # Starts a daemon as init does, and notes its process number in DATA.NAME.pid.
@@ -69,9 +73,13 @@ daemon() {
 }
 
 boot() {
-	daemon etcd etcd --data-dir "$DATA.etcd" --heartbeat-interval 50 --election-timeout 250 \
-		&>"$DATA.etcd.out"
-	until curl -fs --noproxy '*' 127.0.0.1:2379/health >/dev/null; do sleep 0.2; done
+	if [ "${ETCD:-$ADDRESS}" = "$ADDRESS" ]; then
+		daemon etcd etcd --data-dir "$DATA.etcd" --heartbeat-interval 50 --election-timeout 250 \
+			--listen-client-urls "http://$etcd" --advertise-client-urls "http://$etcd" \
+			&>"$DATA.etcd.out"
+		[ -z "${ETCD:-}" ] || return 0
+	fi
+	until curl -fs --noproxy '*' "$etcd/health" >/dev/null; do sleep 0.2; done
 	# Patroni exits if it cannot make its first copy.
 	until [ -e "$DATA" ] || pg_isready -q -h "$OTHER_ADDRESS"; do sleep 0.2; done
 	daemon patroni setpriv --reuid postgres --regid postgres --init-groups patroni "$DATA.yml"
@@ -82,18 +90,22 @@ member() {
 	as setsid -f patroni "$DATA.second.yml" &>"$DATA.second.log"
 }
 
+store() {
+	echo "driver = \"${DRIVER:-patroni}\""
+	echo "params = { directory = \"$DATA\", config-file = \"$DATA.yml\" }"
+}
+
 table() {
 	until curl -fs -m 2 --noproxy '*' 127.0.0.1:8008/standby-leader | grep -q '"running"'; do
 		((SECONDS < 60)) || { tail "$DATA.boot.log" >&2 && exit 1; }
 		sleep 0.2
 	done
-	echo "driver = \"${DRIVER:-patroni}\""
-	echo "params = { directory = \"$DATA\", config-file = \"$DATA.yml\" }"
+	store
 	echo "sites.$OTHER_SITE = \"$OTHER_ADDRESS\""
 }
 
 case $1 in
 needs) echo /usr/bin/{psql,pg_ctlcluster,patroni,etcd,curl,jq} ;;
-create | boot | table | database | member) "$@" ;;
+create | boot | store | table | database | member) "$@" ;;
 write | keys | run) exec "${0%/*}/postgresql.sh" "$@" ;;
 esac

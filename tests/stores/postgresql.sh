@@ -6,11 +6,13 @@
 #   create   prepares the site once: paris gets a database, rome gets none
 #   boot     does what the machine's init does before the agent runs
 #   table    prints the keys `driver`, `params` and `sites` of [ticket.data]
+#   store    optional: prints only `driver` and `params`, for a site of many nodes
 #   write    writes for ever, and prints SECONDS|TIMELINE|KEY for each acknowledged write
 #   keys     prints all keys that the copy has
 #   run TEXT runs a statement in the store's own language
 # DATA is the data directory, which does not exist before `create`. Other files go to DATA.*.
 # SITE and ADDRESS are this site's, OTHER_SITE and OTHER_ADDRESS the other one's.
+# A further node of paris has EMPTY=1, and gets no database.
 # DRIVERS is the folder site-agent/drivers. The scripts find other files of the repository from it.
 # This script also takes INITDB (an option), SETTING (a line of postgresql.conf) and PARAMS (more
 # of `params`). PAUSE is the time between the tries of a client that cannot write.
@@ -23,7 +25,7 @@ as() { setpriv --reuid postgres --regid postgres --init-groups "$@"; }
 
 create() {
 	as mkdir -m 700 "$DATA"
-	[ "$SITE" = paris ] || return 0
+	[ "$SITE${EMPTY:-}" = paris ] || return 0
 	as initdb --no-sync -A trust ${INITDB:+"$INITDB"} -D "$DATA" >/dev/null
 	printf '%s\n' "listen_addresses='*'" "unix_socket_directories='@pg'" shared_buffers=16MB \
 		"${SETTING:-}" >>"$DATA/postgresql.conf"
@@ -36,9 +38,13 @@ create() {
 	END
 }
 
-table() {
+store() {
 	echo "driver = \"${DRIVER:-postgresql}\""
 	echo "params = { directory = \"$DATA\"${PARAMS:-} }"
+}
+
+table() {
+	store
 	echo "sites.$OTHER_SITE = \"host=$OTHER_ADDRESS user=tierce password=sesame\""
 }
 
@@ -54,7 +60,7 @@ write() {
 
 case $1 in
 needs) echo /usr/bin/psql /usr/bin/pg_ctlcluster ;;
-create | table | write) "$1" ;;
+create | store | table | write) "$1" ;;
 boot) ;; # the agent starts the server
 keys) as psql -AtXc 'select id from t' ;;
 run) as psql -AtXqc "$2" ;;

@@ -2,7 +2,7 @@
 # What the drivers postgresql and patroni have in common. Each of them defines these:
 #   there USER PROGRAM...  runs a client for the site in TIERCE_ADDRESS, as replication or rewind
 #   checkpoint_there       returns when that site has a checkpoint on its present timeline
-#   halt                   stops the server, which stays down
+#   halt                   stops the server, which stays down; it may move `directory`
 #   start_following SITE   starts the server after a rewind or a seed
 # shellcheck source=site-agent/drivers/lib/common.sh
 declare -F fail >/dev/null || source "${BASH_SOURCE[0]%/*}/common.sh"
@@ -16,9 +16,11 @@ for bin in /usr/lib/postgresql/${version:-*}/bin /usr/pgsql-${version:-*}/bin; d
 	[[ ! -d $bin ]] || PATH=$bin:$PATH
 done
 PATH=${TIERCE_PARAM_programs:+$TIERCE_PARAM_programs:}$PATH
+# The data directory's usual place. The files and folders beside it are named after it.
+home=$directory
 # While this file exists, the data directory is half rewound or half replaced. A rewind writes into
 # it where the site's own configuration files are.
-unfinished=$directory.unfinished
+unfinished=$home.unfinished
 # A history file with this word only keeps PostgreSQL from choosing its number.
 placeholder="reserved by tierce"
 export PGCONNECT_TIMEOUT=2
@@ -72,7 +74,7 @@ readonly POSITION="select
 	json_strip_nulls(json_build_object(
 		'written', case when not standby then pg_current_wal_lsn() - '0/0' end,
 		'replicas', (select json_object_agg(application_name, replay_lsn - '0/0')
-			from pg_stat_replication where state = 'streaming' and replay_lsn is not null
+			from pg_stat_replication where state = 'streaming' and replay_lsn <= sent_lsn
 			and application_name = any(string_to_array('${TIERCE_SITES:-}', ' '))),
 		'synchronous', case when names ~ '^(FIRST \d+ \(\".*\"\))?$'
 			then (select json_agg(m[1]) from regexp_matches(names, '\"([^\"]+)\"', 'g') m)
@@ -83,6 +85,8 @@ readonly POSITION="select
 			then 'max_wal_senders must be at least $SENDERS; raise it at the standbys first'
 			when ${#others[@]} > 0 and current_setting('listen_addresses') in ('', 'localhost')
 			then 'listen_addresses lets no other copy connect; change it, and stop the server'
+			when ahead is not null and not standby
+			then ahead || ' has log that this primary never wrote; reseed that copy'
 			when standby then case when pg_is_wal_replay_paused() then 'its replay is paused; '
 				'see the log of PostgreSQL, then: select pg_wal_replay_resume()' end
 			when current_setting('default_transaction_read_only')::bool
@@ -92,7 +96,9 @@ readonly POSITION="select
 		'upstream', :upstream,
 		'streaming', exists (select from pg_stat_wal_receiver where status = 'streaming')))
 	from (select pg_is_in_recovery() standby, current_setting('primary_conninfo') conninfo,
-		current_setting('synchronous_standby_names') names) server;
+		current_setting('synchronous_standby_names') names,
+		(select min(application_name) from pg_stat_replication
+			where state = 'streaming' and replay_lsn > sent_lsn) ahead) server;
 	IDENTIFY_SYSTEM;"
 
 # The arguments are SQL for the site that the server follows, and a problem that the driver knows.
@@ -125,9 +131,33 @@ observe() {
 
 # ----- changing the role -------------------------------------------------------------------
 
+# Replaces a file by standard input. After a loss of power, a file that was written in place can
+# end with zeros, and PostgreSQL would not start.
+put() {
+	(umask 077 && as_user dd of="$1.tierce" conv=fsync status=none)
+	[[ ! -e $1 ]] || as_user chmod --reference "$1" "$1.tierce"
+	as_user mv "$1.tierce" "$1"
+	sync "${1%/*}"
+}
+
+add_settings() {
+	local file=$directory/postgresql.auto.conf old=
+	[[ ! -e $file ]] || old=$(<"$file")
+	printf '%s\n' "$old" "$@" | put "$file"
+}
+
 # PostgreSQL reads this file only when it starts. So a primary can have it, and then comes back as a
 # standby after any crash or reboot, whoever starts it (D3).
 mark_standby() { as_user touch "$directory/standby.signal" && sync "$directory"; }
+
+# If somebody promotes a standby by hand, its commits wait for ever. So none is acknowledged.
+readonly NO_TICKET="synchronous_standby_names = 'FIRST 1 (\"no-ticket\")'"
+
+# Sets that for a server that does not run.
+forbid_commits() {
+	[[ $(tail -n 1 "$directory/postgresql.auto.conf") == "$NO_TICKET" ]] ||
+		add_settings "$NO_TICKET"
+}
 
 # A promotion that did not finish leaves placeholders, which PostgreSQL would try to follow.
 remove_placeholders() {
@@ -184,7 +214,7 @@ reserve_timelines() {
 	for ((n = now_on + 1; n < wanted; n++)); do
 		printf -v file '%s/pg_wal/%08X.history' "$directory" "$n"
 		[[ -e $file ]] ||
-			printf '%s\t0/0\t%s\n' "$now_on" "$placeholder" | as_user tee "$file" >/dev/null
+			printf '%s\t0/0\t%s\n' "$now_on" "$placeholder" | put "$file"
 	done
 }
 
@@ -283,7 +313,7 @@ rewind() {
 		select pg_last_wal_replay_lsn() - '0/0', (pg_control_init()).bytes_per_wal_segment,
 			current_setting('config_file');
 		IDENTIFY_SYSTEM;")"
-	saved=$directory.saved-$timeline-$end
+	saved=$home.saved-$timeline-$end
 	commits=$(save_log "$saved" "$shared" "$end" "$timeline" "$size")
 	keep_config "$directory" "$saved"
 	flushed=$(flush_there)
@@ -296,7 +326,7 @@ rewind() {
 		rm "$directory/standby.signal"
 		must as_user postgres --single -D "$directory" -c wal_keep_size=1TB -c archive_mode=off \
 			-c wal_log_hints=on -c recovery_init_sync_method=syncfs \
-			-c "config_file=$settings" template1 </dev/null
+			-c "config_file=${settings/#"$home/"/"$directory/"}" template1 </dev/null
 	fi
 	if ! said=$(there rewind pg_rewind -D "$directory" --no-sync --progress \
 		--source-server "$peer dbname=postgres" 2>&1); then
@@ -316,9 +346,9 @@ rewind() {
 # The old copy stays in place until the new one is complete. The arguments are the site, and perhaps
 # a function that prepares the new copy.
 replace() {
-	local new=$directory.seeding own saved
+	local new=$home.seeding own saved
 	rm -rf "$new"
-	trap 'rm -rf "$directory.seeding"' EXIT
+	trap 'rm -rf "$home.seeding"' EXIT
 	must there replication pg_basebackup -w -d "$peer" -D "$new" --checkpoint fast
 	"${2:-true}" "$new"
 	as_user touch "$new/standby.signal"
@@ -329,7 +359,7 @@ replace() {
 		own=$(<"$unfinished")
 		[[ -d $own ]] || own=$directory
 		keep_config "$own" "$new"
-		saved=$directory.saved-$(date -u +%Y%m%dT%H%M%SZ)
+		saved=$home.saved-$(date -u +%Y%m%dT%H%M%SZ)
 		mv -T "$directory" "$saved"
 	fi
 	mv -T "$new" "$directory"

@@ -125,6 +125,10 @@ impl DataConfig {
         for (key, address) in &self.sites {
             if address.trim().is_empty() {
                 error("sites", &format!("the address of {key} is empty"), "write it");
+            } else if let Some((other, _)) = self.sites.iter().find(|c| c.0 < key && c.1 == address)
+            {
+                let what = format!("{other} and {key} have the same address");
+                error("sites", &what, "give each copy the address of its own machine");
             }
             let copy = match key.parse::<CopyName>() {
                 Ok(copy) => copy,
@@ -268,7 +272,7 @@ mod tests {
                  member = [{{ name = 'a', role = 'site', nodes = [{}] }}, \
                  {{ name = 'b', role = 'site', addresses = ['10.0.1.1:1'] }}]\n\
                  [[ticket]]\nname = 'db'\n[ticket.data]\ndriver = '{driver}'\nmax-loss = '0'\n\
-                 params.directory = '/d'\nsites = {{ b = 'x', {sites} }}",
+                 params.directory = '/d'\nsites = {{ b = 'z', {sites} }}",
                 (1..=5).map(node).collect::<Vec<_>>().join(", ")
             );
             let path = Path::new("/agent.toml");
@@ -286,6 +290,7 @@ mod tests {
             ("postgresql", "a.n1 = 'x', 'b.n1' = 'x'", "not among the `nodes` of b"),
             ("postgresql", "a.n1 = 'x', 'a.n1' = 'y'", "appears twice"),
             ("postgresql", "a.n1 = ''", "is empty"),
+            ("postgresql", "a.n1 = 'z'", "a.n1 and b have the same address"),
             ("postgresql", "a.n1 = 1", "SITE.NODE"),
             ("postgresql", "a = { n1 = '1', n2 = '2', n3 = '3', n4 = '4', n5 = '5' }", "at most 4"),
             ("mariadb", "a.n1 = 'x', a.n2 = 'y'", "only one standby"),

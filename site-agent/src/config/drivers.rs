@@ -26,6 +26,8 @@ pub(crate) struct Shipped {
     pub(crate) waits: Waits,
     /// Whether it has the action `snapshot`.
     pub(crate) snapshots: bool,
+    /// Whether only one copy of a site follows another site. The others follow that copy.
+    pub(crate) cascades: bool,
     /// The parameters that must be absolute paths, each with an example.
     pub(crate) required: &'static [(&'static str, &'static str)],
     /// Its other parameters.
@@ -49,6 +51,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         unit: Unit::Bytes,
         waits: Waits::ForAll,
         snapshots: true,
+        cascades: false,
         required: &[("directory", "/var/lib/postgresql/15/main")],
         optional: &["user", "log", "config-file", "programs", "wal-keep-size"],
     },
@@ -58,6 +61,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         unit: Unit::Bytes,
         waits: Waits::ForAll,
         snapshots: false,
+        cascades: true,
         required: &[("directory", "/var/lib/postgresql/15/main")],
         optional: &["config-file", "url", "curl-config", "user", "programs"],
     },
@@ -67,6 +71,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         unit: Unit::Transactions,
         waits: Waits::ForOne,
         snapshots: true,
+        cascades: false,
         required: &[("directory", "/var/lib/mysql")],
         optional: &["socket", "credentials", "config-file", "master-options", "user", "log"],
     },
@@ -76,6 +81,7 @@ pub(super) const SHIPPED: &[Shipped] = &[
         unit: Unit::Bytes,
         waits: Waits::Never,
         snapshots: true,
+        cascades: false,
         required: &[("password-file", "/etc/tierce/redis.password")],
         optional: &["directory", "config-file", "port", "user", "programs"],
     },

@@ -7,7 +7,7 @@
 //! start has left all that it needs in a file. The monitor fails if the agent stays away, because
 //! commits would wait for ever for a standby that is lost.
 
-pub(crate) mod wish;
+pub(crate) mod request;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -19,10 +19,10 @@ use tierce_site::commands::SOCKET;
 use tierce_ticket::data::{CopyRole, CopyStep};
 use tokio::time::timeout;
 
-use self::wish::{Wish, ask};
+use self::request::{NodeRequest, ask};
 use crate::config::Config;
 use crate::limits::{
-    AGENT_AWAY, AGENT_PING, AGENT_RETURNS, COPY_ACTION, COPY_POLL_SOON, DEMOTE_WAIT,
+    AGENT_AWAY, AGENT_PING, AGENT_RETURNS, COPY_ACTION, COPY_POLL_SOON, DEMOTE_WAIT, STORE_ELECTS,
 };
 pub use crate::runner::primaries::{NAME, attribute, resources};
 use crate::runner::{self, Driver, RunPhase};
@@ -65,6 +65,9 @@ const NOT_RUNNING: u8 = 7;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Promotion {
     pub(crate) timeline: u32,
+    /// The store has a cluster of its own, which can elect another copy.
+    #[serde(default)]
+    pub(crate) elected: bool,
     pub(crate) driver: Driver,
     pub(crate) stop_budget: Duration,
 }
@@ -73,10 +76,33 @@ pub(crate) struct Promotion {
 pub(crate) struct Files {
     /// The [`Promotion`], from before it begins until the copy is demoted.
     promotion: PathBuf,
-    /// Since when the agent has not answered the monitor, in nanoseconds since the boot.
-    unanswered: PathBuf,
+    /// Since when the agent has not answered the monitor.
+    unanswered: Since,
+    /// Since when the store's own cluster seems to elect another copy.
+    election: Since,
     /// It is locked during a demotion, and during a start of the store.
     pub(crate) lock: PathBuf,
+}
+
+/// A file that says since when a condition holds, in nanoseconds since the boot.
+struct Since(PathBuf);
+
+impl Since {
+    /// How long the condition has held. The first call begins the count.
+    fn elapsed(&self) -> Duration {
+        let now = runner::now().as_nanos();
+        let since = std::fs::read_to_string(&self.0).ok().and_then(|text| text.parse().ok());
+        match since {
+            Some(since) => Duration::from_nanos(now.saturating_sub(since)),
+            // A count that cannot be kept must not excuse a fault for ever.
+            None if std::fs::write(&self.0, now.to_string()).is_err() => Duration::MAX,
+            None => Duration::ZERO,
+        }
+    }
+
+    fn end(&self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
 }
 
 impl Files {
@@ -85,8 +111,12 @@ impl Files {
         // No primary survives a reboot, but the folder may.
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let of_boot = |end| file(format!("{}.{end}", boot.trim()));
-        let lock = file("lock".to_owned());
-        Self { promotion: of_boot("primary"), unanswered: of_boot("unanswered"), lock }
+        Self {
+            promotion: of_boot("primary"),
+            unanswered: Since(of_boot("unanswered")),
+            election: Since(of_boot("election")),
+            lock: file("lock".to_owned()),
+        }
     }
 
     /// Whether the cluster runs the primary on this node.
@@ -163,7 +193,7 @@ async fn act(action: &str) -> Result<u8, (u8, String)> {
     let time = variable("OCF_RESKEY_CRM_meta_timeout").and_then(|ms| ms.parse().ok());
     let time = time.map_or(COPY_ACTION, Duration::from_millis);
     match action {
-        "monitor" if !runs(&files, time).await.map_err(failed)? => Ok(NOT_RUNNING),
+        "monitor" if !is_well(&files, time).await.map_err(failed)? => Ok(NOT_RUNNING),
         "monitor" => check_agent(socket, &ticket, &files).await.map(|()| 0).map_err(failed),
         "stop" => stop(socket, &ticket, &files, time).await.map(|()| 0).map_err(failed),
         "start" => {
@@ -186,27 +216,35 @@ async fn runs(files: &Files, time: Duration) -> Result<bool, String> {
     Ok(promotion.driver.position(time).await?.role == CopyRole::Primary)
 }
 
+/// The store's own cluster stops the primary before it elects another copy. That is no failure:
+/// the site's cluster moves the resource when the new leader has published its rank.
+async fn is_well(files: &Files, time: Duration) -> Result<bool, String> {
+    let Some(promotion) = files.read()? else { return Ok(false) };
+    let seen = promotion.driver.position(time).await;
+    match seen.map(|seen| (seen.role, seen.elected)) {
+        Ok((CopyRole::Primary, _)) => {
+            files.election.end();
+            Ok(true)
+        }
+        Ok((CopyRole::Standby, Some(true))) => Ok(false),
+        _ if promotion.elected && files.election.elapsed() < STORE_ELECTS => Ok(true),
+        other => other.map(|_| false),
+    }
+}
+
 async fn ping(socket: &Path, ticket: &str, files: &Files, time: Duration) -> bool {
-    let answers = matches!(timeout(time, ask::<()>(socket, ticket, Wish::Ping)).await, Ok(Ok(_)));
+    let answers =
+        matches!(timeout(time, ask::<()>(socket, ticket, NodeRequest::Ping)).await, Ok(Ok(_)));
     if answers {
-        let _ = std::fs::remove_file(&files.unanswered);
+        files.unanswered.end();
     }
     answers
 }
 
 /// One monitor waits only briefly, because a stop may be waiting for it.
 async fn check_agent(socket: &Path, ticket: &str, files: &Files) -> Result<(), String> {
-    if ping(socket, ticket, files, AGENT_PING).await {
-        return Ok(());
-    }
-    let now = runner::now().as_nanos();
-    let since = std::fs::read_to_string(&files.unanswered).ok().and_then(|text| text.parse().ok());
-    match since.map(|since| Duration::from_nanos(now.saturating_sub(since))) {
-        Some(silence) if silence >= AGENT_AWAY => return Err(NO_AGENT.to_owned()),
-        Some(_) => {}
-        None => drop(std::fs::write(&files.unanswered, now.to_string())),
-    }
-    Ok(())
+    let answers = ping(socket, ticket, files, AGENT_PING).await;
+    if answers || files.unanswered.elapsed() < AGENT_AWAY { Ok(()) } else { Err(NO_AGENT.into()) }
 }
 
 async fn start(
@@ -222,7 +260,8 @@ async fn start(
     if !ping(socket, ticket, files, AGENT_RETURNS).await {
         return Err(NO_AGENT.to_owned());
     }
-    let (promotion, _permit): (Promotion, _) = ask(socket, ticket, Wish::Promote).await?;
+    let (promotion, _permit): (Promotion, _) = ask(socket, ticket, NodeRequest::Promote).await?;
+    files.election.end();
     let text = serde_json::to_vec(&promotion).map_err(|e| e.to_string())?;
     let written = tierce_link::write_private(&files.promotion, &text);
     written.map_err(|e| format!("{}: {e}", files.promotion.display()))?;
@@ -237,6 +276,6 @@ async fn stop(socket: &Path, ticket: &str, files: &Files, time: Duration) -> Res
     let _ = std::fs::remove_file(&files.promotion); // the guard's stop may have come first
     drop(lock);
     // The next primary waits for the final position.
-    let _ = timeout(COPY_POLL_SOON, ask::<()>(socket, ticket, Wish::Look)).await;
+    let _ = timeout(COPY_POLL_SOON, ask::<()>(socket, ticket, NodeRequest::Look)).await;
     Ok(())
 }

@@ -66,6 +66,11 @@ impl Driver {
         self.call("snapshot", vec![folder.display().to_string()], None, time).await
     }
 
+    /// Makes this copy the leader of the store's own cluster, as a standby.
+    pub(crate) async fn elect(&self, time: Duration) -> Result<(), String> {
+        self.call("elect", Vec::new(), None, time).await.map(drop)
+    }
+
     /// Asks the store what it is doing.
     pub(crate) async fn position(&self, time: Duration) -> Result<Observation, String> {
         let said = self.call("position", Vec::new(), None, time).await?;
@@ -166,6 +171,8 @@ impl Driver {
 #[derive(Debug)]
 pub(crate) struct Permit {
     pub(crate) timeline: u32,
+    /// The store has a cluster of its own, which has elected this copy.
+    pub(crate) elected: bool,
     pub(crate) _held: oneshot::Sender<()>,
 }
 

@@ -32,6 +32,9 @@ impl Scene {
         let takeover = t.loss_of(name, &self.facts.sites());
         let link = if report.streaming { "streaming" } else { "not streaming" };
         (view.state, view.detail) = match (report.role, data.lineage(name)) {
+            (CopyRole::Primary, _) if data.head().is_some_and(|head| head.copy != *name) => {
+                (CopyState::Unknown, "it has not reported since it was the primary".to_owned())
+            }
             (CopyRole::Primary, _) => {
                 let timeline = report.position.unwrap_or_default().timeline;
                 (CopyState::Primary, format!("timeline {timeline}"))
@@ -48,12 +51,17 @@ impl Scene {
             (_, Some(Lineage::Within { offset })) => {
                 let behind = data.reached.saturating_sub(offset);
                 view.behind = Some(behind);
+                let relay = self.relay(t, data, name).filter(|_| report.streaming);
+                let link = relay.map_or(link.to_owned(), |relay| format!("{link} from {relay}"));
                 let state = match takeover {
+                    Err(_) if relay.is_some() => CopyState::Standby,
                     Err(_) => CopyState::Lagging,
                     Ok(_) if data.synchronous.contains_key(name) => CopyState::Synchronous,
                     Ok(_) => CopyState::Standby,
                 };
-                (state, format!("{link}, {} behind", data.amount(behind)))
+                let waits = state == CopyState::Lagging && data.max_loss.is_zero();
+                let note = if waits { ", not synchronous" } else { "" };
+                (state, format!("{link}, {} behind{note}", data.amount(behind)))
             }
             (_, Some(Lineage::Diverged { own, .. })) => {
                 view.own = Some(own);
@@ -77,6 +85,15 @@ impl Scene {
             (view.loss, view.certainty) = (Some(loss.amount.count), Some(loss.certainty));
         }
         view
+    }
+
+    /// The synchronous copy that passes the log on to this one. Commits cannot wait for a standby
+    /// of a standby, and the site can take over without that.
+    fn relay<'a>(&self, t: &Ticket, data: &'a Data, name: &CopyName) -> Option<&'a CopyName> {
+        let cascades = self.config.ticket(t.name.as_str())?.data.as_ref()?.shipped()?.cascades;
+        let is_remote = data.head()?.copy.site() != name.site();
+        (cascades && is_remote && !data.synchronous.contains_key(name)).then_some(())?;
+        data.synchronous.keys().find(|other| other.site() == name.site())
     }
 
     /// What is wrong with the copies.
@@ -119,7 +136,11 @@ impl Scene {
                     let known = matches!(data.lineage(at), Some(Lineage::Diverged { .. }));
                     (Cause::Diverged, text, rejoin(if known { "rewind" } else { "reseed" }))
                 }
-                CopyState::Unknown if at.node().is_some() && report.trouble.is_none() => {
+                CopyState::Unknown
+                    if at.node().is_some()
+                        && report.role == CopyRole::Unknown
+                        && report.trouble.is_none() =>
+                {
                     let text = format!("the node {at} does not report its copy of {name}");
                     let next = format!("start it and its agent; at {}: tierce nodes", at.site());
                     (Cause::StandbyUnfit, text, next)
@@ -147,7 +168,8 @@ impl Scene {
                     (Cause::StandbyUnfit, text, "check the primary, and the link to it".to_owned())
                 }
                 CopyState::Lagging if data.max_loss.is_zero() && report.streaming => {
-                    let text = format!("the copy of {name} at {at} is not synchronous yet");
+                    let text =
+                        format!("{at} would not take {name} over: it is not synchronous yet");
                     let next = "wait; if it stays so, compare [ticket.data.sites] on all machines";
                     (Cause::NoFailover, text, next.to_owned())
                 }

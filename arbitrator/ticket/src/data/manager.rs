@@ -58,6 +58,9 @@ pub struct Observation {
     pub upstream: Option<CopyName>,
     /// Standby: it receives that copy's log.
     pub streaming: bool,
+    /// Whether the store's own cluster has elected this copy as its leader. `None`: the store has
+    /// no such cluster, or that does not answer.
+    pub elected: Option<bool>,
     /// What an operator should repair, although the store runs.
     pub problem: Option<String>,
 }
@@ -92,6 +95,8 @@ pub enum Rank {
     Newest,
     /// It is the primary, or was the last one.
     Primary,
+    /// The store's own cluster has elected it.
+    Elected,
 }
 
 /// What the manager looks at.
@@ -365,10 +370,12 @@ impl CopyScene<'_> {
             |other| matches!(data.lineage(other), Some(Lineage::Within { offset }) if offset > own);
         let was_primary = |name: &CopyName| data.head().is_some_and(|head| head.copy == *name);
         let mut rivals = self.others.iter().filter(|c| !self.is_remote(c) && !was_primary(c));
-        if was_primary(me) {
-            Rank::Primary
-        } else if !fit(me) {
+        if !was_primary(me) && !fit(me) {
             Rank::Unfit
+        } else if self.seen.elected == Some(true) {
+            Rank::Elected
+        } else if was_primary(me) {
+            Rank::Primary
         } else if rivals.any(|other| ahead(other) && fit(other)) {
             Rank::Behind
         } else {

@@ -264,3 +264,30 @@ fn a_primary_that_must_not_be_alone_waits_for_another_site() {
     };
     assert_eq!(step, Some(CopyStep::Synchronize(others.into())));
 }
+
+#[test]
+fn the_stores_own_election_ranks_first_unless_the_ledger_would_refuse_that_copy() {
+    let mut l = with_nodes(0);
+    l.standby("a.2", 2, 100);
+    let rank = |l: &Ledger, me: &str, elected| {
+        let others: Vec<_> = l.0.copies.keys().filter(|c| c.as_str() != me).cloned().collect();
+        let scene = CopyScene {
+            me: &name(me),
+            session: SessionId(1),
+            duty: Duty::StandBy,
+            others: &others,
+            alive: &others,
+            data: &l.0,
+            seen: &Observation { elected, ..Observation::default() },
+            reserve: 10,
+            floor: 0,
+        };
+        scene.rank()
+    };
+    l.primary("a.1", 2, 100, &[]);
+    assert_eq!(rank(&l, "a.2", Some(true)), Rank::Unfit);
+    l.primary("a.1", 2, 100, &["a.2"]);
+    assert_eq!(rank(&l, "a.2", Some(true)), Rank::Elected);
+    assert_eq!(rank(&l, "a.2", Some(false)), Rank::Newest);
+    assert_eq!(rank(&l, "a.1", Some(false)), Rank::Primary);
+}

@@ -30,7 +30,7 @@ use crate::control;
 use crate::limits::{
     COPY_COMMIT, COPY_POLL, MAX_REQUEST_BYTES, RANK_EVERY, REQUEST_WAIT, TURN_RETRY,
 };
-use crate::primary::wish::{Wish, hear, say, wishes};
+use crate::primary::request::{NodeRequest, hear, say, socket_of};
 use crate::primary::{self, Promotion};
 use crate::runner::{Copies, CopyRequest, Driver, Permit};
 use crate::shared::InForce;
@@ -55,7 +55,7 @@ struct State {
 
 /// Starts the tasks that last as long as this process.
 pub(in crate::agent) fn start(config: &InForce, socket: &Path) -> Result<(), StartError> {
-    let path = wishes(socket);
+    let path = socket_of(socket);
     let listener =
         control::bind(&path).map_err(StartError::io(format!("binding {}", path.display())))?;
     let node = Arc::new(Node {
@@ -202,6 +202,8 @@ impl Node {
                 (_, Some(Rank::Behind)) => "50",
                 (_, Some(Rank::Newest)) => "100",
                 (_, Some(Rank::Primary)) => "1000",
+                // It outweighs the stickiness, so the primary follows the store's own failover.
+                (_, Some(Rank::Elected)) => "500000",
             };
             Some((primary::attribute(&t.name), score))
         });
@@ -216,20 +218,20 @@ impl Node {
 
     async fn serve(self: Arc<Self>, reader: OwnedReadHalf, mut writer: OwnedWriteHalf) {
         let mut reader = BufReader::new(reader.take(MAX_REQUEST_BYTES));
-        let heard = timeout(REQUEST_WAIT, hear::<(String, Wish)>(&mut reader)).await;
-        let Ok(Ok((ticket, wish))) = heard else { return };
+        let heard = timeout(REQUEST_WAIT, hear::<(String, NodeRequest)>(&mut reader)).await;
+        let Ok(Ok((ticket, request))) = heard else { return };
         let serve = async {
-            match wish {
-                Wish::Ping => say(&mut writer, &Ok::<(), String>(())).await,
-                Wish::Look => {
+            match request {
+                NodeRequest::Ping => say(&mut writer, &Ok::<(), String>(())).await,
+                NodeRequest::Look => {
                     self.copies.wake(&ticket);
                     say(&mut writer, &Ok::<(), String>(())).await
                 }
-                Wish::Rejoin(how) => {
+                NodeRequest::Rejoin(how) => {
                     let done = self.copies.ask(&ticket, |tell| CopyRequest::Rejoin(how, tell));
                     say(&mut writer, &done.await).await
                 }
-                Wish::Promote => {
+                NodeRequest::Promote => {
                     let prepared = self.prepare(&ticket).await;
                     say(&mut writer, &prepared.as_ref().map(|(promotion, _)| promotion)).await?;
                     std::future::pending().await
@@ -260,6 +262,7 @@ impl Node {
         let most = config.timing().stop_budget;
         let promotion = Promotion {
             timeline: permit.timeline,
+            elected: permit.elected,
             driver: Driver::new(&config, ticket, data),
             stop_budget: t.stop_budget.map_or(most, Duration::from).min(most),
         };

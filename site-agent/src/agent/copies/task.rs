@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use tierce_ticket::data::{
-    CopyManager, CopyRole, CopyScene, CopyStep, Duty, Lineage, MaxLoss, Observation, Rejoin,
+    CopyManager, CopyRole, CopyScene, CopyStep, Duty, Lineage, MaxLoss, Observation, Rank, Rejoin,
 };
 use tierce_ticket::ids::{CopyName, TicketName};
 use tokio::sync::{mpsc, oneshot};
@@ -268,7 +268,8 @@ impl Task {
             prepared = self.prepare(driver) => prepared,
         };
         let (held, released) = oneshot::channel();
-        let _ = tell.send(prepared.map(|timeline| Permit { timeline, _held: held }));
+        let permit = prepared.map(|(timeline, elected)| Permit { timeline, elected, _held: held });
+        let _ = tell.send(permit);
         let _ = released.await; // the runner promotes meanwhile
     }
 
@@ -293,8 +294,9 @@ impl Task {
         }
     }
 
-    /// D5: cuts the old stream, and commits the fork. Returns the new timeline.
-    async fn prepare(&mut self, driver: &Driver) -> Result<u32, String> {
+    /// D5: cuts the old stream, and commits the fork. Returns the new timeline, and whether the
+    /// store's own cluster has elected this copy.
+    async fn prepare(&mut self, driver: &Driver) -> Result<(u32, bool), String> {
         self.await_neighbour(driver).await;
         let mut tries = 0;
         loop {
@@ -311,6 +313,12 @@ impl Task {
                 }
                 (Ok(seen), _) if seen.role == CopyRole::Empty => {
                     return Err("the copy has no data".to_owned());
+                }
+                (Ok(seen), _) if seen.elected == Some(false) => {
+                    driver.elect(REJOIN_LONGEST).await?;
+                    self.link.rank(&self.name, Rank::Elected);
+                    sleep(COPY_POLL_SOON).await;
+                    continue;
                 }
                 // This copy's history is unknown, so a retry would only delay the failover.
                 (Ok(seen), Ok(_)) if seen.position.is_some_and(|at| at.timeline == 0) => {
@@ -329,13 +337,14 @@ impl Task {
         }
     }
 
-    async fn fork(&mut self, driver: &Driver, seen: &Observation) -> Result<u32, String> {
+    async fn fork(&mut self, driver: &Driver, seen: &Observation) -> Result<(u32, bool), String> {
         let known = self.known().await.ok_or(NOT_IN_LEDGER)?;
         let steps = self.ask(&known, seen, |manager, scene| manager.promotion(scene));
         for step in steps.unwrap_or_default() {
             if let CopyStep::Promote(timeline) = step {
                 self.manager.begin(&step);
-                return Ok(timeline);
+                self.manager.trouble = None; // it was a standby's
+                return Ok((timeline, seen.elected.is_some()));
             }
             self.carry_out(driver, &step).await?;
         }

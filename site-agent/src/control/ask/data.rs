@@ -14,7 +14,7 @@ use crate::copy_facts::facts;
 use crate::facts::Eligibility;
 use crate::format::ms;
 use crate::limits::{COPY_ACTION, COPY_POLL, PROGRESS_EVERY, PUBLISH_PAUSE};
-use crate::primary::wish::{self, Wish};
+use crate::primary::request::{self, NodeRequest};
 use crate::runner::{Copies, CopyRequest};
 
 fn refused(code: u8, n: &TicketName, what: String, next: impl Into<String>) -> Failure {
@@ -135,7 +135,7 @@ pub(in crate::control) async fn rejoin(
     let mut done = std::pin::pin!(async {
         match (config.cluster(), copies) {
             (Some(Cluster::Nodes(socket)), _) => {
-                wish::ask(&socket, n, Wish::Rejoin(how)).await.map(|(said, _)| said)
+                request::ask(&socket, n, NodeRequest::Rejoin(how)).await.map(|(said, _)| said)
             }
             (_, Some(copies)) => copies.ask(n, |tell| CopyRequest::Rejoin(how, tell)).await,
             (_, None) => Err("this agent manages no copies".to_owned()),

@@ -1,4 +1,4 @@
-//! PostgreSQL at two sites of three nodes. The first two nodes of each site have a copy.
+//! PostgreSQL or Patroni at two sites of three nodes. The first two nodes of each site have a copy.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -12,24 +12,25 @@ use tierce_rig::cluster::Cluster;
 use tierce_rig::data::Acknowledged;
 use tierce_rig::sites::{NAMES, NODES, Plan, Sites, THIRD, machines};
 use tierce_rig::{may_run, until};
-use tierce_wire::control::CopyState::{self, Diverged, Empty, Primary, Standby, Synchronous};
+use tierce_wire::control::CopyState::{
+    self, Diverged, Empty, Lagging, Primary, Standby, Synchronous,
+};
 use tierce_wire::control::Health;
 
-const STORE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/stores/postgresql.sh");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const COPIES: [usize; 4] = [0, 1, NODES, NODES + 1];
 const ROME: usize = NODES;
 
-struct Scenario(Sites);
+/// The sites, and the name of the store's script.
+struct Scenario(Sites, &'static str);
 
 impl Scenario {
     /// The first node has a database, and the others have none yet.
-    fn start(settings: &str) -> Self {
+    fn start(store: &'static str, settings: &str) -> Self {
         let plan = Plan { tickets: vec!["db".into()], profile: "lan".into(), ..Plan::default() };
-        let s = Self(Sites::start(&plan).unwrap());
+        let s = Self(Sites::start(&plan).unwrap(), store);
         fs::set_permissions(s.0.path(""), Permissions::from_mode(0o755)).unwrap();
-        let mut table = format!(
-            "[ticket.data]\n{settings}\ndriver = 'postgresql'\nparams.directory = '/run/data/pg'\n"
-        );
+        let mut table = format!("[ticket.data]\n{settings}\n{}", s.store(0, &["store"]).unwrap());
         for site in 0..2 {
             s.0.configure(site, "", "").unwrap();
         }
@@ -37,8 +38,18 @@ impl Scenario {
             s.0.shell(n, "chmod 755 /run/data/.. && chown postgres /run/data/").unwrap();
             s.store(n, &["create"]).unwrap();
             let (site, node) = (NAMES[n / NODES], Cluster::name(n));
-            writeln!(table, "sites.{site}.'{node}' = 'host={node} user=tierce password=sesame'")
-                .unwrap();
+            let login = format!("host={node} user=tierce password=sesame");
+            let address = if store == "patroni" { &node } else { &login };
+            writeln!(table, "sites.{site}.'{node}' = '{address}'").unwrap();
+        }
+        for n in 0..THIRD {
+            s.spawn(n, "boot", "boot.log");
+        }
+        if store == "patroni" {
+            // Patroni makes the copies. The agents would race with it.
+            s.wait("Patroni has made all copies", || {
+                COPIES.iter().try_for_each(|n| s.store(*n, &["run", "select 1"]).map(drop))
+            });
         }
         for n in 0..THIRD {
             let file = s.0.file(n, "agent.toml");
@@ -48,22 +59,31 @@ impl Scenario {
         s
     }
 
-    fn script(n: usize, words: &[&str]) -> Command {
-        let mut command = Command::new(STORE);
+    fn script(&self, n: usize, words: &[&str]) -> Command {
+        let mut command = Command::new(format!("{ROOT}/tests/stores/{}.sh", self.1));
         command.args(words).env("DATA", "/run/data/pg").env("PAUSE", "0.5");
-        command.env("SITE", if n == 0 { "paris" } else { "other" });
+        command.env("DRIVERS", format!("{ROOT}/site-agent/drivers"));
+        command.env("SITE", NAMES[n / NODES]).envs((n > 0).then_some(("EMPTY", "1")));
+        // Each copy waits for the one that it is made from, so the first of a site leads.
+        let source = if n == ROME + 1 || n == 0 { ROME } else { 0 };
+        let nodes = [("ADDRESS", n), ("OTHER_ADDRESS", source), ("ETCD", n / NODES * NODES + 2)];
+        command.envs(nodes.map(|(name, n)| (name, Cluster::name(n))));
         command
     }
 
     fn store(&self, n: usize, words: &[&str]) -> Option<String> {
-        let out = self.0.node(n).machine().run(Self::script(n, words)).ok()?;
+        let out = self.0.node(n).machine().run(self.script(n, words)).ok()?;
         String::from_utf8(out.stdout).ok()
     }
 
-    /// Starts a client on a node. It ends with the node's power.
+    /// Starts an action of the store's script on a node. It ends with the node's power.
+    fn spawn(&self, n: usize, action: &str, log: &str) {
+        let (command, log) = (self.script(n, &[action]), self.0.file(n, log));
+        std::mem::forget(self.0.node(n).machine().start(action, command, log.as_ref()).unwrap());
+    }
+
     fn write_at(&self, n: usize) {
-        let (client, log) = (Self::script(n, &["write"]), self.0.file(n, "acknowledged"));
-        std::mem::forget(self.0.node(n).machine().start("write", client, log.as_ref()).unwrap());
+        self.spawn(n, "write", "acknowledged");
     }
 
     fn acknowledged(&self, n: usize) -> Vec<Acknowledged> {
@@ -87,7 +107,10 @@ impl Scenario {
 
     fn story(&self) -> String {
         let said = ["status", "tickets show db --history"].map(|words| self.tierce(ROME, words).1);
-        format!("{}{}{}{}", said.concat(), self.0.shown(0), self.0.shown(1), self.0.tails())
+        let logs =
+            self.0.shell(ROME, &format!("tail -n 25 {}/*/boot.log", self.0.path("").display()));
+        let sites = [self.0.shown(0), self.0.shown(1), self.0.tails(), logs.unwrap_or_default()];
+        said.concat() + &sites.concat()
     }
 
     fn wait<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
@@ -125,8 +148,8 @@ impl Scenario {
     }
 
     /// Adds the resource at both sites, and grants the ticket to paris.
-    fn serve(&self, standby: CopyState) {
-        self.wait_for([Standby, Empty, Empty, Empty]);
+    fn serve(&self, before: CopyState, after: [CopyState; 3]) {
+        self.wait_for([Standby, before, before, before]);
         self.wait("status names the missing resource", || {
             self.tierce(0, "status").1.contains("tierce cluster add primary").then_some(())
         });
@@ -137,7 +160,7 @@ impl Scenario {
         for n in COPIES {
             self.write_at(n);
         }
-        self.wait_for([Primary, standby, standby, standby]);
+        self.wait_for([Primary, after[0], after[1], after[2]]);
         self.wait("all is well", || (self.0.acting(1)?.1.verdict == Health::Ok).then_some(()));
     }
 
@@ -155,8 +178,8 @@ fn the_primary_fails_over_inside_its_site_first_and_loses_nothing() {
     if !may_run(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let s = Scenario::start("max-loss = '0'\nrejoin = 'rewind'");
-    s.serve(Synchronous);
+    let s = Scenario::start("postgresql", "max-loss = '0'\nrejoin = 'rewind'");
+    s.serve(Empty, [Synchronous; 3]);
     let term = s.0.ticket(0, "db").unwrap().term;
 
     s.0.node(0).machine().power_off();
@@ -197,8 +220,8 @@ fn a_planned_move_loses_nothing_and_the_ticket_leaves_with_the_last_copy() {
     if !may_run(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let s = Scenario::start("max-loss = '16MiB'");
-    s.serve(Standby);
+    let s = Scenario::start("postgresql", "max-loss = '16MiB'");
+    s.serve(Empty, [Standby; 3]);
 
     let file = s.0.file(0, "agent.toml");
     let good = fs::read_to_string(&file).unwrap();
@@ -230,4 +253,58 @@ fn a_planned_move_loses_nothing_and_the_ticket_leaves_with_the_last_copy() {
     s.assert_nothing_is_lost(primary);
     let (done, said) = s.tierce(primary, "tickets move db --to paris");
     assert!(!done && said.contains("tierce nodes online"), "{said}");
+}
+
+#[test]
+fn the_primary_follows_patronis_election_and_loses_nothing() {
+    if !may_run(&["/usr/bin/patroni", "/usr/bin/etcd", "/usr/sbin/fence_ipmilan"]) {
+        return;
+    }
+    let s = Scenario::start("patroni", "max-loss = '0'\nrejoin = 'rewind'");
+    s.serve(Standby, [Synchronous, Synchronous, Standby]);
+    let term = s.0.ticket(0, "db").unwrap().term;
+
+    let switchover = "patronictl -c /run/data/pg.yml switchover --force --candidate";
+    s.0.shell(0, &format!("{switchover} paris.{}", Cluster::name(1)));
+    s.wait_for_writes(&[1]);
+    s.wait_for([Synchronous, Primary, Synchronous, Standby]);
+    s.wait("all is well", || (s.0.acting(0)?.1.verdict == Health::Ok).then_some(()));
+
+    // Patroni fails over to a member that lacks acknowledged writes, so Tierce undoes that.
+    let cut = "nft add table inet x && nft 'add chain inet x o { type filter hook output priority 0; }' \
+               && nft add rule inet x o tcp dport 5432 ip daddr != 127.0.0.1 drop";
+    s.0.shell(0, cut).unwrap();
+    s.wait_for([Lagging, Primary, Synchronous, Standby]);
+    s.wait_for_writes(&[1]);
+    let failover = "patronictl -c /run/data/pg.yml failover --force --candidate";
+    s.0.shell(1, &format!("{failover} paris.{}", Cluster::name(0)));
+    s.wait_for_writes(&[1]);
+    s.0.shell(0, "nft delete table inet x").unwrap();
+    s.wait_for([Synchronous, Primary, Synchronous, Standby]);
+
+    // Patroni dies and leaves its primary running. Alone, Patroni would promote a second one.
+    s.signal(1, &["patroni"], Signal::SIGKILL);
+    s.wait_for_writes(&[0]);
+    assert_eq!(s.0.ticket(0, "db").unwrap().term, term, "{}", s.story());
+    s.spawn(1, "boot", "boot.log");
+    s.wait_for([Primary, Synchronous, Synchronous, Standby]);
+
+    // Both copies of paris get log that rome lacks, and are rewound at the same time.
+    s.0.cut(0, true);
+    assert_eq!(s.wait_for_writes(&[ROME, ROME + 1]), ROME);
+    s.0.cut(0, false);
+    s.wait("paris has rejoined", || (s.0.acting(1)?.1.verdict == Health::Ok).then_some(()));
+    let history = s.must(ROME, "tickets show db --history");
+    assert_eq!(history.matches("is saved in").count(), 2, "{history}");
+
+    // The site's cluster chooses the node, and Patroni follows.
+    s.must(ROME, &format!("nodes standby {}", Cluster::name(ROME)));
+    s.wait_for_writes(&[ROME + 1]);
+    s.assert_nothing_is_lost(ROME + 1);
+
+    // A standby that is promoted by hand acknowledges nothing.
+    let by_hand = "timeout 5 runuser -u postgres -- psql -h @pg -c 'select pg_promote()' \
+                   -c 'insert into t default values'";
+    let said = s.0.shell(1, &format!("{by_hand} 2>&1; true")).unwrap();
+    assert!(said.contains("pg_promote") && !said.contains("INSERT"), "{said}");
 }

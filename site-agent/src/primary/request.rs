@@ -13,7 +13,7 @@ use crate::limits::{AGENT_RETURNS, TURN_RETRY};
 
 /// What a program on this node asks of a copy's task.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum Wish {
+pub(crate) enum NodeRequest {
     /// The answer is a [`super::Promotion`]. The task waits until the connection ends.
     Promote,
     /// Shows that the agent lives. The answer is empty.
@@ -24,8 +24,8 @@ pub(crate) enum Wish {
     Rejoin(Rejoin),
 }
 
-/// The socket for [`Wish`]es lies beside that of the node process.
-pub(crate) fn wishes(socket: &Path) -> PathBuf {
+/// The socket for [`NodeRequest`]s lies beside that of the node process.
+pub(crate) fn socket_of(socket: &Path) -> PathBuf {
     socket.with_extension("copies")
 }
 
@@ -34,18 +34,18 @@ pub(crate) fn wishes(socket: &Path) -> PathBuf {
 pub(crate) async fn ask<T: DeserializeOwned>(
     socket: &Path,
     ticket: &str,
-    wish: Wish,
+    request: NodeRequest,
 ) -> Result<(T, UnixStream), String> {
     let until = Instant::now() + AGENT_RETURNS;
     let gone = |e: std::io::Error| format!("the agent of this node does not answer: {e}");
     let mut stream = loop {
-        match UnixStream::connect(wishes(socket)).await {
+        match UnixStream::connect(socket_of(socket)).await {
             Ok(stream) => break stream,
             Err(e) if Instant::now() >= until => return Err(gone(e)),
             Err(_) => sleep(TURN_RETRY).await,
         }
     };
-    say(&mut stream, &(ticket, wish)).await.map_err(gone)?;
+    say(&mut stream, &(ticket, request)).await.map_err(gone)?;
     let answer: Result<T, String> = hear(&mut BufReader::new(&mut stream)).await.map_err(gone)?;
     Ok((answer?, stream))
 }

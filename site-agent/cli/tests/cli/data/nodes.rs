@@ -115,7 +115,7 @@ impl Scenario {
 
     fn wait<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         let begun = Instant::now();
-        let found = until(Duration::from_mins(1), || {
+        let found = until(Duration::from_mins(2), || {
             std::thread::sleep(Duration::from_millis(100));
             look()
         });

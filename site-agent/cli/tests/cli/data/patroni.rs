@@ -127,6 +127,18 @@ fn an_asynchronous_cluster_refuses_what_is_unsafe() {
     s.sh(ROME, "curl -fs --noproxy '*' -X POST 127.0.0.1:8009/reload").unwrap();
     s.wait_for(ROME, [Standby, Primary]);
 
+    // Paris loses its power in the middle of a rewind, while its data directory is hidden.
+    s.cluster.power_off(PARIS);
+    let data = s.data(PARIS);
+    fs::rename(&data, data.with_extension("rejoining")).unwrap();
+    fs::create_dir(&data).unwrap();
+    fs::write(data.join("README.tierce"), "").unwrap();
+    fs::copy(data.with_extension("rejoining").join("PG_VERSION"), data.join("PG_VERSION")).unwrap();
+    fs::write(data.with_extension("unfinished"), "").unwrap();
+    s.power_on(PARIS).unwrap();
+    s.wait(ROME, "paris is seeded", || (!data.join("README.tierce").exists()).then_some(()));
+    s.wait_for(ROME, [Standby, Primary]);
+
     // Paris comes back with another database.
     s.cluster.power_off(PARIS);
     fs::remove_dir_all(s.data(PARIS).with_extension("etcd")).unwrap();

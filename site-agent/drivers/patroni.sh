@@ -189,7 +189,8 @@ there() (
 # shut down by then, and only the sender is left. Patroni would keep the leader key for ever.
 hangs_in_shutdown() {
 	read_lock
-	[[ ${lock[7]:-} == stopping* && $(pg_controldata "$directory") == *"shut down in recovery"* ]]
+	[[ ${lock[7]:-} == stopping* ]] && running && [[ " ${pids[*]} " == *" ${lock[0]} "* ]] &&
+		[[ $(pg_controldata "$directory") == *"shut down in recovery"* ]]
 }
 
 position() {
@@ -243,7 +244,8 @@ elect() {
 
 promote() {
 	# The fork in the ledger is true only if the server has received no log since `detach`.
-	if is_led || ! holds "current_setting('restore_command') like 'false # detached at %'"; then
+	if is_led || ! holds "current_setting('restore_command') like 'false # detached at %'
+		and current_setting('primary_conninfo') = ''"; then
 		fail "the Patroni cluster has changed since this copy was detached"
 	fi
 	read_lock
@@ -286,7 +288,10 @@ detach() {
 	forget_promotion
 	rm -f "$following"
 	while :; do
-		! is_led || return 0
+		if is_led; then
+			echo '{"elected": false}'
+			return
+		fi
 		stand_by "$note"
 		! within 1 holds "current_setting('restore_command') = 'false # $note'
 			and current_setting('primary_conninfo') = ''" || break

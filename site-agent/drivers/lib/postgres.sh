@@ -134,7 +134,8 @@ observe() {
 # Replaces a file by standard input. After a loss of power, a file that was written in place can
 # end with zeros, and PostgreSQL would not start.
 put() {
-	(umask 077 && as_user dd of="$1.tierce" conv=fsync status=none)
+	# Some callers run without errexit, and a full disk must not shorten the file.
+	(umask 077 && as_user dd of="$1.tierce" conv=fsync status=none) || return
 	[[ ! -e $1 ]] || as_user chmod --reference "$1" "$1.tierce"
 	as_user mv "$1.tierce" "$1"
 	sync "${1%/*}"

@@ -302,6 +302,9 @@ impl Task {
         loop {
             // The replay may take long. The runner's start timeout ends the wait.
             let detached = driver.run(&CopyStep::Detach, REJOIN_LONGEST).await;
+            // Only a leader can detach. An election between the two calls must not hide that.
+            let said = detached.as_deref().ok().and_then(|said| serde_json::from_str(said).ok());
+            let was_led = said.is_some_and(|said: Observation| said.elected == Some(false));
             let done = match (driver.position(COPY_ACTION).await, detached) {
                 (Ok(seen), _) if seen.role == CopyRole::Stopped => {
                     self.carry_out(driver, &CopyStep::Start).await?;
@@ -314,7 +317,7 @@ impl Task {
                 (Ok(seen), _) if seen.role == CopyRole::Empty => {
                     return Err("the copy has no data".to_owned());
                 }
-                (Ok(seen), _) if seen.elected == Some(false) => {
+                (Ok(seen), _) if was_led || seen.elected == Some(false) => {
                     driver.elect(REJOIN_LONGEST).await?;
                     self.link.rank(&self.name, Rank::Elected);
                     sleep(COPY_POLL_SOON).await;

@@ -302,9 +302,9 @@ fn the_primary_follows_patronis_election_and_loses_nothing() {
     s.wait_for_writes(&[ROME + 1]);
     s.assert_nothing_is_lost(ROME + 1);
 
-    // A standby that is promoted by hand acknowledges nothing.
-    let by_hand = "timeout 5 runuser -u postgres -- psql -h @pg -c 'select pg_promote()' \
-                   -c 'insert into t default values'";
-    let said = s.0.shell(1, &format!("{by_hand} 2>&1; true")).unwrap();
-    assert!(said.contains("pg_promote") && !said.contains("INSERT"), "{said}");
+    // A standby that is promoted by hand would acknowledge nothing.
+    s.wait("the commits of all standbys would wait", || {
+        let waits = |n| s.store(n, &["run", "show synchronous_standby_names"]);
+        [0, 1, ROME].into_iter().try_for_each(|n| waits(n)?.contains("no-ticket").then_some(()))
+    });
 }

@@ -293,7 +293,17 @@ fn the_primary_follows_patronis_election_and_loses_nothing() {
     s.0.cut(0, true);
     assert_eq!(s.wait_for_writes(&[ROME, ROME + 1]), ROME);
     s.0.cut(0, false);
-    s.wait("paris has rejoined", || (s.0.acting(1)?.1.verdict == Health::Ok).then_some(()));
+    let mut restarted = false;
+    s.wait("paris has rejoined", || {
+        // On a busy machine the stop can miss its budget. The node is then fenced, and boots again.
+        let machine = s.0.node(0).machine();
+        let booted = machine.is_on() && !machine.processes().iter().any(|p| p.1 == "patroni");
+        drop(machine);
+        if booted && !std::mem::replace(&mut restarted, true) {
+            s.spawn(0, "boot", "boot.log");
+        }
+        (s.0.acting(1)?.1.verdict == Health::Ok).then_some(())
+    });
     let history = s.must(ROME, "tickets show db --history");
     assert_eq!(history.matches("is saved in").count(), 2, "{history}");
 

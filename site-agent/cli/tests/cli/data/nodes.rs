@@ -271,8 +271,8 @@ fn the_primary_follows_patronis_election_and_loses_nothing() {
     s.wait("all is well", || (s.0.acting(0)?.1.verdict == Health::Ok).then_some(()));
 
     // Patroni fails over to a member that lacks acknowledged writes, so Tierce undoes that.
-    let cut = "nft add table inet x && nft 'add chain inet x o { type filter hook output priority 0; }' \
-               && nft add rule inet x o tcp dport 5432 ip daddr != 127.0.0.1 drop";
+    let cut = "nft 'add table inet x; add chain inet x o { type filter hook output priority 0; };\
+               add rule inet x o tcp dport 5432 ip daddr != 127.0.0.1 drop'";
     s.0.shell(0, cut).unwrap();
     s.wait_for([Lagging, Primary, Synchronous, Standby]);
     s.wait_for_writes(&[1]);

@@ -83,7 +83,8 @@ exchange() {
 		one, other = map(os.fsencode, sys.argv[1:])
 		if ctypes.CDLL(None, use_errno=True).renameat2(-100, one, -100, other, 2):
 			sys.exit(os.strerror(ctypes.get_errno()))
-		' "$home" "$hidden" 2>&1) || fail "$home cannot be renamed: $said; is it a mount point?"
+		' "$home" "$hidden" 2>&1) ||
+		fail "$home cannot be renamed: $said; if it is a mount point, use a folder below it"
 	sync "${home%/*}/"
 }
 
@@ -233,7 +234,8 @@ start() {
 }
 
 # The site's cluster has stopped or fenced the old primary. The leader key of a member that has died
-# stays until its ttl ends, and Patroni keeps the request until then.
+# stays until its ttl ends, and Patroni keeps the request until then. The timeout of the resource's
+# start ends this wait.
 elect() {
 	stand_by electing
 	until ask_leader && [[ $leader == "$TIERCE_SITE" ]]; do
@@ -246,7 +248,7 @@ promote() {
 	# The fork in the ledger is true only if the server has received no log since `detach`.
 	if is_led || ! holds "current_setting('restore_command') like 'false # detached at %'
 		and current_setting('primary_conninfo') = ''"; then
-		fail "the Patroni cluster has changed since this copy was detached"
+		fail "the Patroni cluster has changed during the promotion; see: patronictl -c $config list"
 	fi
 	read_lock
 	printf '%s\n' "${lock[@]:0:3}" | as_user tee "$permit" >/dev/null

@@ -20,6 +20,7 @@ use crate::error::FencingError;
 use crate::failure::{Failure, FailureKind};
 use crate::io::World;
 use crate::limits::{MAX_HISTORY, MAX_REQUESTS, MAX_STEPS};
+use crate::members::Members;
 use crate::request::{Request, Verb};
 use crate::topology::{Layout, Level, Plan};
 use crate::verdict::{Outcome, Proof, Record, Verdict, Why};
@@ -33,6 +34,8 @@ pub struct Settings {
     pub folders: Folders,
     /// Where orders go.
     pub world: World,
+    /// What the ring knows of the nodes. Empty outside a ring.
+    pub members: Members,
 }
 
 /// Switches nodes off, and says what proves it. Clones share one fencer. When the last is dropped,

@@ -13,6 +13,8 @@ use tierce_cib::xml::{Document, Element};
 use crate::devices;
 use crate::view::FencingView;
 
+/// The attribute in which a node describes its boot: [`tierce_fencing::Boot`].
+pub(crate) const BOOT: &str = "tierce-boot";
 /// Begins the name of each attribute in which a node reports a fault.
 pub(crate) const FAULT: &str = "tierce-fault-";
 /// No agent stands by on the node.

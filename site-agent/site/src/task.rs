@@ -7,6 +7,7 @@ mod done;
 mod fencing;
 mod health;
 mod leaving;
+mod members;
 mod orders;
 mod start;
 mod strays;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use tierce_cib::time::Moment;
-use tierce_fencing::{Device, Fencer, Level};
+use tierce_fencing::{Boot, Device, Fencer, Level, Members};
 use tierce_membership::{Event, Events, Membership, Message};
 use tierce_node::{Clock, Effect, Input, Node};
 use tierce_scheduler::history::Change;
@@ -97,6 +98,10 @@ struct Task {
     health: Health,
     /// The nodes that this one is fencing, by the number of the order.
     fencing: BTreeMap<u64, String>,
+    /// What this node promises for its present boot.
+    boot: Boot,
+    /// What the fencer knows of all nodes.
+    members: Members,
 }
 
 fn clock() -> Clock {
@@ -155,6 +160,7 @@ impl Task {
                 verdict = self.arbitrator.next() => drop(self.membership.tell(verdict).await),
                 _ = news.tick(), if self.node.acts() => self.prolong().await,
                 _ = health.tick() => {
+                    self.read_boots();
                     self.tell_health().await;
                     self.search_strays();
                 }
@@ -185,6 +191,7 @@ impl Task {
                     "view"
                 );
                 self.arbitrator.viewed(&view);
+                self.members_viewed(&view);
                 self.view = Some(view.clone());
                 Input::View(view)
             }

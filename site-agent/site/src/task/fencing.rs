@@ -57,6 +57,7 @@ impl Task {
     }
 
     pub(super) fn fencer(&mut self) -> Option<Fencer> {
+        self.read_boots();
         if std::mem::take(&mut self.devices_due) {
             self.read_devices();
         }
@@ -152,7 +153,8 @@ impl Task {
     }
 
     fn fencer_settings(&self) -> Settings {
-        let mut settings = Settings { node: self.file.node.clone(), ..Settings::default() };
+        let (node, members) = (self.file.node.clone(), self.members.clone());
+        let mut settings = Settings { node, members, ..Settings::default() };
         if let Some(folder) = &self.file.fence_agents {
             settings.folders.fence.clone_from(folder);
         }

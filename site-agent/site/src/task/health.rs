@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::{Done, Task, clock};
 use crate::concerns::{
-    ADDRESS_FAULT, DEVICE_FAULT, FAULT, LINK_FAULT, NO_AGENT, addresses, attributes,
+    ADDRESS_FAULT, BOOT, DEVICE_FAULT, FAULT, LINK_FAULT, NO_AGENT, addresses, attributes,
 };
 use crate::limits::{AGENT_AWAY, LINK_AWAY};
 use crate::links;
@@ -50,9 +50,10 @@ impl Task {
         if health.no_agent_since.is_some_and(|since| since + AGENT_AWAY <= now.since) {
             faults.insert(NO_AGENT.to_owned(), "missing".to_owned());
         }
+        faults.extend(self.own_boot().map(|boot| (BOOT.to_owned(), boot)));
         let told = attributes(self.node.cib(), &self.file.node);
-        let over =
-            told.keys().filter(|name| name.starts_with(FAULT) && !faults.contains_key(**name));
+        let ours = |name: &str| name.starts_with(FAULT) || name == BOOT;
+        let over = told.keys().filter(|name| ours(name) && !faults.contains_key(**name));
         let new =
             faults.iter().filter(|(name, how)| told.get(name.as_str()) != Some(&how.as_str()));
         let new = new.map(|(name, _)| name.as_str());

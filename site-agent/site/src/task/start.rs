@@ -5,12 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use tierce_cib::xml::Document;
+use tierce_fencing::{Boot, Members};
 use tierce_membership::Membership;
 use tierce_node::{Kept, Node};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{Health, Running, Strays, Task, Underway};
+use super::{Health, Running, Strays, Task, Underway, members};
 use crate::actions::Agents;
 use crate::agent;
 use crate::arbitrator::Arbitrator;
@@ -82,6 +83,8 @@ impl Site {
             leaving: None,
             health: Health::default(),
             fencing: BTreeMap::new(),
+            boot: Boot { id: members::boot_id(), ..Boot::default() },
+            members: Members::default(),
         };
         tokio::spawn(task.run(events, asked, writes));
         Ok(Self { asks })

@@ -16,7 +16,7 @@ pub(crate) const INSTALLED: [&str; 3] = ["tierce-agent", "tierce-guard", "tierce
 /// The programs of this workspace, as built.
 #[derive(Clone, Debug)]
 pub struct Programs {
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
 }
 
 impl Programs {

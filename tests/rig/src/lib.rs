@@ -23,6 +23,7 @@
 //! `cluster`, `sites`, `disk`, `freezer` → `witness` (what really ran), `shared` (what a fenced
 //! store took) → `tierce`, `booth`, `pacemaker` (the products), `redis`, `data` (what they run);
 //! `lab` (routers, name servers and sites, from one file) → `acts` (programs on a machine).
+//! `guest` stands apart: machines with a kernel of their own.
 
 mod acts;
 pub mod bmc;
@@ -35,6 +36,7 @@ mod disk;
 mod error;
 mod files;
 mod freezer;
+pub mod guest;
 pub mod lab;
 pub mod limits;
 mod machine;

@@ -51,3 +51,5 @@ pub const MAX_REPLIES: usize = 300_000;
 pub const MAX_ASK_BYTES: u64 = 4_096;
 /// Longest answer: the status of the largest lab.
 pub const MAX_ANSWER_BYTES: u64 = 1 << 20;
+/// A guest boots or ends a command within this time, also when it is emulated beside other builds.
+pub const GUEST_ANSWERS: Duration = Duration::from_mins(3);

@@ -229,7 +229,7 @@ fn ask(jobs: &mpsc::Sender<Job>, command: Command) -> Started {
 }
 
 /// The kernel ends the child when the thread ends that started it, and so with this process.
-fn die_with_us(command: &mut Command) {
+pub(crate) fn die_with_us(command: &mut Command) {
     // SAFETY: runs in the child between fork and exec; one system call.
     unsafe {
         command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?));

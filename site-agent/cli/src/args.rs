@@ -8,7 +8,7 @@ use tierce_console::args::Globals;
 use tierce_console::lab::DemoArgs;
 
 use crate::{
-    cib, cluster, config, dns, doctor, drill, nodes, pki, plan, report, route, setup, sites,
+    cib, cluster, config, dns, doctor, drill, nodes, pki, plan, report, route, sbd, setup, sites,
     status, tickets, top, trace, web,
 };
 
@@ -59,6 +59,8 @@ pub(crate) enum Command {
     Nodes(nodes::NodesArgs),
     /// Shows and manages the resources on the nodes of this site.
     Cluster(cluster::ClusterArgs),
+    /// Prepares and inspects the shared disks over which nodes fence each other (SBD).
+    Sbd(sbd::SbdArgs),
     /// Checks, shows, reloads or imports agent.toml.
     #[command(subcommand)]
     Config(config::ConfigCommand),

@@ -45,6 +45,12 @@ pub enum Input {
         /// Its name.
         node: String,
     },
+    /// A node has joined. A fencing that was ordered before may prove the end of its last boot,
+    /// which says nothing about what it runs now.
+    NodeBack {
+        /// Its name.
+        node: String,
+    },
     /// Time has passed.
     Tick,
 }
@@ -277,6 +283,7 @@ impl Controller {
             Input::Planned(planned) => self.planned(now, planned),
             Input::Ended { call, ok } => self.ended(call, ok),
             Input::NodeGone { node } => self.gone(&node),
+            Input::NodeBack { node } => self.back(&node),
             Input::Tick => {}
         }
         self.expire(now);
@@ -385,6 +392,13 @@ impl Controller {
         // The node's running operations have ended with it.
         self.calls.retain(|_, call| call.node.as_ref() != Some(&node));
         self.effects.push_back(Effect::Write(Change::Fenced { node }));
+    }
+
+    fn back(&mut self, node: &str) {
+        if self.calls.values().any(|call| call.ends_node(node)) {
+            self.calls.retain(|_, call| !call.ends_node(node));
+            self.all_outdated(format!("{node} has joined again during its fencing"));
+        }
     }
 
     fn gone(&mut self, node: &str) {

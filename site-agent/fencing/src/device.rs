@@ -154,6 +154,11 @@ impl Device {
         &self.agent
     }
 
+    /// Whether the node resets itself, instead of losing its power.
+    pub fn is_sbd(&self) -> bool {
+        self.worth == Worth::Resets
+    }
+
     fn wrong(&self, name: &str, why: impl Into<String>, next: impl Into<String>) -> FencingError {
         FencingError::Parameter {
             device: self.name.to_string(),
@@ -326,8 +331,8 @@ impl Device {
 
     /// Its plugs for a node; nothing when it is not for this node.
     pub(crate) fn outlets(self: &Arc<Self>, node: &str) -> Vec<Outlet> {
-        // A gate applies to all nodes unless it has a host list, and it has no plugs to list.
-        let assigned = !self.hosts.listed || self.worth == Worth::Gate;
+        // Gates and SBD apply to all nodes unless they have a host list. They have no plugs.
+        let assigned = !self.hosts.listed || matches!(self.worth, Worth::Gate | Worth::Resets);
         let outlet = |plug| Outlet { device: Arc::clone(self), plug, assigned };
         self.hosts.plugs_of(node).into_iter().map(outlet).collect()
     }

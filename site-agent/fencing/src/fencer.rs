@@ -290,7 +290,7 @@ impl Driver {
                     let id = order.id;
                     let task = self.running.spawn(async move {
                         let stop = async { drop(stopped.await) };
-                        carry_out(&settings.folders, &settings.world, &order, stop).await
+                        carry_out(&settings, &order, stop).await
                     });
                     self.orders.insert(task.id(), id);
                 }

@@ -14,7 +14,8 @@
 //! [`Outcome`] and a [`Record`].
 //!
 //! Invariants:
-//! * *LOOKED*: a proof needs a status check of each outlet, after its last command.
+//! * *LOOKED*: a proof needs a status check of each outlet, after its last command. Only
+//!   [`sbd`] proves otherwise: it waits until the node's own watchdog must have fired.
 //! * *A PLUG THAT EXISTS*: if a device can list its plugs, "off" counts only for a listed plug.
 //! * *WHO CAN KNOW*: "off" counts only if the agent can tell it from "suspended", or has switched
 //!   the machine off itself.
@@ -43,6 +44,7 @@ mod members;
 mod program;
 pub mod redfish;
 mod request;
+pub mod sbd;
 mod text;
 mod topology;
 mod verdict;
@@ -60,4 +62,6 @@ pub use io::{Cassette, CassetteError, Fault, Player, Recorder, World};
 pub use members::{Boot, Member, Members, Watchdog};
 pub use request::{Action, Delay, Request, Verb};
 pub use topology::{Level, Plan, Target, plans};
-pub use verdict::{Outcome, PowerBack, Proof, Record, Seen, Try, Verdict, Why};
+pub use verdict::{
+    Outcome, PowerBack, Proof, Record, Reset, ResetEvidence, Seen, Try, Verdict, Why,
+};

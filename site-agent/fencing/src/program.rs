@@ -16,8 +16,8 @@ use crate::text;
 /// A parameter: name, type, default, what it is for.
 pub(crate) type Parameter = (&'static str, &'static str, &'static str, &'static str);
 
-/// Parameters that all of them have.
-const COMMON: &[Parameter] = &[
+/// Parameters that all agents for BMCs have.
+pub(crate) const COMMON: &[Parameter] = &[
     ("action", "string", "reboot", "What to do"),
     ("ip", "string", "", "Address or name of the BMC"),
     ("username", "string", "", "User of the BMC"),
@@ -31,12 +31,21 @@ const COMMON: &[Parameter] = &[
     ("record_file", "string", "", "Keep what the BMC answers in this file, without secrets"),
 ];
 
-const ACTIONS: &[&str] = &["on", "off", "reboot", "status", "monitor", "metadata", "validate-all"];
+/// When an agent for BMCs succeeds.
+pub(crate) const SUCCESS: &str = "It succeeds only when the power was seen to have changed";
+
+/// The actions of an agent for BMCs.
+pub(crate) const ACTIONS: &[&str] =
+    &["on", "off", "reboot", "status", "monitor", "metadata", "validate-all"];
 
 /// An agent.
 pub(crate) struct Program {
     pub(crate) name: &'static str,
     pub(crate) about: &'static str,
+    pub(crate) success: &'static str,
+    pub(crate) actions: &'static [&'static str],
+    /// The parameters that it shares with others.
+    pub(crate) shared: &'static [Parameter],
     pub(crate) parameters: &'static [Parameter],
 }
 
@@ -67,51 +76,50 @@ pub(crate) fn wrong(said: impl AsRef<str>) -> Failure {
 
 impl Program {
     fn parameter(&self, name: &str) -> Option<&'static Parameter> {
-        COMMON.iter().chain(self.parameters).find(|(known, ..)| *known == name)
+        self.shared.iter().chain(self.parameters).find(|(known, ..)| *known == name)
     }
 
-    /// The program, given the way to make somebody who obeys.
+    /// The program of an agent for BMCs, given the way to make somebody who obeys.
     pub(crate) fn main<O>(&'static self, open: impl Fn(&Options) -> Result<O, Failure>) -> ExitCode
     where
         O: FnMut(Order, &Recorder) -> Result<Powered, Failure>,
     {
-        match self.run(open) {
+        self.run(|options| {
+            if options.get("ip").is_empty() {
+                return Err(wrong("ip is missing: the address of the BMC"));
+            }
+            let mut obey = open(options)?;
+            if options.get("action") == "validate-all" {
+                return Ok(0);
+            }
+            let recorder = Recorder::new();
+            let code = act(options, |order| obey(order, &recorder));
+            let file = options.get("record_file");
+            if !file.is_empty() {
+                let kept = std::fs::write(file, recorder.cassette().text());
+                kept.map_err(|e| Failure::new(FailureKind::Broken, format!("{file}: {e}")))?;
+            }
+            code
+        })
+    }
+
+    /// The program of any agent. `act` does each action but `metadata`, and returns the exit code.
+    pub(crate) fn run(&'static self, act: impl Fn(&Options) -> Result<u8, Failure>) -> ExitCode {
+        let done = self.read().and_then(|options| match options.get("action") {
+            "metadata" => {
+                print!("{}", self.metadata());
+                Ok(0)
+            }
+            action if self.actions.contains(&action) => act(&options),
+            action => Err(wrong(format!("there is no action {action}"))),
+        });
+        match done {
             Ok(code) => ExitCode::from(code),
             Err(f) => {
                 eprintln!("ERROR: [{}] {}; {}", f.kind.word(), f.said, f.kind.next_step());
                 ExitCode::FAILURE
             }
         }
-    }
-
-    fn run<O>(&'static self, open: impl Fn(&Options) -> Result<O, Failure>) -> Result<u8, Failure>
-    where
-        O: FnMut(Order, &Recorder) -> Result<Powered, Failure>,
-    {
-        let options = self.read()?;
-        let action = options.get("action");
-        if !ACTIONS.contains(&action) {
-            return Err(wrong(format!("there is no action {action}")));
-        }
-        if action == "metadata" {
-            print!("{}", self.metadata());
-            return Ok(0);
-        }
-        if options.get("ip").is_empty() {
-            return Err(wrong("ip is missing: the address of the BMC"));
-        }
-        let mut obey = open(&options)?;
-        if action == "validate-all" {
-            return Ok(0);
-        }
-        let recorder = Recorder::new();
-        let code = act(&options, |order| obey(order, &recorder));
-        let file = options.get("record_file");
-        if !file.is_empty() {
-            let kept = std::fs::write(file, recorder.cassette().text());
-            kept.map_err(|e| Failure::new(FailureKind::Broken, format!("{file}: {e}")))?;
-        }
-        code
     }
 
     fn read(&'static self) -> Result<Options, Failure> {
@@ -152,14 +160,13 @@ impl Program {
 
     /// As the FenceAgentAPI's schema wants it.
     pub(crate) fn metadata(&self) -> String {
-        let Self { name, about, .. } = self;
+        let Self { name, about, success, .. } = self;
         let mut out = format!(
             "<?xml version=\"1.0\" ?>\n<resource-agent name=\"{name}\" shortdesc=\"{about}\">\n\
-             <longdesc>{about}. It succeeds only when the power was seen to have \
-             changed.</longdesc>\n\
+             <longdesc>{about}. {success}.</longdesc>\n\
              <vendor-url></vendor-url>\n<parameters>\n"
         );
-        for (name, kind, default, about) in COMMON.iter().chain(self.parameters) {
+        for (name, kind, default, about) in self.shared.iter().chain(self.parameters) {
             let required = u8::from(matches!(*name, "action" | "ip"));
             let default =
                 if default.is_empty() { String::new() } else { format!(" default=\"{default}\"") };
@@ -173,7 +180,7 @@ impl Program {
             );
         }
         out.push_str("</parameters>\n<actions>\n");
-        for action in ACTIONS {
+        for action in self.actions {
             let automatic = if *action == "on" { " automatic=\"0\"" } else { "" };
             let _ = writeln!(out, "\t<action name=\"{action}\"{automatic}/>");
         }
@@ -289,6 +296,9 @@ mod tests {
     static PROGRAM: Program = Program {
         name: "fence_x",
         about: "An agent",
+        success: SUCCESS,
+        actions: ACTIONS,
+        shared: COMMON,
         parameters: &[("ipport", "integer", "7", "Port")],
     };
 

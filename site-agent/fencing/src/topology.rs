@@ -153,7 +153,7 @@ impl Layout {
     }
 
     /// The outlets to switch for a node, level by level. Without a topology, each device is its own
-    /// level, and those that list the node by name come first.
+    /// level, and those that list the node by name come first. SBD comes last.
     pub(crate) fn levels(&self, node: &str) -> Vec<Vec<Outlet>> {
         let by_pattern = || self.patterns.iter().find(|pattern| pattern.whole.is_match(node));
         let levels = self.nodes.get(&node.to_lowercase());
@@ -171,7 +171,7 @@ impl Layout {
         // A gate applies only to a level in which it is configured.
         let gate = |outlet: &Outlet| outlet.device.worth == Worth::Gate;
         levels.retain(|outlets| outlets.first().is_some_and(|first| !gate(first)));
-        levels.sort_by_key(|outlets| !outlets[0].assigned);
+        levels.sort_by_key(|outlets| (outlets[0].device.is_sbd(), !outlets[0].assigned));
         levels
     }
 

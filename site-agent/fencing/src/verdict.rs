@@ -47,6 +47,14 @@ pub enum Proof {
         /// What was seen.
         seen: Vec<Seen>,
     },
+    /// The node has reset itself through SBD. It may be booting again.
+    #[non_exhaustive]
+    SelfReset {
+        /// How that is known.
+        reset: Reset,
+        /// Which device knows it, and since when.
+        seen: Seen,
+    },
     /// A person has looked, and says so.
     #[non_exhaustive]
     Confirmed {
@@ -69,6 +77,7 @@ impl fmt::Display for Proof {
         let (word, seen) = match self {
             Self::PowerOff { seen } => ("without power", seen),
             Self::CutOff { seen } => ("cut off", seen),
+            Self::SelfReset { reset, seen } => return write!(f, "{reset}: {seen}"),
             Self::Confirmed { by, note } => return write!(f, "confirmed by {by}: {note}"),
         };
         f.write_str(word)?;
@@ -76,6 +85,58 @@ impl fmt::Display for Proof {
             write!(f, "{}{one}", if at == 0 { ": " } else { ", " })?;
         }
         Ok(())
+    }
+}
+
+/// How it is known that a node has reset itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ResetEvidence {
+    /// It has answered the pill.
+    Answered,
+    /// Its watchdog was armed, and the pill lay in its mailbox.
+    Silent,
+    /// A later boot of it uses the disks.
+    Rebooted,
+    /// It runs sbd, and the pill lay in its mailbox for `msgwait`.
+    Msgwait,
+    /// Its watchdog was armed, it has no disks, and it was outside the quorate ring.
+    Isolated,
+}
+
+impl ResetEvidence {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Answered, Self::Silent, Self::Rebooted, Self::Msgwait, Self::Isolated];
+
+    pub(crate) const fn word(self) -> &'static str {
+        match self {
+            Self::Answered => "answered",
+            Self::Silent => "silent",
+            Self::Rebooted => "rebooted",
+            Self::Msgwait => "msgwait",
+            Self::Isolated => "isolated",
+        }
+    }
+}
+
+/// A reset through SBD.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Reset {
+    /// How it is known.
+    pub evidence: ResetEvidence,
+    /// The timeout of the node's watchdog. 0 if it is not known.
+    pub watchdog_ms: u64,
+}
+
+impl fmt::Display for Reset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let since = match self.evidence {
+            ResetEvidence::Rebooted => return f.write_str("it has booted again since"),
+            ResetEvidence::Answered => "it answered the pill",
+            ResetEvidence::Silent | ResetEvidence::Msgwait => "the pill was sent",
+            ResetEvidence::Isolated => "it lost its quorum",
+        };
+        write!(f, "its watchdog of {} s has run out since {since}", self.watchdog_ms / 1000)
     }
 }
 

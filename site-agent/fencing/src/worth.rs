@@ -23,6 +23,8 @@ pub(crate) enum Worth {
     Aside,
     /// Like the previous case, and nothing else in its level runs until it has succeeded.
     Gate,
+    /// The node resets itself. The agent gives the proof, and nobody checks the power.
+    Resets,
     /// Nobody has looked at how it reads the power.
     Unknown,
 }
@@ -105,6 +107,7 @@ const AGENTS: &[(&str, Worth)] = &[
     ("fence_skalar", SUSPENDED),
     ("fence_tierce_ipmi", Worth::Knows),
     ("fence_tierce_redfish", Worth::Knows),
+    ("fence_tierce_sbd", Worth::Resets),
     ("fence_tripplite_snmp", PENDING),
     ("fence_vbox", SUSPENDED),
     ("fence_virsh", Worth::Confuses("is suspended, has crashed or is shutting down")),

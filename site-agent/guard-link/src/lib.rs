@@ -15,6 +15,7 @@
 
 mod connection;
 pub mod limits;
+mod ring;
 #[cfg(test)]
 mod tests;
 
@@ -26,7 +27,8 @@ use std::time::Duration;
 
 use tierce_guard::limits::MAX_BATCH;
 use tierce_guard::{
-    ArmEntry, BootTime, ClientError, Code, EventKind, Lease, Reply, Term, Ticket, boot_now,
+    ArmEntry, BootTime, ClientError, Code, EventKind, Lease, Reply, Ring, Status, Term, Ticket,
+    boot_now,
 };
 
 use connection::Connection;
@@ -154,6 +156,8 @@ enum Out {
     Groups(Ticket),
     Disarm(Ticket, Term),
     ArmAll,
+    Ring(Ring),
+    Status,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,6 +181,9 @@ pub struct GuardLink {
     pause: Duration,
     lost: Option<String>,
     news: VecDeque<News>,
+    status: Option<Status>,
+    /// The guard has taken the last report of quorum.
+    is_member: bool,
 }
 
 impl GuardLink {
@@ -195,6 +202,8 @@ impl GuardLink {
             pause: RETRY_MIN,
             lost: None,
             news: VecDeque::new(),
+            status: None,
+            is_member: false,
         }
     }
 
@@ -459,7 +468,10 @@ impl GuardLink {
                 }
                 self.news.push_back(News::Acted { ticket, what });
             }
-            Reply::Status(_) => {}
+            Reply::Status(status) => {
+                self.answered(status.seq);
+                self.status = Some(status);
+            }
         }
     }
 
@@ -509,6 +521,9 @@ impl GuardLink {
                 if code == Code::NoStopCommand {
                     self.out.push_back(Out::SetStop(id));
                 }
+            }
+            (Asked::Out(Out::Ring(ring), _), code) => {
+                self.is_member = code == Code::Done && ring != Ring::Left;
             }
             (Asked::Out(out, _), code) if code != Code::Done => {
                 tracing::warn!(?out, ?code, "the guard refused");
@@ -590,6 +605,8 @@ impl GuardLink {
         let times = self.times;
         let seq = match out {
             Out::List(from) => client.list(Ticket(from))?,
+            Out::Ring(ring) => client.ring(ring)?,
+            Out::Status => client.status()?,
             Out::ArmAll => match self.deadline {
                 Some(deadline) => client.arm_all(times.lease(deadline, self.times.budget))?,
                 None => return Ok(None),

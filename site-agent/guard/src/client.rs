@@ -9,7 +9,7 @@
 
 use crate::core::{Lease, Term, Ticket};
 use crate::limits::{MAX_BATCH, MAX_PACKET};
-use crate::wire::{ArmEntry, Frame, Reply, Role, WireError};
+use crate::wire::{ArmEntry, Frame, Reply, Ring, Role, WireError};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
@@ -107,6 +107,11 @@ impl GuardClient {
             self.request(|seq| Frame::disarm(seq, chunk))?;
         }
         Ok(self.seq)
+    }
+
+    /// Tells a guard with SBD about the node's ring.
+    pub fn ring(&mut self, ring: Ring) -> Result<u32, ClientError> {
+        self.request(|seq| Ok(Frame::ring(seq, ring)))
     }
 
     /// Asks for totals and protection.

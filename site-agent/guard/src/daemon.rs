@@ -14,9 +14,10 @@ use crate::opening::{
     take_lock,
 };
 use crate::options::Options;
+use crate::sbd::{self, Sbd};
 use crate::stopper::Stopper;
 use crate::sys::{self, boot_now};
-use crate::wire::{Ack, Code, EventKind, Frame, Listed, Request, Role, Status};
+use crate::wire::{Ack, Code, EventKind, Frame, Listed, Request, Ring, Role, SbdStatus, Status};
 use nix::errno::Errno;
 use nix::fcntl::Flock;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -31,6 +32,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use thiserror::Error;
+use tierce_sbd::core::format::{Command, State};
+use tierce_sbd::core::keeper::Cause;
 
 /// Why the guard could not start or go on. In every case the node is unguarded.
 #[derive(Debug, Error)]
@@ -49,6 +52,15 @@ pub enum GuardError {
     /// The last resort cannot be used.
     #[error(transparent)]
     Resort(#[from] LastResortError),
+    /// Too few disks work for SBD. The text names each with its fault.
+    #[error("too few SBD disks work, so the watchdog was not started: {0}")]
+    Disks(String),
+    /// A guard with SBD has died in this boot.
+    #[error(
+        "a guard with SBD has died in this boot ({0:?}); other nodes rely on its watchdog, which \
+         now resets this machine; if that does not happen, reboot it"
+    )]
+    Succession(PathBuf),
     /// `--lock-memory` was asked for and refused by the system.
     #[error(
         "memory cannot be locked ({0}): the guard could stall on a full machine; raise \
@@ -86,12 +98,16 @@ pub enum Turn {
 /// Places in the poll array: the listener first, clients from 1.
 const TIMER: usize = MAX_CLIENTS + 1;
 const SIGNALS: usize = MAX_CLIENTS + 2;
+const DISKS: usize = MAX_CLIENTS + 3;
 
 /// Everything the loop owns, laid out at start.
 pub struct Daemon {
     guard: Guard,
     stopper: Stopper,
     resort: Box<dyn LastResort>,
+    /// The timeout of the watchdog. With SBD, a recording has one too.
+    watchdog: Option<Duration>,
+    sbd: Option<Sbd>,
     /// Grows within its capacity as slots are assigned. It has no capacity unless groups are used.
     groups: Vec<[Option<Group>; MAX_GROUPS]>,
     listener: OwnedFd,
@@ -123,7 +139,7 @@ pub fn run(options: &Options) -> ExitCode {
             eprintln!("error: {error}");
             match error {
                 GuardError::Taken(_) => ExitCode::from(69),
-                GuardError::Resort(_) => ExitCode::from(78),
+                GuardError::Resort(_) | GuardError::Disks(_) => ExitCode::from(78),
                 _ => ExitCode::FAILURE,
             }
         }
@@ -144,19 +160,27 @@ impl Daemon {
         open: impl FnOnce() -> Result<Box<dyn LastResort>, LastResortError>,
     ) -> Result<Self, GuardError> {
         let lock = take_lock(&options.socket)?;
+        sbd::refuse_succession(options)?;
         let events = open_events(options.events.as_deref())?;
         let mut log = Log::new(events).map_err(GuardError::Log)?;
         let locked = lock_first(options, &mut log)?;
-        let listener = open_socket(&options.socket)?;
         let signals = open_signals()?;
+        let sbd = options.sbd.as_ref().map(|sbd| Sbd::start(options, sbd)).transpose()?;
+        let listener = open_socket(&options.socket)?;
         let timer_flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, timer_flags).map_err(sys_err("timer"))?;
         let realtime = options.realtime && go_realtime(&mut log);
         let stopper = Stopper::new(options.max_tickets).map_err(sys_err("stop commands"))?;
-        let resort = open().inspect_err(|_| drop(std::fs::remove_file(&options.socket)))?;
+        let mut resort = open().inspect_err(|_| drop(std::fs::remove_file(&options.socket)))?;
+        if let Some(sbd) = &sbd {
+            sbd.arm(resort.is_hardware()).inspect_err(|_| resort.release())?;
+        }
+        let watchdog = resort.timeout().or(sbd.as_ref().map(|_| options.watchdog_timeout));
         let kills = resort.number() == 3;
         let mut daemon = Self {
-            guard: Guard::new(options.max_tickets, resort.timeout()),
+            guard: Guard::new(options.max_tickets, watchdog),
+            watchdog,
+            sbd,
             stopper,
             groups: Vec::with_capacity(if kills { options.max_tickets } else { 0 }),
             resort,
@@ -209,22 +233,43 @@ impl Daemon {
             }
         }
         self.step(Input::Tick);
-        if asked_to_end && self.may_end() {
+        let exit = self.turn_of_sbd();
+        let may_end = (asked_to_end || exit) && self.may_end();
+        if self.sbd.as_ref().map_or(may_end, |sbd| sbd.keeper().is_closed()) {
             self.end();
             return Ok(Turn::End);
         }
         Ok(Turn::Continue)
     }
 
+    /// Ends the machine if SBD says so. Returns whether a message asks the guard to exit.
+    fn turn_of_sbd(&mut self) -> bool {
+        let Some(sbd) = &mut self.sbd else { return false };
+        if let Some(cause) = sbd.turn(&mut self.log) {
+            let (log, mut how) = (&mut self.log, Command::Reset);
+            match cause {
+                Cause::Pill(command, from) => {
+                    log.event(format_args!("sbd {}: a pill from {from}", command.word()));
+                    how = command;
+                }
+                Cause::Asked => log.event(format_args!("sbd reset: the ring asks for it")),
+                Cause::Alone => log.event(format_args!("sbd reset: no disks and no quorum")),
+            }
+            self.resort.end(how);
+        }
+        sbd.keeper().take_exit()
+    }
+
     // ---- waiting ------------------------------------------------------------------------------
 
     /// Bit 0: a connection waits; bit 1 + n: client n is readable.
     fn wait(&mut self, at_most: Option<Duration>) -> Result<u32, GuardError> {
-        let mut all: [PollFd<'_>; MAX_CLIENTS + 3] = std::array::from_fn(|place| {
+        let mut all: [PollFd<'_>; DISKS + 1] = std::array::from_fn(|place| {
             let fd = match place {
                 0 => self.listener.as_fd(),
                 TIMER => self.timer.as_fd(),
                 SIGNALS => self.signals.as_fd(),
+                DISKS => self.sbd.as_ref().map_or(self.timer.as_fd(), Sbd::news),
                 client => match &self.clients[client - 1] {
                     Some(client) => client.fd.as_fd(),
                     None => return PollFd::new(self.listener.as_fd(), PollFlags::empty()),
@@ -247,7 +292,9 @@ impl Daemon {
     }
 
     fn set_timer(&mut self) -> Result<(), GuardError> {
-        let at = self.guard.poll_deadline();
+        let sbd = self.sbd.as_ref().and_then(Sbd::deadline);
+        let at =
+            self.guard.poll_deadline().min(sbd.map_or(BootTime::NEVER, |at| BootTime(0).after(at)));
         let result = if at == BootTime::NEVER {
             self.timer.unset()
         } else {
@@ -360,7 +407,10 @@ impl Daemon {
             self.dropped += 1;
             return (Code::NotAllowed, 0);
         }
+        let state = self.sbd.as_ref().map(|sbd| sbd.keeper().beat(sbd::now()).state);
         let code = match request {
+            Request::Arm(_) if state == Some(State::Clean) => Code::Busy,
+            Request::Ring(ring) => self.ring(ring),
             Request::Arm(entries) => {
                 return self.each(entries.iter().map(|entry| Input::Arm {
                     ticket: entry.ticket,
@@ -379,6 +429,21 @@ impl Daemon {
             Request::Hello { .. } | Request::Status | Request::List(_) => Code::NotAllowed,
         };
         (code, 0)
+    }
+
+    fn ring(&mut self, ring: Ring) -> Code {
+        let Some(sbd) = &self.sbd else { return Code::NotAllowed };
+        let (mut keeper, now) = (sbd.keeper(), sbd::now());
+        match ring {
+            Ring::Quorate(at) => {
+                if !keeper.quorate(Duration::from_nanos(at.0).min(now)) {
+                    return Code::Busy;
+                }
+            }
+            Ring::Left => keeper.left(),
+            Ring::Reset => keeper.doom(now, Cause::Asked),
+        }
+        Code::Done
     }
 
     /// Passes all entries to the core. The answer names the first one that was not accepted.
@@ -456,6 +521,7 @@ impl Daemon {
 
     fn status(&self, seq: u32) -> Status {
         let counts = self.guard.counts();
+        let beat = self.sbd.as_ref().map(|sbd| sbd.keeper().beat(sbd::now()));
         Status {
             seq,
             pid: std::process::id(),
@@ -463,7 +529,8 @@ impl Daemon {
             stopping: counts.stopping,
             reset: counts.reset,
             margin_ms: self.margin_ms,
-            watchdog_ms: self.resort.timeout().map_or(0, |t| t.as_millis() as u32),
+            watchdog_ms: self.watchdog.map_or(0, |t| t.as_millis() as u32),
+            sbd: beat.map(|beat| SbdStatus { disks: beat.disks, hardware: beat.hardware }),
             last_resort: self.resort.number(),
             locked: self.locked,
             realtime: self.realtime,
@@ -478,7 +545,12 @@ impl Daemon {
         let verdict = self.guard.step(boot_now(), input);
         while let Some(effect) = self.guard.poll_effect() {
             match effect {
-                Effect::PetWatchdog => self.resort.pet(),
+                Effect::PetWatchdog => {
+                    let mut keeper = self.sbd.as_ref().map(Sbd::keeper);
+                    if keeper.as_mut().is_none_or(|keeper| keeper.pet(sbd::now())) {
+                        self.resort.pet();
+                    }
+                }
                 Effect::RunStop { ticket, term } => self.run_stop(ticket, term),
                 Effect::Reset { ticket, term, reason } => {
                     self.log.event(format_args!(
@@ -552,7 +624,12 @@ impl Daemon {
     fn may_end(&mut self) -> bool {
         let guarded = self.guard.guarded();
         if guarded == 0 || self.force {
-            return true;
+            let Some(sbd) = &self.sbd else { return true };
+            let closes = sbd.keeper().close();
+            if !closes {
+                self.log.event(format_args!("end-refused: the node is in a ring that uses SBD"));
+            }
+            return closes;
         }
         self.log.event(format_args!(
             "end-refused guarded={guarded}: stop the agent first, or start the guard with --force"
@@ -562,8 +639,10 @@ impl Daemon {
 
     /// Stops the watchdog device along with the guard, but only if it protects nothing.
     fn release(&mut self) {
-        if self.guard.guarded() == 0 && self.guard.counts().reset == 0 {
+        let closed = self.sbd.as_ref().is_none_or(|sbd| sbd.keeper().is_closed());
+        if self.guard.guarded() == 0 && self.guard.counts().reset == 0 && closed {
             self.resort.release();
+            self.sbd.iter().for_each(Sbd::released);
         }
     }
 

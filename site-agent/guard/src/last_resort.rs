@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 use thiserror::Error;
+use tierce_sbd::core::format::Command;
 
 /// Why a last resort cannot be used.
 #[derive(Debug, Error)]
@@ -185,6 +186,12 @@ pub trait LastResort {
     fn timeout(&self) -> Option<Duration> {
         None
     }
+    /// Whether it fires even if the kernel hangs, and cannot be paused with the machine.
+    fn is_hardware(&self) -> bool {
+        false
+    }
+    /// Ends the machine for SBD. Without sysrq, a watchdog does that later.
+    fn end(&mut self, _how: Command) {}
     /// Tells the watchdog that the node is healthy.
     fn pet(&mut self) {}
     /// Carries out the last resort now.
@@ -232,6 +239,21 @@ impl LastResort for WatchdogDevice {
         Some(self.timeout)
     }
 
+    fn is_hardware(&self) -> bool {
+        sys::is_software_watchdog(self.file.as_raw_fd()) == Ok(false) && !is_guest()
+    }
+
+    fn end(&mut self, how: Command) {
+        let key = match how {
+            Command::Off => b"o",
+            Command::Crashdump => b"c",
+            _ => b"b",
+        };
+        if let Some(sysrq) = &mut self.sysrq {
+            let _ = sysrq.write_all(key);
+        }
+    }
+
     fn pet(&mut self) {
         let _ = self.file.write_all(b"1"); // a failing pet leads to a reset: the safe side
     }
@@ -247,6 +269,18 @@ impl LastResort for WatchdogDevice {
     fn release(&mut self) {
         let _ = self.file.write_all(b"V");
     }
+}
+
+/// Whether a hypervisor runs this machine. x86 has a flag for it; other platforms have these files.
+fn is_guest() -> bool {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let makers = ["QEMU", "KVM", "VMware", "Virtual", "Amazon EC2", "Google", "OpenStack", "Xen"];
+    let dmi = read("/sys/class/dmi/id/sys_vendor") + &read("/sys/class/dmi/id/product_name");
+    read("/proc/cpuinfo").split_whitespace().any(|flag| flag == "hypervisor")
+        || makers.iter().any(|maker| dmi.contains(maker))
+        || ["/sys/hypervisor/type", "/proc/device-tree/hypervisor", "/proc/sysinfo"]
+            .iter()
+            .any(|path| Path::new(path).exists())
 }
 
 /// The kernel's immediate reset.
@@ -304,6 +338,10 @@ impl LastResort for Recording {
 
     fn number(&self) -> u8 {
         4
+    }
+
+    fn end(&mut self, how: Command) {
+        let _ = writeln!(self.file, "{} {}", sys::boot_now().0, how.word());
     }
 
     fn reset(&mut self, order: &Order<'_>) -> Outcome {

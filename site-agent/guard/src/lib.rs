@@ -9,6 +9,7 @@
 //! - [`wire`], [`client`]: the protocol between agent and guard, and the agent's end.
 //! - [`stopper`]: runs stop commands without allocating, several at a time.
 //! - [`last_resort`]: the last resort: watchdog device, sysrq, kill, or a recording for tests.
+//! - `sbd`: with SBD, the node also resets itself when its disks or its ring say so.
 //! - [`daemon`]: the loop; [`options`]: the command line.
 //!
 //! Behaviour that may surprise an operator:
@@ -33,6 +34,8 @@ mod log;
 mod opening;
 #[forbid(unsafe_code)]
 pub mod options;
+#[forbid(unsafe_code)]
+mod sbd;
 pub mod stopper;
 mod sys;
 #[forbid(unsafe_code)]
@@ -44,4 +47,4 @@ pub use daemon::{Daemon, GuardError, run};
 pub use last_resort::LastResortSpec;
 pub use options::{Options, main_with_args};
 pub use sys::boot_now;
-pub use wire::{Ack, ArmEntry, Code, EventKind, Listed, Reply, Role, Status};
+pub use wire::{Ack, ArmEntry, Code, EventKind, Listed, Reply, Ring, Role, SbdStatus, Status};

@@ -25,7 +25,7 @@ pub(crate) fn sys_err(what: &'static str) -> impl Fn(Errno) -> GuardError {
     move |errno| GuardError::System { what, errno }
 }
 
-fn path_err(path: &Path) -> impl Fn(std::io::Error) -> GuardError + '_ {
+pub(crate) fn path_err(path: &Path) -> impl Fn(std::io::Error) -> GuardError + '_ {
     move |source| GuardError::Path { path: path.into(), source }
 }
 

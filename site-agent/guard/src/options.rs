@@ -7,6 +7,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+use tierce_sbd::core::MAX_DISKS;
+use tierce_sbd::core::format::Name;
+use tierce_sbd::core::times::SHORTEST_WATCHDOG;
 
 /// Exit code for a wrong command line.
 const USAGE: u8 = 64;
@@ -24,6 +27,10 @@ usage: tierce-guard --socket PATH --last-resort NAME [options]
                           record:FILE        only write a line to FILE; for tests
   --watchdog-timeout S    the watchdog's timeout in whole seconds (default 5); the guard refuses
                           an agent whose `watchdog` in [timing] is shorter
+  --sbd NODE              run SBD for the node of this name; needs the last resort `watchdog`
+  --sbd-disk PATH         a shared disk with an SBD header; up to three; none: diskless
+  --sbd-ring-ms N         also pet while the node reports quorum, which it may still do N
+                          milliseconds after it has lost it
   --events PATH           append one line per event to this file
   --max-tickets N         guard at most this many tickets (default and maximum 16384)
   --lock-memory           refuse to start if memory cannot be locked (default: try, and report)
@@ -34,7 +41,7 @@ usage: tierce-guard --socket PATH --last-resort NAME [options]
   --help, --version
 
 Without --force, the guard refuses SIGTERM and SIGINT while it guards tickets. Stop the agent first.
-exit codes: 0 clean exit, 1 error, 64 usage, 69 socket in use, 78 last resort unusable
+exit codes: 0 clean exit, 1 error, 64 usage, 69 socket in use, 78 last resort or disks unusable
 ";
 
 /// Whether memory is locked.
@@ -46,6 +53,17 @@ pub enum LockMemory {
     Try,
     /// Do not.
     No,
+}
+
+/// How the node fences itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SbdOptions {
+    /// The name of its slot.
+    pub node: Name,
+    /// Up to three shared disks.
+    pub disks: Vec<PathBuf>,
+    /// How long the node may report a quorum that it has lost. Zero: reports allow no pet.
+    pub ring: Duration,
 }
 
 /// Everything that can be chosen.
@@ -67,6 +85,8 @@ pub struct Options {
     pub max_tickets: usize,
     /// Obey SIGTERM while tickets are guarded.
     pub force: bool,
+    /// `None`: no SBD.
+    pub sbd: Option<SbdOptions>,
 }
 
 impl Options {
@@ -81,6 +101,23 @@ impl Options {
             events: None,
             max_tickets: MAX_TICKETS,
             force: false,
+            sbd: None,
+        }
+    }
+
+    /// Whether SBD can work with these options. The error is one line for people.
+    pub fn check_sbd(&self) -> Result<(), &'static str> {
+        let Some(sbd) = &self.sbd else { return Ok(()) };
+        if matches!(self.last_resort, LastResortSpec::Sysrq(_) | LastResortSpec::Kill) {
+            Err("SBD needs the last resort `watchdog`")
+        } else if self.watchdog_timeout < SHORTEST_WATCHDOG {
+            Err("SBD needs a watchdog timeout of at least 3 s")
+        } else if sbd.disks.len() > MAX_DISKS {
+            Err("SBD works with up to three disks")
+        } else if sbd.disks.is_empty() && sbd.ring.is_zero() {
+            Err("SBD needs a disk or a ring")
+        } else {
+            Ok(())
         }
     }
 }
@@ -99,6 +136,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, String> 
     let mut args = args.into_iter();
     let mut socket = None;
     let mut resort = None;
+    let (mut node, mut disks, mut ring) = (None, Vec::new(), Duration::ZERO);
     let mut options = Options::new(PathBuf::new(), LastResortSpec::Kill);
     while let Some(arg) = args.next() {
         let name = arg.to_string_lossy().into_owned();
@@ -117,6 +155,12 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, String> 
                 let seconds = number(&name, &value()?, 1, 3600)?;
                 options.watchdog_timeout = Duration::from_secs(seconds);
             }
+            "--sbd" => {
+                let name = Name::new(&value()?.to_string_lossy());
+                node = Some(name.ok_or("--sbd takes a name of 1 to 63 octets")?);
+            }
+            "--sbd-disk" => disks.push(PathBuf::from(value()?)),
+            "--sbd-ring-ms" => ring = Duration::from_millis(number(&name, &value()?, 1, 600_000)?),
             "--events" => options.events = Some(PathBuf::from(value()?)),
             "--max-tickets" => {
                 options.max_tickets = number(&name, &value()?, 1, MAX_TICKETS as u64)? as usize;
@@ -132,6 +176,12 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, String> 
     options.last_resort = resort.ok_or(
         "--last-resort is missing: watchdog and sysrq reset this machine, kill and record do not",
     )?;
+    match node {
+        Some(node) => options.sbd = Some(SbdOptions { node, disks, ring }),
+        None if disks.is_empty() && ring.is_zero() => {}
+        None => return Err("--sbd is missing: the name of this node".to_owned()),
+    }
+    options.check_sbd()?;
     Ok(Asked::Run(Box::new(options)))
 }
 

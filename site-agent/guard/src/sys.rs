@@ -58,6 +58,16 @@ pub(crate) fn watchdog_timeout(fd: i32, seconds: i32) -> Result<i32, Errno> {
     Ok(value)
 }
 
+/// Whether a watchdog device is the kernel's own timer, which does not fire if the kernel hangs.
+pub(crate) fn is_software_watchdog(fd: i32) -> Result<bool, Errno> {
+    const WDIOC_GETSUPPORT: libc::c_ulong = 0x8028_5700; // _IOR('W', 0, struct watchdog_info)
+    let mut info = [0u32; 10];
+    // SAFETY: the request writes 40 bytes: two u32 and a name of 32 bytes. `info` has that size.
+    Errno::result(unsafe { libc::ioctl(fd, WDIOC_GETSUPPORT as _, info.as_mut_ptr()) })?;
+    let name = info[2..].iter().flat_map(|word| word.to_ne_bytes());
+    Ok(name.take(8).eq(*b"Software"))
+}
+
 /// Takes ownership of a descriptor that the kernel has just handed out.
 pub(crate) fn owned(fd: RawFd) -> OwnedFd {
     assert!(fd >= 0, "a successful call returned it");

@@ -93,6 +93,28 @@ pub enum Request<'a> {
     Status,
     /// Tickets from this one on.
     List(Ticket),
+    /// News of the node's ring, for SBD.
+    Ring(Ring),
+}
+
+/// What a node with SBD says about its ring.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ring {
+    /// It is a member. At this instant, its ring had quorum and no other ring had.
+    Quorate(BootTime),
+    /// It has stopped its resources and left.
+    Left,
+    /// The ring asks it to reset itself.
+    Reset,
+}
+
+/// How a guard runs SBD.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SbdStatus {
+    /// How many disks it reads, up to three.
+    pub disks: u8,
+    /// Its watchdog is hardware, in a physical machine.
+    pub hardware: bool,
 }
 
 /// Fixed-width entries, still in the packet.
@@ -210,6 +232,8 @@ pub struct Status {
     pub locked: bool,
     /// Scheduled in real time.
     pub realtime: bool,
+    /// `None`: it runs no SBD.
+    pub sbd: Option<SbdStatus>,
     /// Lower bound of the next action.
     pub soonest: Lease,
     /// Packets dropped as not understood or not allowed since start.
@@ -395,6 +419,19 @@ impl Frame {
         frame
     }
 
+    /// `Ring`.
+    pub fn ring(seq: u32, ring: Ring) -> Self {
+        match ring {
+            Ring::Quorate(at) => {
+                let mut frame = Self::new(10, 0, seq);
+                frame.u64(at.0);
+                frame
+            }
+            Ring::Left => Self::new(10, 1, seq),
+            Ring::Reset => Self::new(10, 2, seq),
+        }
+    }
+
     /// Answer to a request.
     pub fn ack(ack: Ack) -> Self {
         let mut frame = Self::new(128, 0, ack.seq);
@@ -418,7 +455,8 @@ impl Frame {
         ] {
             frame.u32(value);
         }
-        frame.put(&[status.last_resort, u8::from(status.locked), u8::from(status.realtime), 0]);
+        let sbd = status.sbd.map_or(0, |sbd| 8 | u8::from(sbd.hardware) << 2 | sbd.disks);
+        frame.put(&[status.last_resort, u8::from(status.locked), u8::from(status.realtime), sbd]);
         frame.lease(status.soonest);
         frame.u64(status.dropped);
         frame
@@ -535,7 +573,7 @@ impl<'a> Request<'a> {
     /// Sequence number and request of a packet.
     pub fn decode(packet: &'a [u8]) -> Result<(u32, Self), WireError> {
         let (kind, count, seq, mut reader) = head(packet)?;
-        if !(1..=9).contains(&kind) {
+        if !(1..=10).contains(&kind) {
             return Err(WireError::Kind(kind));
         }
         let request = Self::body(kind, count, &mut reader).ok_or(WireError::Malformed(kind))?;
@@ -573,6 +611,9 @@ impl<'a> Request<'a> {
             }
             8 => Self::Status,
             9 => Self::List(Ticket(reader.u32()?)),
+            10 if count == 0 => Self::Ring(Ring::Quorate(BootTime(reader.u64()?))),
+            10 if count == 1 => Self::Ring(Ring::Left),
+            10 if count == 2 => Self::Ring(Ring::Reset),
             _ => return None,
         })
     }
@@ -613,7 +654,9 @@ impl Reply {
                 ] {
                     *field = reader.u32()?;
                 }
-                let [last_resort, locked, realtime, _] = reader.take()?;
+                let [last_resort, locked, realtime, sbd] = reader.take()?;
+                status.sbd =
+                    (sbd & 8 != 0).then_some(SbdStatus { disks: sbd & 3, hardware: sbd & 4 != 0 });
                 status.last_resort = last_resort;
                 status.locked = locked != 0;
                 status.realtime = realtime != 0;

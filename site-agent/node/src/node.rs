@@ -321,6 +321,11 @@ impl Node {
             for name in gone.filter_map(|id| names.get(&id)) {
                 self.control(clock, controller::Input::NodeGone { node: name.clone() });
             }
+            let mut back = self.names();
+            back.retain(|id, _| self.takers.contains(id));
+            for node in back.into_values() {
+                self.is_back(clock, node);
+            }
         }
         self.resolve(self.ring().1 && !self.replica.waits());
         self.tell_quorum();

@@ -15,6 +15,8 @@ use crate::view::FencingView;
 
 /// The attribute in which a node describes its boot: [`tierce_fencing::Boot`].
 pub(crate) const BOOT: &str = "tierce-boot";
+/// The attribute that asks a node to reset itself. Its value is the id of the boot.
+pub(crate) const RESET: &str = "tierce-reset";
 /// Begins the name of each attribute in which a node reports a fault.
 pub(crate) const FAULT: &str = "tierce-fault-";
 /// No agent stands by on the node.

@@ -14,15 +14,16 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tierce_executor::tag::{self, Tag};
+use tierce_fencing::Watchdog;
 use tierce_guard::limits::MAX_GROUPS;
-use tierce_guard::{BootTime, Code, Term, Ticket, boot_now};
+use tierce_guard::{BootTime, Code, Ring, Term, Ticket, boot_now};
 use tierce_guard_link::limits::ANSWER;
 use tierce_guard_link::{Arming, GuardLink, News, Settings, Times, Watch};
 use tierce_node::Held;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::limits::{GUARD_ARMS, GUARD_REQUESTS, SEARCHES};
+use crate::limits::{GUARD_ARMS, GUARD_REQUESTS, SBD_START, SEARCHES};
 use crate::settings::{File, GuardSettings};
 use crate::ticket_resources;
 
@@ -52,6 +53,16 @@ pub(crate) struct Guard {
     /// The tickets under which something may run here.
     used: BTreeSet<String>,
     told: Vec<Held>,
+    /// What the guard has said about SBD.
+    sbd: watch::Receiver<Option<Sbd>>,
+}
+
+/// A guard that runs SBD.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Sbd {
+    watchdog: Watchdog,
+    /// It has had a report of quorum. Without disks, it pets regardless until then.
+    is_member: bool,
 }
 
 #[derive(Debug)]
@@ -63,10 +74,12 @@ enum Request {
     Over(String),
     /// An action has ended, and may have left a daemon.
     Acted,
+    Ring(Ring),
 }
 
 impl Guard {
-    /// Starts the thread that talks to the guard. The guard itself starts with the first ticket.
+    /// Starts the thread that talks to the guard. The guard itself starts with the first ticket,
+    /// or at once with SBD.
     pub(crate) fn new(
         settings: GuardSettings,
         file: &File,
@@ -76,10 +89,13 @@ impl Guard {
         let (requests, receiver) = mpsc::channel(GUARD_REQUESTS);
         let program = std::env::current_exe()?;
         let agent = program.with_file_name("tierce-agent").display().to_string();
+        let mut words = vec![program.with_file_name("tierce-guard").into()];
+        words.extend(file.sbd_options().map_err(io::Error::other)?);
+        let (tell_sbd, sbd) = watch::channel(None);
         let link = Settings {
             socket: file.folder.join("guard.sock"),
             last_resort: settings.last_resort.clone(),
-            program: Some(vec![program.with_file_name("tierce-guard").into()]),
+            program: Some(words),
         };
         // `Held::rest` includes the margin, and each ticket has its own deadline.
         let (margin, none) = (settings.margin(), Duration::ZERO);
@@ -98,6 +114,8 @@ impl Guard {
             waiting: Vec::new(),
             executor,
             searches: 0,
+            sbd: tell_sbd,
+            ring: file.timing().bound(),
         };
         // Built on its own thread: a runtime must not be dropped inside another one.
         std::thread::Builder::new().name("guard".to_owned()).spawn(move || {
@@ -106,7 +124,42 @@ impl Guard {
                 Err(error) => tracing::error!(%error, "no guard: nothing starts under a ticket"),
             }
         })?;
-        Ok(Self { requests, used: ticket_resources::tickets(&file.folder), told: Vec::new() })
+        Ok(Self { requests, used: ticket_resources::tickets(&file.folder), told: Vec::new(), sbd })
+    }
+
+    /// Waits until the guard runs SBD with these settings. A node must not join before: others
+    /// would take the slot of its last boot for a proof.
+    pub(crate) async fn armed(&mut self, settings: &GuardSettings) -> io::Result<()> {
+        let Some(disks) = &settings.sbd else { return Ok(()) };
+        let said = timeout(SBD_START, self.sbd.wait_for(Option::is_some)).await;
+        let watchdog = said.ok().and_then(|sbd| Some((*sbd.ok()?)?.watchdog));
+        match watchdog.map(|watchdog| (usize::from(watchdog.disks), watchdog.timeout)) {
+            Some(has) if has == (disks.len(), settings.margin()) => Ok(()),
+            Some(_) => Err(io::Error::other("it runs with other settings of SBD; reboot the node")),
+            None => Err(io::Error::other(
+                "it has not started SBD; its own error in this log says why; see tierce sbd list",
+            )),
+        }
+    }
+
+    /// The watchdog on which other nodes may rely.
+    pub(crate) fn watchdog(&self) -> Option<Watchdog> {
+        self.sbd.borrow().filter(|sbd| sbd.is_member).map(|sbd| sbd.watchdog)
+    }
+
+    /// Tells a guard with SBD about the ring.
+    pub(crate) fn tell(&self, ring: Ring) {
+        let _ = self.requests.try_send(Request::Ring(ring));
+    }
+
+    /// Lets a guard with SBD stop its watchdog and end. The node has left its ring in order.
+    pub(crate) async fn left(self) {
+        let Self { requests, mut sbd, .. } = self;
+        if sbd.borrow().is_some() && requests.send(Request::Ring(Ring::Left)).await.is_ok() {
+            drop(requests);
+            // The thread drops the sender after it has told the guard to end.
+            let _ = timeout(2 * ANSWER, sbd.wait_for(|_| false)).await;
+        }
     }
 
     /// Arms a ticket, because something is about to start under it.
@@ -149,6 +202,9 @@ struct Thread {
     executor: tierce_executor::Settings,
     /// This many more renewals search for the processes of the tickets.
     searches: u32,
+    sbd: watch::Sender<Option<Sbd>>,
+    /// How long this node can believe in a quorum that it has lost.
+    ring: Duration,
 }
 
 /// An operation that waits until its ticket is armed.
@@ -202,10 +258,14 @@ impl Thread {
     /// Does what is due, and returns when to call it again.
     fn step(&mut self, now: BootTime) -> Option<BootTime> {
         self.link.read(now);
-        // A node without tickets needs no guard.
-        let needed = !self.held.is_empty();
+        // A node without tickets and without SBD needs no guard.
+        let needed = !self.held.is_empty() || self.settings.sbd.is_some();
         if needed {
             self.link.tick(now);
+        }
+        if self.settings.sbd.is_some() {
+            let sbd = self.sbd_of_guard();
+            self.sbd.send_replace(sbd);
         }
         while let Some(news) = self.link.poll_news() {
             if let News::Acted { ticket, what } = news {
@@ -220,6 +280,14 @@ impl Thread {
         }
         let limits = self.waiting.iter().flat_map(|one| [one.answer_by, one.stopped_by]);
         limits.filter(|at| *at > now).chain(self.link.poll_deadline().filter(|_| needed)).min()
+    }
+
+    fn sbd_of_guard(&mut self) -> Option<Sbd> {
+        let status = self.link.status()?;
+        let (sbd, timeout) = (status.sbd?, Duration::from_millis(status.watchdog_ms.into()));
+        let grace = tierce_sbd::core::times::Times::new(timeout, self.ring).grace;
+        let watchdog = Watchdog { timeout, grace, disks: sbd.disks, hardware: sbd.hardware };
+        Some(Sbd { watchdog, is_member: sbd.disks > 0 || self.link.is_member() })
     }
 
     /// Whether the operation may start. `None`: it waits on.
@@ -268,6 +336,7 @@ impl Thread {
                     self.tell_groups();
                 }
             }
+            Request::Ring(ring) => self.link.ring(ring),
             Request::Acted => self.searches = SEARCHES,
             Request::Over(ticket) => {
                 if let Some(held) = self.held.remove(&ticket) {
@@ -302,7 +371,7 @@ impl Thread {
     fn margin(&self) -> Duration {
         let shortest = self.held.values().map(|held| held.rest / 3).min();
         let wanted = self.settings.margin();
-        let device = self.link.resort() == "watchdog";
+        let device = self.link.resort() == "watchdog" || self.settings.sbd.is_some();
         shortest.filter(|_| !device).map_or(wanted, |shortest| shortest.min(wanted))
     }
 
@@ -336,6 +405,8 @@ mod tests {
             waiting: Vec::new(),
             executor: tierce_executor::Settings::new("test"),
             searches: 0,
+            sbd: watch::channel(None).0,
+            ring: none,
         };
         let rest = Duration::from_secs(9);
         let held = Held { ticket: "web".to_owned(), term: 1, until: rest, rest };

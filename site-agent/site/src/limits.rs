@@ -68,3 +68,5 @@ pub const PARALLEL: usize = 64;
 pub const SEARCHES: u32 = 8;
 /// The pause between two searches for resources that somebody has started by hand.
 pub const STRAY_SEARCH: Duration = Duration::from_secs(10);
+/// The guard has started SBD within this time, or has failed to. It waits 10 s for its disks.
+pub const SBD_START: Duration = Duration::from_secs(12);

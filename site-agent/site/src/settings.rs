@@ -3,6 +3,8 @@
 //! The agent derives them from its own file. Earlier releases had the operator write them into
 //! `site.toml`, which is still read.
 
+use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -79,11 +81,14 @@ pub struct GuardSettings {
     /// How long before the end of the lease the guard does that. A watchdog device must fire within
     /// this time. Default 1000.
     pub margin_ms: u64,
+    /// The shared disks of SBD, whose watchdog has the margin as its timeout. Empty: diskless.
+    /// `None`: no SBD.
+    pub sbd: Option<Vec<PathBuf>>,
 }
 
 impl Default for GuardSettings {
     fn default() -> Self {
-        Self { last_resort: "kill".to_owned(), margin_ms: 1_000 }
+        Self { last_resort: "kill".to_owned(), margin_ms: 1_000, sbd: None }
     }
 }
 
@@ -191,7 +196,38 @@ impl File {
             let resort = self.guard.last_resort.parse::<tierce_guard::LastResortSpec>();
             resort.map_err(|e| format!("last-resort: {e}"))?;
         }
-        Ok(())
+        self.sbd_options().map(drop)
+    }
+
+    /// The guard's options for SBD. `Err`: why SBD cannot work with these settings.
+    pub fn sbd_options(&self) -> Result<Vec<OsString>, String> {
+        let Some(disks) = &self.guard.sbd else { return Ok(Vec::new()) };
+        let (margin, ring) = (self.guard.margin(), self.timing().bound());
+        if self.guard.last_resort == "off" {
+            return Err("SBD needs the last resort `watchdog`".to_owned());
+        }
+        if margin.subsec_millis() != 0 || margin < 3 * ring {
+            let least = (3 * ring).as_secs() + 1;
+            return Err(format!("SBD needs a watchdog timeout of {least} or more whole seconds"));
+        }
+        if disks.is_empty() && self.two_node {
+            return Err(
+                "with `two-node`, SBD needs a disk: both nodes keep their quorum".to_owned()
+            );
+        }
+        if let Some(disk) = disks.iter().find(|disk| !disk.is_absolute()) {
+            return Err(format!("{} is no absolute path", disk.display()));
+        }
+        if disks.iter().collect::<BTreeSet<_>>().len() < disks.len() {
+            return Err("a disk is named twice".to_owned());
+        }
+        let (seconds, ring) = (margin.as_secs().to_string(), ring.as_millis().to_string());
+        let words = ["--sbd", &self.node, "--watchdog-timeout", &seconds, "--sbd-ring-ms", &ring];
+        let mut words: Vec<OsString> = words.map(OsString::from).into();
+        words.extend(disks.iter().flat_map(|disk| ["--sbd-disk".into(), disk.into()]));
+        let rest = ["--socket", "-", "--last-resort", &self.guard.last_resort].map(OsString::from);
+        tierce_guard::options::parse(words.iter().cloned().chain(rest))?;
+        Ok(words)
     }
 
     /// Whether a ring can work with this file. Returns the keys that are not on this machine.

@@ -9,6 +9,7 @@ mod health;
 mod leaving;
 mod members;
 mod orders;
+mod sbd;
 mod start;
 mod strays;
 mod underway;
@@ -123,6 +124,8 @@ impl Task {
         news.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut health = interval(HEALTH);
         health.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut quorum = interval(tierce_sbd::core::times::LOOP);
+        quorum.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.go_on_leaving();
             self.carry_out().await;
@@ -159,7 +162,9 @@ impl Task {
                 Some(write) = writes.recv() => self.written(&write),
                 verdict = self.arbitrator.next() => drop(self.membership.tell(verdict).await),
                 _ = news.tick(), if self.node.acts() => self.prolong().await,
+                _ = quorum.tick(), if self.file.guard.sbd.is_some() => self.tell_quorum().await,
                 _ = health.tick() => {
+                    self.pass_resets_on();
                     self.read_boots();
                     self.tell_health().await;
                     self.search_strays();
@@ -169,6 +174,9 @@ impl Task {
             if self.node.has_left() {
                 self.carry_out().await;
                 tracing::info!("nothing runs here any more: this node leaves the site");
+                if let Some(guard) = self.guard.take() {
+                    guard.left().await;
+                }
                 return self.membership.leave().await;
             }
         }

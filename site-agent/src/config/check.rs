@@ -72,6 +72,7 @@ pub fn check(config: &Config) -> Vec<Finding> {
     c.times(config);
     c.sockets(config);
     c.guard(config);
+    c.sbd(config);
     c.fences(config);
     c.tickets(config);
     c.found.sort_by_key(|f| f.level);

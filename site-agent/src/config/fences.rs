@@ -59,6 +59,25 @@ impl Config {
 }
 
 impl Checker {
+    /// What keeps the nodes of this site from fencing themselves.
+    pub(super) fn sbd(&mut self, c: &Config) {
+        if c.sbd.is_none() {
+            return;
+        }
+        let Some(mut node) = c.node_settings() else {
+            let next = "remove it; the nodes of a Pacemaker cluster run sbd themselves";
+            return self.error("[sbd]", "it needs a site with `nodes`", next);
+        };
+        if let Some(word) = c.guard.last_resort.as_ref().filter(|word| *word != "off") {
+            node.guard.last_resort.clone_from(word);
+        }
+        if node.guard.margin() != self.timing.watchdog {
+            self.error("[sbd]", "`guard-margin-ms` differs from `watchdog`", "remove that key");
+        } else if let Err(what) = node.sbd_options() {
+            self.error("[sbd]", what, "see docs/sbd.md; the timeout is `watchdog` in [timing]");
+        }
+    }
+
     /// What is wrong with the devices of other sites.
     pub(super) fn fences(&mut self, c: &Config) {
         let others = c.members.iter().filter(|m| m.role() == Some(Role::Site) && m.name != c.site);
@@ -90,6 +109,10 @@ impl Checker {
                 _ if f.devices.is_empty() => {
                     let next = "add a [[fence.device]] for each of its machines";
                     self.error(&place, "it has no device", next);
+                }
+                Ok((devices, _)) if devices.iter().any(Device::is_sbd) => {
+                    let what = "SBD cannot prove that a paused machine stays down";
+                    self.error(&place, what, "use a device that switches the power");
                 }
                 Ok(_) => {
                     let machines = f.machines().into_iter().collect::<Vec<_>>().join(", ");

@@ -35,6 +35,9 @@ impl Config {
             left_out.push("[cluster]".to_owned());
         }
         self.cluster = self.cluster.filter(|_| alike).map(|c| ClusterConfig { follows: None, ..c });
+        if self.sbd.take().is_some() {
+            left_out.push("[sbd]".to_owned());
+        }
         if !std::mem::take(&mut self.fences).is_empty() {
             left_out.push("[[fence]]".to_owned());
         }

@@ -70,7 +70,11 @@ impl Config {
             votes: node.votes.unwrap_or(1),
         };
         let arbitrator = self.members.iter().find(|m| cluster.arbitrator.as_ref() == Some(&m.name));
-        let usual = GuardSettings::default();
+        let usual = self.sbd.as_ref().map_or_else(GuardSettings::default, |sbd| GuardSettings {
+            last_resort: "watchdog".to_owned(),
+            margin_ms: self.timing().watchdog.as_millis() as u64,
+            sbd: Some(sbd.disks.clone()),
+        });
         Some(File {
             node: self.node.clone()?,
             folder: cluster.folder.unwrap_or_else(|| self.data.join("site")),
@@ -86,6 +90,7 @@ impl Config {
             guard: GuardSettings {
                 last_resort: self.guard.of_node.clone().unwrap_or(usual.last_resort),
                 margin_ms: cluster.guard_margin_ms.unwrap_or(usual.margin_ms),
+                sbd: usual.sbd,
             },
             arbitrator: arbitrator.map(|member| ArbitratorSettings {
                 name: member.name.clone(),
@@ -218,6 +223,27 @@ mod tests {
         let moved = keys.replace("# In the [[member]] of this site:", member) + others;
         let written = |file: Option<File>| toml::to_string(&file.unwrap()).unwrap();
         assert_eq!(written(parse(&moved).unwrap().node_settings()), written(old));
+    }
+
+    #[test]
+    fn sbd_takes_its_watchdog_from_the_lease_times_and_refuses_what_cannot_work() {
+        let sbd = "sbd = { disks = [\"/dev/sdb\"] }\ntiming = { watchdog = \"5s\" }";
+        let text =
+            NODES.replace("guard = { last-resort = \"sysrq\" }", sbd).replace("lan", "cautious");
+        let guard = parse(&text).unwrap().node_settings().unwrap().guard;
+        assert_eq!((&*guard.last_resort, guard.margin_ms), ("watchdog", 5_000));
+        for (from, to, word) in [
+            ("5s", "2s", "whole seconds"),
+            ("5s", "4500ms", "whole seconds"),
+            ("/dev/sdb", "sdb", "absolute"),
+            ("\"/dev/sdb\"", "\"/a\", \"/b\", \"/c\", \"/d\"", "three"),
+            ("\"/dev/sdb\"", "\"/a\", \"/a\"", "twice"),
+            ("sbd =", "guard = { last-resort = \"kill\" }\nsbd =", "needs the last resort"),
+            ("{ arbitrator", "{ guard-margin-ms = 9000, arbitrator", "guard-margin-ms"),
+        ] {
+            let refused = parse(&text.replacen(from, to, 1)).expect_err(to).to_string();
+            assert!(refused.contains(word), "{to}: {refused}");
+        }
     }
 
     #[test]

@@ -59,6 +59,8 @@ pub struct Config {
     /// The node guard.
     #[serde(default)]
     pub guard: GuardConfig,
+    /// Lets the nodes of this site fence themselves with a watchdog: docs/sbd.md.
+    pub sbd: Option<SbdConfig>,
     /// The directory of the OCF resource agents. Default: `/usr/lib/ocf`.
     pub ocf_root: Option<PathBuf>,
     /// The directory for the flight recorder, preferably on a tmpfs. Default: the first usable of
@@ -479,8 +481,17 @@ pub struct ClusterConfig {
     /// The directory of the `fence_*` agents. Default: `/usr/sbin`.
     pub fence_agents: Option<PathBuf>,
     /// The node's guard applies its last resort this many milliseconds before the lease ends.
-    /// Default: 1000.
+    /// Default: 1000, or the watchdog's timeout with SBD.
     pub guard_margin_ms: Option<u64>,
+}
+
+/// SBD at a site with `nodes`. The watchdog's timeout is `watchdog` of the lease times. The guard's
+/// last resort is "watchdog" then.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct SbdConfig {
+    /// Up to three disks that all nodes of the site share. `[]` means diskless.
+    pub disks: Vec<PathBuf>,
 }
 
 /// The cluster manager of a site with many nodes.

@@ -11,6 +11,7 @@ use crate::device::PlugArgument;
 use crate::io::process::Call;
 use crate::limits::MAX_PLUGS;
 use crate::request::Verb;
+use crate::worth::Worth;
 
 pub(super) fn call(folders: &Folders, name: &str, order: &Order) -> Call {
     let mut input = String::new();
@@ -61,6 +62,9 @@ pub(super) fn read(order: &Order, code: i32, stdout: &str) -> Result<Option<Answ
         _ => None,
     };
     let answer = match (order.verb, code) {
+        (Verb::Off | Verb::Reboot, 0) if order.device.worth == Worth::Resets => {
+            Answer::Reset(crate::sbd::read(stdout).ok_or("the agent does not name its proof")?)
+        }
         (Verb::Status, 0) if power == Some(Power::On) => Answer::Power(Power::On),
         (Verb::Status, 2) if power == Some(Power::Off) => Answer::Power(Power::Off),
         (Verb::Status, 0 | 2) => {

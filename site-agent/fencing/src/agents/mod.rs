@@ -20,10 +20,12 @@ use std::path::PathBuf;
 use crate::core::{Answer, Order};
 use crate::device::Agent;
 use crate::failure::{Failure, FailureKind};
+use crate::fencer::Settings;
+use crate::io::Asked;
 use crate::io::process::{Call, End, Ran};
-use crate::io::{Asked, World};
 use crate::request::Verb;
-use crate::text;
+use crate::worth::Worth;
+use crate::{sbd, text};
 
 /// Where agents are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,18 +52,32 @@ impl Default for Folders {
 
 /// Gives one order to one device.
 pub(crate) async fn carry_out(
-    folders: &Folders,
-    world: &World,
+    settings: &Settings,
     order: &Order,
     stop: impl Future<Output = ()>,
 ) -> Answer {
-    let call = match &order.device.agent {
+    if order.device.worth == Worth::Resets {
+        sbd::carry_out(settings, order, stop).await
+    } else {
+        run(settings, order, "", stop).await
+    }
+}
+
+/// Runs the agent. `more`: lines of parameters beside those of the device.
+pub(crate) async fn run(
+    Settings { folders, world, .. }: &Settings,
+    order: &Order,
+    more: &str,
+    stop: impl Future<Output = ()>,
+) -> Answer {
+    let mut call = match &order.device.agent {
         Agent::Fence(name) => fence::call(folders, name, order),
         Agent::External(name) => match external::call(folders, name, order) {
             Ok(call) => call,
             Err(failure) => return Answer::Failed(failure),
         },
     };
+    call.input.push_str(more);
     let ran = world.run(&asked(order), call, order.until, stop).await;
     read(order, &ran)
 }

@@ -256,6 +256,10 @@ impl Job {
         if alive {
             return Verdict::Alive(seen.swap_remove(0));
         }
+        let mut proving = self.works.iter().filter(|work| work.proves()).enumerate();
+        if let Some((at, reset)) = proving.find_map(|(at, work)| Some((at, work.reset?))) {
+            return Verdict::Dead(Proof::SelfReset { reset, seen: seen.swap_remove(at) });
+        }
         let cuts_off = |work: &Work| work.described.as_ref().is_none_or(|d| d.cuts_off);
         Verdict::Dead(if self.works.iter().filter(|work| work.proves()).any(cuts_off) {
             Proof::CutOff { seen }
@@ -320,6 +324,7 @@ impl Job {
         };
         let mut said = match &answer {
             Answer::Done | Answer::WentOff => Ok("done"),
+            Answer::Reset(_) => Ok("reset"),
             Answer::WasOff => Ok("off already"),
             Answer::Power(Power::On) => Ok("on"),
             Answer::Power(Power::Off) => Ok("off"),

@@ -31,7 +31,7 @@ use crate::description::Description;
 use crate::device::Device;
 use crate::failure::Failure;
 use crate::request::Verb;
-use crate::verdict::{Outcome, Record, Seen, Try};
+use crate::verdict::{Outcome, Record, Reset, Seen, Try};
 
 /// Number of a request, a question or an order; none is used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,6 +53,8 @@ pub(crate) enum Answer {
     WentOff,
     /// It seemed to be off already, and nothing was done.
     WasOff,
+    /// The node has reset itself.
+    Reset(Reset),
     /// It has looked.
     Power(Power),
     /// Names of its plugs; nothing where it has none to name.

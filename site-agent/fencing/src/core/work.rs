@@ -13,6 +13,7 @@ use crate::device::Outlet;
 use crate::failure::{Failure, FailureKind};
 use crate::limits::{LOOK_PAUSE, RETRY_PAUSE, SETTLE};
 use crate::request::Verb;
+use crate::verdict::Reset;
 use crate::worth::Worth;
 
 /// What an outlet shall come to.
@@ -83,6 +84,8 @@ pub(crate) struct Work {
     /// It went off by an order of this work, and was not seen on since.
     went_off: bool,
     revived: bool,
+    /// The proof, if the node has reset itself.
+    pub(crate) reset: Option<Reset>,
     pub(crate) end: Option<End>,
 }
 
@@ -102,6 +105,7 @@ impl Work {
             was_on: false,
             went_off: false,
             revived: false,
+            reset: None,
             end: None,
         };
         work.begin();
@@ -141,6 +145,7 @@ impl Work {
     /// The order that leads to the goal.
     fn verb(&self) -> Verb {
         match self.goal {
+            Goal::Restart if self.worth() == Worth::Resets => Verb::Reboot,
             Goal::Restart if !self.can(Verb::Status) && self.can(Verb::Reboot) && self.proves() => {
                 Verb::Reboot
             }
@@ -266,6 +271,13 @@ impl Work {
                 self.was_on = answer == Answer::Power(Power::On);
                 self.stage = Stage::Order;
             }
+            (Stage::Order, Answer::Reset(reset)) => {
+                (self.reset, self.end) = (Some(reset), Some(End::Off));
+            }
+            // The agent has tried until its time was over. Another pill could hit the next boot.
+            (_, Answer::Failed(failure)) if self.worth() == Worth::Resets => {
+                self.end = Some(End::Failed(failure));
+            }
             (Stage::Order, Answer::Done) => {
                 self.went_off |= self.was_on;
                 self.obeys(now);
@@ -345,7 +357,9 @@ impl Work {
             Worth::Knows => return None,
             _ if self.went_off => return None,
             Worth::Confuses(lives) | Worth::Outlet(lives) => lives,
-            Worth::Aside | Worth::Gate | Worth::Unknown => "lives, for all that is known of it",
+            Worth::Aside | Worth::Gate | Worth::Resets | Worth::Unknown => {
+                "lives, for all that is known of it"
+            }
         };
         let agent = &self.outlet.device.agent;
         Some(format!("{agent} would say \"off\" of a machine that {lives}, too"))

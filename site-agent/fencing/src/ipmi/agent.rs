@@ -6,12 +6,15 @@ use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 
 use super::{Privilege, Suite, Target, Udp, obey};
 use crate::failure::{Failure, FailureKind};
-use crate::program::{Options, Program, wrong};
+use crate::program::{ACTIONS, COMMON, Options, Program, SUCCESS, wrong};
 use crate::text;
 
 static PROGRAM: Program = Program {
     name: "fence_tierce_ipmi",
     about: "Fence agent for BMCs with IPMI 2.0",
+    success: SUCCESS,
+    actions: ACTIONS,
+    shared: COMMON,
     parameters: &[
         ("ipport", "integer", "623", "UDP port of the BMC"),
         ("privlvl", "string", "operator", "Privilege to ask for: user, operator, administrator"),

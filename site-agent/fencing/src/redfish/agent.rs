@@ -3,11 +3,14 @@
 use std::process::ExitCode;
 
 use super::{Https, Target, Trust, obey};
-use crate::program::Program;
+use crate::program::{ACTIONS, COMMON, Program, SUCCESS};
 
 static PROGRAM: Program = Program {
     name: "fence_tierce_redfish",
     about: "Fence agent for BMCs with Redfish",
+    success: SUCCESS,
+    actions: ACTIONS,
+    shared: COMMON,
     parameters: &[
         ("ipport", "integer", "443", "TCP port of the service"),
         ("systems_uri", "string", "", "Path of the system; needed when the service has several"),

@@ -9,7 +9,7 @@ use tierce_cib::xml::{Document, Element};
 use tierce_controller as controller;
 use tierce_controller::{Limits, Planned};
 use tierce_ring::{Guarantee, VoteRules};
-use tierce_scheduler::history::Change;
+use tierce_scheduler::history::{Change, Presence};
 use tierce_scheduler::simulate::Verb;
 use tierce_scheduler::{Work, schedule};
 
@@ -243,6 +243,20 @@ impl Node {
             "{node} was not switched off in {attempts} attempts (tierce nodes fence --history says \
              why): {then}"
         ));
+    }
+
+    /// A node has joined, so no fencing from before may mark it as down.
+    pub(super) fn is_back(&mut self, clock: Clock, node: String) {
+        let fenced = Change::Fenced { node: node.clone() };
+        let mut sent =
+            self.writes.iter().filter_map(|tag| self.sent.get(tag).or(self.again.get(tag)));
+        let marks = |message| matches!(message, Ok(Message::Status(all)) if all.contains(&fenced));
+        if sent.any(|(bytes, _)| marks(postcard::from_bytes(bytes))) {
+            // That message cannot be taken back. This one is delivered after it.
+            let back = Change::Node { node: node.clone(), presence: Presence::Member };
+            self.submit(&Message::Status(vec![back]), Guarantee::Agreed);
+        }
+        self.control(clock, controller::Input::NodeBack { node });
     }
 
     /// Whom the site does not switch off, although the configuration or the status asks for it.

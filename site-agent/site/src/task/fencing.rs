@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tierce_fencing::{
-    Action as Power, Confirmation, FailureKind, Fencer, Request, Settings, Verdict,
+    Action as Power, Confirmation, FailureKind, Fencer, Request, Settings, Verdict, sbd,
 };
 use tierce_scheduler::Operation;
 use tierce_scheduler::history::Change;
@@ -252,8 +252,12 @@ impl Task {
             self.fencing.insert(call, node.clone());
         }
         let by = self.file.node.clone();
+        // Each level gets a share of the time, and SBD's share must cover the node's watchdog.
+        let watchdog = self.members.get(&node).boot.and_then(|boot| boot.watchdog);
+        let levels = fencer.plan(&node).levels.len() as u32;
+        let within = FENCING.max(2 * levels * watchdog.map(sbd::silent).unwrap_or_default());
         self.work.spawn(async move {
-            let outcome = fencer.fence(Request::new(&node, action, &reason, FENCING)).await;
+            let outcome = fencer.fence(Request::new(&node, action, &reason, within)).await;
             let ok = match action {
                 Power::Unfence => {
                     outcome.verdict.proof().is_none()

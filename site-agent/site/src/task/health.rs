@@ -50,6 +50,7 @@ impl Task {
         if health.no_agent_since.is_some_and(|since| since + AGENT_AWAY <= now.since) {
             faults.insert(NO_AGENT.to_owned(), "missing".to_owned());
         }
+        self.fencer();
         faults.extend(self.own_boot().map(|boot| (BOOT.to_owned(), boot)));
         let told = attributes(self.node.cib(), &self.file.node);
         let ours = |name: &str| name.starts_with(FAULT) || name == BOOT;

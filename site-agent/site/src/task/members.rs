@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use tierce_fencing::Boot;
+use tierce_fencing::{Boot, Device};
 use tierce_ring::View;
 
 use super::Task;
@@ -18,7 +18,9 @@ impl Task {
     /// The value of this node's attribute [`BOOT`]. `None`: no fence device needs it.
     pub(super) fn own_boot(&self) -> Option<String> {
         let plain = Boot { id: self.boot.id.clone(), ..Boot::default() };
-        (self.boot != plain && !plain.id.is_empty()).then(|| self.boot.to_string())
+        // With an SBD device, the others must also know of a node that runs no SBD.
+        let sbd = self.fencer.iter().flat_map(|(_, (devices, _))| devices).any(Device::is_sbd);
+        ((sbd || self.boot != plain) && !plain.id.is_empty()).then(|| self.boot.to_string())
     }
 
     pub(super) fn members_viewed(&self, view: &View) {

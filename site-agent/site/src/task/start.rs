@@ -34,13 +34,17 @@ impl Site {
             None => empty(),
         };
         let agents = Agents::new(file, Duration::MAX)?;
-        let guard = match &file.guard {
+        let mut guard = match &file.guard {
             settings if settings.last_resort == "off" => None,
             settings => Some(
                 Guard::new(settings.clone(), file, path, agents.executor.settings().clone())
                     .map_err(SiteError::Guard)?,
             ),
         };
+        if let Some(guard) = &mut guard {
+            guard.armed(&file.guard).await.map_err(SiteError::Guard)?;
+        }
+        let watchdog = guard.as_ref().and_then(Guard::watchdog);
         let (written, writes) = mpsc::channel(MAX_WRITES);
         let (disk, journal) =
             Disk::open(&file.folder, &file.node, written).map_err(SiteError::Journal)?;
@@ -83,7 +87,7 @@ impl Site {
             leaving: None,
             health: Health::default(),
             fencing: BTreeMap::new(),
-            boot: Boot { id: members::boot_id(), ..Boot::default() },
+            boot: Boot { id: members::boot_id(), watchdog },
             members: Members::default(),
         };
         tokio::spawn(task.run(events, asked, writes));

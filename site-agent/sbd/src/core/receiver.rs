@@ -1,0 +1,124 @@
+//! One node on one disk: it finds or claims its slot, reads its mailbox, and writes its beat.
+//!
+//! The driver repeats these steps: read [`Receiver::sectors`], call [`Receiver::read`], tell the
+//! keeper, then write [`Turn::write`] and [`Receiver::beat`].
+
+use std::time::Duration;
+
+use super::format::{Beat, Fault, Id, Image, Message, Name, Slot, Write, sectors_for};
+
+/// What one read has shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Turn {
+    /// The disk's UUID, if the mailbox was read and had no pill for this boot.
+    pub health: Result<Id, Fault>,
+    /// A message for this boot.
+    pub message: Option<Message>,
+    /// Claims a slot, or clears the mailbox.
+    pub write: Option<Write>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Unknown,
+    /// Two nodes may have claimed one slot. The last write wins, so each looks again later.
+    Claimed {
+        until: Duration,
+    },
+    Found {
+        uuid: Id,
+        index: usize,
+    },
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct Receiver {
+    name: Name,
+    boot: Id,
+    before: Id,
+    place: Place,
+    /// The mailbox was seen empty. Every message since then is new.
+    emptied: bool,
+    /// The last read has shown our slot. Without that, a write could hit somebody else's data.
+    may_write: bool,
+}
+
+impl Receiver {
+    /// For this node in this boot.
+    pub fn new(name: Name, boot: Id) -> Self {
+        let (place, before) = (Place::Unknown, Id::default());
+        Self { name, boot, before, place, emptied: false, may_write: false }
+    }
+
+    /// How many sectors the next read needs.
+    pub fn sectors(&self) -> usize {
+        sectors_for(self.index())
+    }
+
+    fn index(&self) -> Option<usize> {
+        match self.place {
+            Place::Found { index, .. } => Some(index),
+            Place::Unknown | Place::Claimed { .. } => None,
+        }
+    }
+
+    /// Takes the result of a read that has just ended.
+    pub fn read(&mut self, now: Duration, image: Result<Image<'_>, Fault>) -> Turn {
+        self.may_write = false;
+        let failed = |fault| Turn { health: Err(fault), message: None, write: None };
+        let image = match (image, self.place) {
+            (Err(fault), _) => return failed(fault),
+            (_, Place::Claimed { until }) if now < until => return failed(Fault::NoSlot),
+            (Ok(image), _) => image,
+        };
+        match image.find(self.name) {
+            Ok((index, slot)) => self.found(&image, index, &slot),
+            // That read was short. The next one shows whether the node has another slot.
+            Err(fault) if self.index().is_some() => {
+                self.place = Place::Unknown;
+                failed(fault)
+            }
+            Err(Fault::NoSlot) => match image.slots().find(|(_, slot)| slot.is_none()) {
+                Some((index, _)) => {
+                    self.place = Place::Claimed { until: now + image.header.allocate };
+                    let write = Some(Write::slot(index, &Slot { name: self.name, beat: None }));
+                    Turn { write, ..failed(Fault::NoSlot) }
+                }
+                None => failed(Fault::Full),
+            },
+            Err(fault) => failed(fault),
+        }
+    }
+
+    fn found(&mut self, image: &Image<'_>, index: usize, slot: &Slot) -> Turn {
+        let uuid = image.header.uuid;
+        let place = Place::Found { uuid, index };
+        self.emptied &= std::mem::replace(&mut self.place, place) == place;
+        self.may_write = true;
+        if let Some(beat) = &slot.beat {
+            self.before = if beat.boot == self.boot { beat.before } else { beat.boot };
+        }
+        let Some(message) = image.mailbox(index) else {
+            self.emptied = true;
+            return Turn { health: Ok(uuid), message: None, write: None };
+        };
+        let is_ours = message.boot.map_or(self.emptied, |boot| boot == self.boot);
+        let clear = Some(Write::mailbox(index, None));
+        if is_ours && message.command.is_pill() {
+            Turn { health: Err(Fault::Stale), message: Some(message), write: None }
+        } else if is_ours || message.boot.is_some() {
+            Turn { health: Ok(uuid), message: is_ours.then_some(message), write: clear }
+        } else {
+            // It may be the pill that ended the last boot, or a new one. So this read allows no pet.
+            Turn { health: Err(Fault::Stale), message: None, write: clear }
+        }
+    }
+
+    /// The write that shows this beat. `None` if the last read has not shown the node's slot.
+    pub fn beat(&self, beat: Beat) -> Option<Write> {
+        let beat = Some(Beat { boot: self.boot, before: self.before, ..beat });
+        let index = self.index().filter(|_| self.may_write)?;
+        Some(Write::slot(index, &Slot { name: self.name, beat }))
+    }
+}

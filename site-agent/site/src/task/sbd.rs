@@ -1,0 +1,50 @@
+//! Tells the guard whether this node has quorum, and passes requests for a reset on.
+
+use tierce_guard::{BootTime, Ring, boot_now};
+use tierce_ring::Why;
+use tierce_scheduler::history::Change;
+
+use super::Task;
+use crate::concerns::{RESET, attributes};
+
+impl Task {
+    /// Runs several times a second on a node with SBD. If it stalls, the guard stops petting.
+    pub(super) async fn tell_quorum(&mut self) {
+        let asked = boot_now();
+        let view = self.membership.status().await.ok().filter(|status| status.quorate);
+        // Each of two nodes has quorum alone, so that does not show that the other has none.
+        let exclusive = |view: &tierce_ring::View| {
+            view.quorum.why != Why::TwoNode || view.members.len() == self.file.nodes.len()
+        };
+        let quorate = view.and_then(|status| status.ring.view).map(|view| exclusive(&view));
+        let own = attributes(self.node.cib(), &self.file.node);
+        let word = match quorate {
+            _ if own.get(RESET) == Some(&self.boot.id.as_str()) => Some(Ring::Reset),
+            Some(true) => Some(Ring::Quorate(asked)),
+            // The node runs resources all the same, so the guard must not end.
+            Some(false) => Some(Ring::Quorate(BootTime(0))),
+            None => None,
+        };
+        if let Some(guard) = &self.guard {
+            if let Some(word) = word {
+                guard.tell(word);
+            }
+            self.boot.watchdog = guard.watchdog();
+        }
+    }
+
+    /// The fencer asks a member without disks to reset itself. The member reads that in the CIB.
+    pub(super) fn pass_resets_on(&mut self) {
+        let wanted = |node: &crate::settings::One| {
+            let boot = self.members.get(&node.name).reset?;
+            let told = attributes(self.node.cib(), &node.name).get(RESET) == Some(&boot.as_str());
+            let (node, name) = (node.name.clone(), RESET.to_owned());
+            let is_fenced = self.fencing.values().any(|fenced| *fenced == node);
+            (is_fenced && !told).then_some(Change::Attribute { node, name, value: Some(boot) })
+        };
+        let changes: Vec<Change> = self.file.nodes.iter().filter_map(wanted).collect();
+        if !changes.is_empty() {
+            self.submit_status(changes);
+        }
+    }
+}

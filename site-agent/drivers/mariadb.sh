@@ -14,6 +14,8 @@ credentials=${TIERCE_PARAM_credentials:-/etc/mysql/tierce.cnf}
 defaults=(${TIERCE_PARAM_config_file:+"--defaults-file=$TIERCE_PARAM_config_file"})
 # While this file is missing, the server has not been promoted since the driver started it.
 promoted=$directory/tierce.promoted
+# What `first_log` printed at the last promotion.
+known_log=$directory/tierce.first-log
 PATH=$PATH:/usr/sbin
 
 # ----- talking to a server -----------------------------------------------------------------
@@ -77,7 +79,10 @@ readonly OTHER_SESSIONS="information_schema.processlist where id <> connection_i
 readonly WAITING="state like 'Waiting for semi-sync ACK%'"
 
 # The order matters. Each value is read before those that must not be older than it.
-readonly STATE="show all slaves status;
+readonly STATE="show all slaves status; show master status;
+	select @@log_bin_basename log, concat(@@replicate_do_db, @@replicate_ignore_db,
+		@@replicate_do_table, @@replicate_ignore_table, @@replicate_wild_do_table,
+		@@replicate_wild_ignore_table, @@replicate_rewrite_db) filter;
 	select @@read_only + 0 read_only, @@gtid_binlog_pos logged, @@gtid_slave_pos applied,
 		is_used_lock('tierce') is not null locked;
 	select count(if(state = 'Commit' or $WAITING, 1, null)) committing,
@@ -109,6 +114,19 @@ readonly PROBLEM="select coalesce(case
 # standby has acknowledged that commit and every later one.
 proof() { proof=${is[timeline]}-${is[master_no_times]}-${is[master_no_tx]}; }
 
+# A filter leaves transactions out, but the positions still count them.
+readonly FILTERED="remove its replicate_* and binlog_*_db filters, and restart it: they lose writes"
+is_filtered() { [[ ${is[filter]}${is[Binlog_Do_DB]:-}${is[Binlog_Ignore_DB]:-} ]]; }
+
+# Prints when the binary log number 1 was created, unless it has been purged.
+first_log() { [[ ! -e ${is[log]}.000001 ]] || od -An -j4 -N4 -tx4 "${is[log]}.000001" 2>/dev/null; }
+
+# RESET MASTER begins the sequence numbers again, so they no longer tell what a standby has.
+was_reset() {
+	local first
+	[[ -e $known_log ]] && first=$(first_log) && [[ $first && $first != "$(<"$known_log")" ]]
+}
+
 # Sets `timeline`, `offset` and `written`. A transaction enters gtid_binlog_pos before it is on
 # disk, and before its changes are visible.
 locate() {
@@ -121,6 +139,8 @@ locate() {
 		((is[began] > 0 && written > is[began] && written > applied)); then
 		# Somebody has written on this standby. No promotion has timeline 0.
 		timeline=0 offset=$written
+	elif was_reset; then
+		timeline=0
 	elif [[ ${is[Slave_SQL_Running]:-} == Yes ]] || ((applied > offset)); then
 		offset=$applied
 	fi
@@ -158,6 +178,8 @@ position() {
 	read_options
 	[[ ${option[read_only]:-} =~ ^(ON|on|1)$ && ${option[skip_slave_start]:-} =~ ^(ON|on|1)$ ]] ||
 		problem="it would accept writes after a restart: install 90-tierce.cnf"
+	! is_filtered || problem=$FILTERED
+	! was_reset || problem="RESET MASTER has erased its position"
 	if ((is[semi_sync])); then
 		# No site has this name, so the ledger drops the standby, and `synchronize` runs again.
 		waits_for=unproven
@@ -271,6 +293,11 @@ demote() {
 promote() {
 	look "$STATE" || fail "$said"
 	[[ ! -v is[Connection_name] ]] || fail "it still follows another server"
+	! is_filtered || fail "$FILTERED"
+	first_log >"$known_log.new"
+	sync "$known_log.new"
+	mv "$known_log.new" "$known_log"
+	sync "$directory"
 	touch "$promoted"
 	must sql <<<"do get_lock('tierce', 3600);
 		set global rpl_semi_sync_master_enabled = 0;
@@ -352,6 +379,7 @@ detach() {
 	local use last found file place
 	look "$STATE" || fail "$said"
 	[[ -v is[Connection_name] ]] || return 0
+	! is_filtered || fail "$FILTERED"
 	[[ ${is[Slave_IO_Running]} != *" "* ]] || fail "it replicates from several sources"
 	use="set default_master_connection = '${is[Connection_name]}';"
 	look "$use set global rpl_semi_sync_master_enabled = 0; stop slave io_thread; $STATE" ||
@@ -392,7 +420,8 @@ follow() {
 	name=$(credential user)
 	password=$(credential password)
 	detach
-	must sql <<<"set global rpl_semi_sync_master_enabled = 0;
+	! is_filtered || fail "$FILTERED"
+	must sql <<<"set names utf8mb4; set global rpl_semi_sync_master_enabled = 0;
 		set global rpl_semi_sync_slave_enabled = 1;
 		set global rpl_semi_sync_slave_kill_conn_timeout = 1;
 		set @at = if($(number @@gtid_binlog_pos) > $(number @@gtid_slave_pos),
@@ -433,6 +462,10 @@ check_seed() {
 		union select concat('only InnoDB is supported, and ', table_schema, '.', table_name,
 			' uses ', engine) from information_schema.tables where engine <> 'InnoDB'
 			and table_schema not in ('mysql', 'sys', 'information_schema', 'performance_schema')
+		union select concat('a dump rounds FLOAT to six digits; make ', table_schema, '.',
+			table_name, '.', column_name, ' a DOUBLE') from information_schema.columns
+			join information_schema.tables using (table_schema, table_name)
+			where data_type = 'float' and numeric_scale is null and engine = 'InnoDB'
 		limit 1")
 	[[ -z $why ]] || fail "$why"
 }

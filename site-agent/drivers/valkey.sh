@@ -135,6 +135,8 @@ position() {
 		problem="a restart can make it a primary; add this line to $config: replicaof $NOBODY"
 	elif [[ $role == primary && $timeline != 0 && ${mark[*]:0:2} != "$system $timeline" ]]; then
 		problem="its function tierce is gone; revoke and grant the ticket, then reseed the standby"
+	elif [[ ${info[slave_read_only]:-} == 0 ]]; then
+		problem="it accepts writes as a standby (replica-read-only no); reseed it"
 	fi
 	[[ -z $problem ]] || more+=", \"problem\": \"$problem\""
 	if [[ $role == standby && -v info[upstream] ]]; then

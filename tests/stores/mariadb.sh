@@ -31,7 +31,7 @@ create() {
 		innodb_buffer_pool_size = 16M
 		innodb_log_file_size = 8M
 	END
-	printf '%s\n' '[client]' 'user = tierce' "password = \"it's sesame\"" >"$DATA.credentials"
+	printf '%s\n' '[client]' 'user = tierce' "password = \"it's sésame\"" >"$DATA.credentials"
 	install -d -o mysql -g mysql -m 700 "$DATA" "$DATA.tmp" # the rig's machines share /tmp
 	[ "$SITE" = paris ] || return 0
 	mariadb-install-db --defaults-file="$DATA.cnf" --skip-test-db --skip-log-bin \
@@ -39,7 +39,8 @@ create() {
 	server --skip-log-bin --skip-transaction-read-only &
 	await
 	sql <<-'END'
-		create user tierce identified by 'it''s sesame';
+		set names utf8mb4;
+		create user tierce identified by 'it''s sésame';
 		grant replication slave, binlog monitor, reload, select, show view, trigger, event
 			on *.* to tierce;
 		create database tierce;

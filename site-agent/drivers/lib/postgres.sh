@@ -91,7 +91,9 @@ readonly POSITION="select
 				'see the log of PostgreSQL, then: select pg_wal_replay_resume()' end
 			when current_setting('default_transaction_read_only')::bool
 			then 'default_transaction_read_only is on, so clients cannot write'
-			when names <> '' and current_setting('synchronous_commit') in ('off', 'local')
+			when names <> '' and (current_setting('synchronous_commit') in ('off', 'local')
+				or exists (select from pg_db_role_setting, unnest(setconfig) setting
+					where setting ~* '^synchronous_commit=(off|local|false|no|0)$'))
 			then 'synchronous_commit is not on, so a failover can lose acknowledged writes' end,
 		'upstream', :upstream,
 		'streaming', exists (select from pg_stat_wal_receiver where status = 'streaming')))

@@ -1,6 +1,6 @@
 //! The copies of a ticket's data: a line for each, their findings, and what a takeover would lose.
 
-use tierce_ticket::data::{CopyRole, Data, Lineage, Report, Unfit};
+use tierce_ticket::data::{CopyRole, Data, Lineage, Report, Unfit, WhenAlone};
 use tierce_ticket::ids::{CopyName, MemberName};
 use tierce_ticket::registry::{Holding, Ticket};
 use tierce_wire::control::{CopyState, CopyView};
@@ -114,6 +114,7 @@ impl Scene {
             return waits.into_iter().collect();
         };
         let serves = matches!(t.holding, Holding::Held { handover: None, .. });
+        let has_primary = data.copies.values().any(|copy| copy.report.role == CopyRole::Primary);
         let of_copy = |at: &CopyName| {
             let report = self.report(data, at)?;
             let CopyView { state, detail, .. } = self.copy(t, data, at);
@@ -122,10 +123,17 @@ impl Scene {
             let (cause, text, next) = match state {
                 CopyState::Primary if report.lead.as_ref().is_some_and(|lead| lead.stalled) => {
                     let text = format!("commits of {name} wait for a standby that is not there");
-                    let next = "bring a standby back, or set when-alone = \"go-on\"".to_owned();
+                    let own = self.config.ticket(name.as_str()).and_then(|t| t.data.as_ref());
+                    let next = match own.map(|data| data.when_alone()) {
+                        Some(WhenAlone::Wait) => {
+                            "bring a standby back, or set when-alone = \"go-on\""
+                        }
+                        _ => "the primary goes on alone in a moment: tierce status --watch",
+                    };
+                    let next = next.to_owned();
                     return Some(finding(Severity::Critical, Cause::NotRunning, text, next));
                 }
-                CopyState::Diverged if !serves => {
+                CopyState::Diverged if !serves || !has_primary => {
                     (Cause::Diverged, text, "bring a primary up first: tierce status".to_owned())
                 }
                 CopyState::Diverged if report.trouble.is_some() => {
@@ -206,8 +214,19 @@ impl Scene {
         let sites = self.facts.sites();
         let price = |site: &MemberName| t.loss_at(site, &sites).err()?.price();
         let alive = sites.iter().filter(|site| self.facts.alive.contains_key(*site));
-        let (count, site) = alive.filter_map(|site| Some((price(site)?, site))).min()?;
+        // If nobody can count the losses, the last primary probably has the most.
+        let head = t.data.as_ref()?.head();
+        let was_standby = |site| head.is_none_or(|head| !head.copy.is_at(site));
+        let ranked = alive.filter_map(|site| Some((price(site)?, was_standby(site), site)));
+        let (count, _, site) = ranked.min()?;
         Some(t.way_with_loss(site, count))
+    }
+
+    /// The way out if the holder's copy may not be promoted, and no other site can take over.
+    pub(super) fn way_from_unfit_holder(&self, t: &Ticket, holder: &MemberName) -> Option<String> {
+        t.loss_at(holder, &self.facts.sites()).err()?.price()?;
+        let name = &t.name;
+        Some(format!("give it up; the status then offers a grant: tierce tickets revoke {name}"))
     }
 
     /// What a move or a grant to this site would lose. `None`: the ticket has no data.

@@ -232,7 +232,8 @@ impl Scene {
                 (Critical, format!("{name} does not stop at {site}: {why}"), next)
             }
             Cause::StartFailed => {
-                let next = move_or(format!("repair it, then: tierce tickets resume {name}"));
+                let resume = || format!("repair it, then: tierce tickets resume {name}");
+                let next = move_or(self.way_from_unfit_holder(t, site).unwrap_or_else(resume));
                 (Critical, format!("{name} does not start at {site}: {why}"), next)
             }
             Cause::NotRunning => {

@@ -400,7 +400,8 @@ impl Task {
         })?;
         let Saved { saved, transactions } = serde_json::from_str(&printed).unwrap_or_default();
         let how = if matches!(step, CopyStep::Seed(_)) { "seeded" } else { "rewound" };
-        let count = transactions.map(|n| format!(" with {n} transactions")).unwrap_or_default();
+        let count = transactions.filter(|_| !own.contains("transaction"));
+        let count = count.map(|n| format!(" with {n} transactions")).unwrap_or_default();
         let saved = saved.map(|place| format!("; {own}{count} is saved in {place}"));
         let said = format!("{how}{}", saved.unwrap_or_default());
         self.link.alarm(format!("the copy of {} was {said}", self.name));

@@ -116,3 +116,23 @@ fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     s.run(ROME, "create user app; grant all on *.* to app");
     s.wait_for_status(ROME, "revoke its READ_ONLY ADMIN");
 }
+
+#[test]
+fn what_would_make_the_copies_differ_unseen_is_refused() {
+    let Some(s) = Scenario::start("mariadb", "max-loss = \"0\"") else { return };
+    s.wait_for(PARIS, [Primary, Synchronous]);
+    s.wait_for_writes(PARIS);
+    s.run(PARIS, "create table app.f (x float); reset master");
+    s.wait_for_writes(ROME);
+    assert_eq!(s.count_lost(ROME), 0);
+    s.wait_for(ROME, [Diverged, Primary]);
+
+    let (done, said) = s.tierce(PARIS, "tickets resume db --rejoin reseed");
+    assert!(!done && said.contains("make app.f.x a DOUBLE"), "{said}");
+    s.run(ROME, "alter table app.f modify x double");
+    s.sh(PARIS, "echo replicate_ignore_db = app >>$DATA.cnf").unwrap();
+    s.must(PARIS, "tickets resume db --rejoin reseed");
+    s.wait_for_status(ROME, "filters");
+    s.wait_for_writes(ROME);
+    assert!(!s.tierce(ROME, "tickets move db --to paris").0);
+}

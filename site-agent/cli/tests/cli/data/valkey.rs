@@ -1,6 +1,7 @@
 //! The driver of Valkey and Redis.
 
 use std::fs;
+use std::time::Duration;
 
 use tierce_rig::data::{PARIS, ROME};
 use tierce_wire::control::CopyState::{Diverged, Lagging, Primary, Standby};
@@ -91,6 +92,33 @@ fn redis_fails_over_and_heals_by_itself() {
 #[test]
 fn valkey_fails_over_and_heals_by_itself() {
     fails_over_and_heals_by_itself("valkey");
+}
+
+#[test]
+fn the_status_leads_to_a_primary_after_both_sites_have_lost_their_power() {
+    let Some(mut s) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    s.wait_for(PARIS, [Primary, Standby]);
+    s.run(ROME, "config set replica-read-only no");
+    s.wait_for_status(PARIS, "accepts writes as a standby");
+    for site in [PARIS, ROME] {
+        s.sh(site, "echo appendonly yes >>$DATA.conf").unwrap();
+        s.run(site, "config set appendonly yes");
+    }
+    s.wait_for_writes(PARIS);
+    s.sh(ROME, "sleep 2; sync -f $DATA").unwrap();
+    s.sh(PARIS, "sync -f $DATA").unwrap();
+    [ROME, PARIS].into_iter().for_each(|site| s.cluster.power_off(site));
+    [ROME, PARIS].into_iter().for_each(|site| s.power_on(site).unwrap());
+    let before = s.all_acknowledged().len();
+    s.wait(PARIS, "the first advice of the status brings the writes back", || {
+        std::thread::sleep(Duration::from_millis(500));
+        let status = s.tierce(PARIS, "status").1;
+        let next = status.lines().find(|line| line.contains("next: "));
+        if let Some((_, command)) = next.and_then(|line| line.rsplit_once("tierce tickets ")) {
+            s.tierce(PARIS, &format!("tickets {command}"));
+        }
+        (s.all_acknowledged().len() > before + 5).then_some(())
+    });
 }
 
 #[test]

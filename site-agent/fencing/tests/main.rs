@@ -5,3 +5,4 @@ mod common;
 mod native_ipmi;
 mod native_redfish;
 mod real_agents;
+mod sbd;

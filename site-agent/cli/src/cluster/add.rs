@@ -83,10 +83,13 @@ struct Fence {
     /// The fence agent, such as fence_ipmilan.
     agent: String,
     /// Parameters for the fence agent. A parameter that begins with NODE: applies only to that
-    /// node's device.
-    #[arg(value_name = "[NODE:]NAME=VALUE", value_parser = pair, required = true)]
+    /// node's device. fence_tierce_sbd needs only one device for all nodes.
+    #[arg(value_name = "[NODE:]NAME=VALUE", value_parser = pair)]
     parameters: Vec<(String, String)>,
 }
+
+/// In place of a node: the one device that is for all of them.
+const ALL: &str = "";
 
 fn address(text: &str) -> Result<(IpAddr, u8), &'static str> {
     let read = || {
@@ -130,9 +133,11 @@ pub(super) fn run(ctx: &Ctx, socket: &Path, args: &AddArgs) -> Result<Exit, Fail
         }
         What::Fence(fence) => {
             let devices = fence.devices()?;
-            devices.keys().try_for_each(|name| node::cib_with(socket, name).map(drop))?;
+            let mut named = devices.keys().filter(|name| **name != ALL);
+            named.try_for_each(|name| node::cib_with(socket, name).map(drop))?;
             fence.add_to(&mut new, &devices)?;
             let nodes = devices.into_keys().collect::<Vec<_>>().join(", ");
+            let nodes = if nodes.is_empty() { "all nodes" } else { &nodes };
             format!("there are fence devices for {nodes}; test them: tierce nodes fence --test")
         }
     };
@@ -323,6 +328,9 @@ impl Fence {
                 return Err(usage(&format!("{key} appears twice"), "name it once"));
             }
         }
+        if devices.is_empty() && self.agent == tierce_fencing::sbd::AGENT {
+            return Ok([(ALL, common)].into());
+        }
         if devices.is_empty() {
             return Err(usage("no parameter names a node", OWN_SWITCH));
         }
@@ -334,14 +342,15 @@ impl Fence {
 
     fn add_to(&self, doc: &mut Document, devices: &Devices<'_>) -> Result<(), Failure> {
         for (node, parameters) in devices {
-            let id = format!("fence-{node}");
+            let id = format!("fence-{}", if *node == ALL { "sbd" } else { node });
             unused(doc, &id)?;
             if let Some(other) = same_switch(doc, parameters).filter(|other| other != node) {
                 let what =
                     format!("the devices of {other} and {node} would switch the same machine");
                 return Err(usage(&what, OWN_SWITCH));
             }
-            let parameters = parameters.clone().into_iter().chain([("pcmk_host_list", *node)]);
+            let hosts = (*node != ALL).then_some(("pcmk_host_list", *node));
+            let parameters = parameters.clone().into_iter().chain(hosts);
             let agent = [("class", "stonith"), ("type", self.agent.as_str())];
             let resources = section(doc, "resources");
             primitive(doc, resources, &id, &agent, parameters, "60s");
@@ -442,6 +451,15 @@ mod tests {
         }
         assert_eq!(verify(&doc).unwrap().refused().count(), 0, "{}", doc.write());
         Ok(doc)
+    }
+
+    #[test]
+    fn sbd_is_one_device_for_all_nodes() {
+        for line in ["add fence fence_tierce_sbd", "add fence fence_tierce_sbd devices=/dev/sdb"] {
+            let text = added(line, None).unwrap().write();
+            assert!(text.contains("fence-sbd") && !text.contains("pcmk_host"), "{text}");
+        }
+        assert!(added("add fence fence_ipmilan", None).is_err());
     }
 
     #[test]

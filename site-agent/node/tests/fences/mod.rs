@@ -195,3 +195,18 @@ fn a_request_that_would_cost_the_quorum_is_refused_and_does_not_come_true_later(
     let fenced = format!("fences {node},");
     assert!(!site.log.iter().any(|line| line.contains(&fenced)), "{:#?}", site.log);
 }
+
+#[test]
+fn a_node_that_is_back_before_the_proof_of_its_reset_stays_a_member() {
+    for ms in (0..60).map(|step| step * step).chain([10_000]) {
+        let mut site = World::new(3, 3);
+        site.settle(20_000);
+        site.late_proof = Some(ms);
+        site.power_off((site.coordinator().unwrap() + 1) % 3);
+        site.run_for(ms + 3_000);
+        site.settle(20_000);
+        assert_eq!(site.late_proof, None, "it was fenced");
+        let members = site.text(0).matches(r#"crmd="online""#).count();
+        assert_eq!(members, 3, "a proof after {ms} ms: {:#?}", site.log);
+    }
+}

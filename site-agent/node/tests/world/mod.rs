@@ -44,6 +44,7 @@ enum Event {
     Persisted { seq: u64 },
     Ended { call: u64 },
     Fenced { call: u64, target: usize },
+    Proved { call: u64 },
     PowerOn,
     AgentUp,
     AgentTurn,
@@ -96,6 +97,8 @@ pub struct World {
     pub turns: (u32, u64),
     /// Machines that no fence device can switch off.
     pub beyond_reach: BTreeSet<usize>,
+    /// The next fencing resets its machine, which boots at once. The proof takes so many ms.
+    pub late_proof: Option<u64>,
     writes: u64,
 }
 
@@ -153,6 +156,7 @@ impl World {
             durable: BTreeSet::new(),
             turns: (0, 0),
             beyond_reach: BTreeSet::new(),
+            late_proof: None,
             writes: 0,
         };
         (0..nodes).for_each(|i| world.power_on(i));
@@ -341,6 +345,15 @@ impl World {
             Event::Fenced { call, target } if self.beyond_reach.contains(&target) => {
                 let clock = self.clock();
                 self.machines[i].node.step(clock, Input::Done { call, ok: false });
+            }
+            Event::Fenced { call, target } if let Some(ms) = self.late_proof.take() => {
+                self.power_off(target);
+                self.power_on(target);
+                self.at(ms * MS, i, Event::Proved { call });
+            }
+            Event::Proved { call } => {
+                let clock = self.clock();
+                self.machines[i].node.step(clock, Input::Done { call, ok: true });
             }
             Event::Fenced { call, target } => {
                 self.power_off(target);

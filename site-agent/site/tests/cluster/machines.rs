@@ -1,7 +1,7 @@
 //! Three machines with real agents, each on a real BMC.
 
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -38,14 +38,18 @@ impl Cluster {
 
     /// The same with nodes that have not heard of all others yet.
     pub fn knowing(boot_takes: u32, known: impl Fn(usize) -> Range<usize>) -> Self {
+        Self::with_files(boot_takes, |n, folder, key| site_file(n, known(n), folder, key))
+    }
+
+    /// The same with these files, made from a node's number, its folder and the site's key.
+    pub fn with_files(boot_takes: u32, file: impl Fn(usize, &Path, &Path) -> String) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let key = dir.path().join("key");
         tierce_rig::sites::secret(&key, [7; 32]).unwrap();
         for n in 0..NODES {
             let folder = dir.path().join(format!("n{}", n + 1));
             std::fs::create_dir(&folder).unwrap();
-            let file = site_file(n, known(n), &folder, &key);
-            std::fs::write(folder.join("site.toml"), file).unwrap();
+            std::fs::write(folder.join("site.toml"), file(n, &folder, &key)).unwrap();
         }
         let root = dir.path().to_owned();
         let boot = move |n: usize, machine: &Machine| {

@@ -9,5 +9,6 @@ mod machines;
 mod pacemaker;
 mod pair;
 mod redis;
+mod sbd;
 mod service;
 mod sites;

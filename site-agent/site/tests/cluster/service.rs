@@ -12,7 +12,7 @@ use tierce_site::view::{FencingView, MembershipView};
 use super::machines::{Cluster, NODES, SOON, fence_devices, may_run, primitive};
 
 /// Where the service's agent has left its mark.
-fn places(cluster: &Cluster) -> Vec<usize> {
+pub fn places(cluster: &Cluster) -> Vec<usize> {
     let runs = |n: &usize| {
         let file =
             cluster.machines.nodes[*n].machine().file("/run/resource-agents/Dummy-web.state");
@@ -22,7 +22,7 @@ fn places(cluster: &Cluster) -> Vec<usize> {
 }
 
 /// Waits until the service runs, and at one place at any time; how long that took.
-fn runs(cluster: &Cluster, wanted: impl Fn(usize) -> bool) -> (usize, Duration) {
+pub fn runs(cluster: &Cluster, wanted: impl Fn(usize) -> bool) -> (usize, Duration) {
     let begun = Instant::now();
     let place = until(SOON, || {
         let places = places(cluster);

@@ -360,6 +360,9 @@ fn garbage_and_observers_change_nothing() {
 fn send_raw(client: &GuardClient, bytes: &[u8]) {
     use std::os::fd::{AsFd, AsRawFd};
     let fd = client.as_fd().as_raw_fd();
+    // The socket does not block, and a guard on a busy machine may not have emptied it yet.
+    let mut room = [nix::poll::PollFd::new(client.as_fd(), nix::poll::PollFlags::POLLOUT)];
+    nix::poll::poll(&mut room, 10_000_u16).unwrap();
     // SAFETY: the slice is valid for its length and send only reads it.
     let sent = unsafe { libc::send(fd, bytes.as_ptr().cast(), bytes.len(), 0) };
     assert_eq!(sent, bytes.len().cast_signed());

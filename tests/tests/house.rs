@@ -170,6 +170,7 @@ const TABLE: &[(&str, &str, &[&str])] = &[
         ],
     ),
     ("tierce-nemesis", "bin", &["tierce-rig", "tierce-wire"]),
+    ("tierce-devices", "bin", &["tierce-fencing"]),
     ("tierce-conformance", "bin", &["tierce-cib"]),
 ];
 

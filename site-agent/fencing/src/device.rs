@@ -149,6 +149,11 @@ impl Device {
         &self.name
     }
 
+    /// Whether its agent is known to say "off" only for a machine that is off.
+    pub fn knows_off(&self) -> bool {
+        self.worth == Worth::Knows
+    }
+
     /// Its agent.
     pub fn agent(&self) -> &Agent {
         &self.agent

@@ -4,6 +4,8 @@
 //! "on". That includes a suspended guest that may resume at any moment, and an outlet whose state
 //! the device does not know. Some agents never touch the machine at all. The FenceAgentAPI does not
 //! distinguish them, so this table does. It is based on the code of Debian's fence-agents 4.12.
+//! tests/devices/known.toml has the source of each doubt, and the simulator checks the two against
+//! each other: docs/fence-simulator.md.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +33,7 @@ pub(crate) enum Worth {
 
 const SUSPENDED: Worth = Worth::Confuses("is suspended");
 const UNKNOWN_STATE: Worth = Worth::Confuses("is in any state but \"on\"");
+const PORT: Worth = Worth::Confuses("has a port that the switch tests or cannot read");
 const PENDING: Worth = Worth::Outlet("has an outlet that the device cannot read");
 
 /// Sorted by name. docs/fencing.md has the same table, and a test checks that it is complete.
@@ -38,20 +41,20 @@ const AGENTS: &[(&str, Worth)] = &[
     ("fence_aliyun", Worth::Knows),
     ("fence_alom", Worth::Knows),
     ("fence_amt", Worth::Confuses("sleeps")),
-    ("fence_apc", Worth::Knows),
+    ("fence_apc", Worth::Outlet("has an outlet with \"OFF\" in its name")),
     ("fence_apc_snmp", PENDING),
     ("fence_aws", Worth::Knows),
     ("fence_azure_arm", Worth::Knows),
     ("fence_bladecenter", Worth::Knows),
     ("fence_brocade", Worth::Knows),
     ("fence_cdu", Worth::Knows),
-    ("fence_cisco_mds", Worth::Knows),
+    ("fence_cisco_mds", PORT),
     ("fence_cisco_ucs", UNKNOWN_STATE),
     ("fence_compute", Worth::Aside),
     ("fence_crosslink", Worth::Aside),
-    ("fence_cyberpower_ssh", Worth::Knows),
+    ("fence_cyberpower_ssh", Worth::Confuses("is on outlet 1 of a strip with ten or more")),
     ("fence_docker", Worth::Knows),
-    ("fence_drac", Worth::Confuses("shares its chassis with one that is off")),
+    ("fence_drac", Worth::Confuses("has \"off\" in its name or elsewhere in its chassis")),
     ("fence_drac5", Worth::Knows),
     ("fence_dummy", Worth::Aside),
     ("fence_eaton_snmp", Worth::Knows),
@@ -67,7 +70,7 @@ const AGENTS: &[(&str, Worth)] = &[
     ("fence_ibmblade", Worth::Confuses("sleeps")),
     ("fence_ibmz", UNKNOWN_STATE),
     ("fence_idrac", Worth::Knows),
-    ("fence_ifmib", Worth::Knows),
+    ("fence_ifmib", PORT),
     ("fence_ilo", Worth::Knows),
     ("fence_ilo2", Worth::Knows),
     ("fence_ilo3", Worth::Knows),
@@ -120,6 +123,22 @@ const AGENTS: &[(&str, Worth)] = &[
     ("fence_xenapi", Worth::Knows),
     ("fence_zvmip", Worth::Knows),
 ];
+
+/// The `list` of these agents crashes, or shows other names than `plug` takes. So it cannot confirm
+/// a plug. It does not have to: each of them fails for a plug that its device does not have.
+const NO_LIST: &[&str] = &[
+    "fence_cdu",
+    "fence_cisco_ucs",
+    "fence_lindypdu",
+    "fence_raritan",
+    "fence_raritan_px3",
+    "fence_vmware_vcloud",
+];
+
+/// Whether a plug must be on this agent's list before its "off" counts.
+pub(crate) fn needs_list(agent: &Agent) -> bool {
+    !matches!(agent, Agent::Fence(name) if NO_LIST.contains(&name.as_str()))
+}
 
 impl Worth {
     /// Of an agent with these parameters.

@@ -149,9 +149,8 @@ fn a_plug_that_an_snmp_device_does_not_have_is_off_to_the_agent_and_nothing_to_u
         assert!(listed.unwrap().unwrap().contains("lo"));
         let outcome = fencer.fence(request(Action::Off, 30)).await;
         let said: Vec<_> = outcome.tries.iter().map(ToString::to_string).collect();
-        assert!(said.iter().any(|s| s.ends_with("status: off")), "the agent is wrong: {said:#?}");
-        assert_eq!(outcome.verdict, Verdict::Unknown(Why::Failed), "{said:#?}");
-        assert!(kinds(&outcome).contains(&FailureKind::NoSuchPlug), "{said:#?}");
+        assert!(said.iter().any(|s| s.ends_with("off already")), "the agent is wrong: {said:#?}");
+        assert_eq!(outcome.verdict, Verdict::Unknown(Why::Unproven), "{said:#?}");
     });
     snmpd.kill().unwrap();
     snmpd.wait().unwrap();

@@ -75,7 +75,7 @@ struct Room {
 /// The first four have agents that know "off" when they see it, the others those of somebody.
 fn device(name: &str, parameters: &[(&str, &str)]) -> Device {
     let agent = match name {
-        "a" => "fence_apc".to_owned(),
+        "a" => "fence_netio".to_owned(),
         "b" => "fence_wti".to_owned(),
         "c" => "fence_idrac".to_owned(),
         "d" => "fence_ilo".to_owned(),

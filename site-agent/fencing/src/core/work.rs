@@ -14,7 +14,7 @@ use crate::failure::{Failure, FailureKind};
 use crate::limits::{LOOK_PAUSE, RETRY_PAUSE, SETTLE};
 use crate::request::Verb;
 use crate::verdict::Reset;
-use crate::worth::Worth;
+use crate::worth::{Worth, needs_list};
 
 /// What an outlet shall come to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -340,7 +340,7 @@ impl Work {
             Goal::On | Goal::LetIn { .. } => self.end = Some(End::Done),
             _ if off => match self.doubt() {
                 Some(why) => self.end = Some(End::Unproven(why)),
-                None if self.can(Verb::List) && !self.found => self.stage = Stage::Certify,
+                None if self.must_certify() => self.stage = Stage::Certify,
                 None => self.end = Some(End::Off),
             },
             Goal::Look => self.end = Some(End::On),
@@ -349,6 +349,10 @@ impl Work {
             }
             Goal::Off | Goal::Restart => self.again_or(now, End::On),
         }
+    }
+
+    fn must_certify(&self) -> bool {
+        self.can(Verb::List) && !self.found && needs_list(&self.outlet.device.agent)
     }
 
     /// Why its "off" proves nothing, if so.

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 pub use client::{Privilege, Target};
 pub use packet::Suite;
-pub use played::Played;
+pub use played::{Bmc, Chassis, Played};
 
 use crate::failure::{Failure, FailureKind};
 use crate::io::{Asked, Recorder};

@@ -17,13 +17,17 @@ use super::packet::{
 use crate::io::cassette::Play;
 use crate::io::{Asked, Cassette, Fault, Player};
 
-/// A BMC as it answers datagrams.
-pub(super) struct Bmc {
+/// Answers "status", "off" and "on" with a delay, and with a completion code and its data. `None`
+/// means that the BMC does not know the command.
+pub type Chassis = Box<dyn FnMut(&str) -> Option<(Duration, Vec<u8>)> + Send>;
+
+/// The BMC's side of IPMI 2.0, for tests. Its random numbers are predictable.
+pub struct Bmc {
     pub(super) user: String,
     pub(super) password: String,
     pub(super) guid: [u8; 16],
     pub(super) suites: Vec<Suite>,
-    player: Player,
+    chassis: Chassis,
     /// Its session id. Like its random numbers, it is no secret here. But two BMCs must not share
     /// one, or one could continue the other's session.
     session: u32,
@@ -40,12 +44,23 @@ pub(super) struct Bmc {
 
 impl Bmc {
     pub(super) fn new(cassette: Cassette, user: &str, password: &str, guid: [u8; 16]) -> Self {
+        let player = Player::new(cassette, []);
+        let chassis = move |line: &str| {
+            let asked = Asked { line: line.to_owned(), switches: line != "status" };
+            let (took, Play::Octets(octets), _) = player.next(&asked)? else { return None };
+            Some((took, HEX.decode(octets.as_bytes()).ok()?))
+        };
+        Self::of(Box::new(chassis), user, password, guid)
+    }
+
+    /// A BMC with one user, in front of this chassis.
+    pub fn of(chassis: Chassis, user: &str, password: &str, guid: [u8; 16]) -> Self {
         Self {
             user: user.to_owned(),
             password: password.to_owned(),
             guid,
             suites: vec![Suite::Sha1, Suite::Sha256],
-            player: Player::new(cassette, []),
+            chassis,
             session: u32::from_le_bytes([0, 1, 2, 3].map(|at| guid[at])) | 1,
             random: guid.map(|octet| octet.wrapping_mul(7)),
             suite: Suite::Sha1,
@@ -60,7 +75,15 @@ impl Bmc {
     }
 
     /// The answer to a datagram, and how long it takes.
-    pub(super) fn hear(&mut self, datagram: &[u8]) -> Option<(Duration, Vec<u8>)> {
+    pub fn hear(&mut self, datagram: &[u8]) -> Option<(Duration, Vec<u8>)> {
+        // ipmitool first asks for the authentication capabilities, in the format of IPMI 1.5.
+        if let (Some(0), Some(&[number, 0x38])) = (datagram.get(4), datagram.get(18..20)) {
+            let data = vec![0, 1, 0x80, 4, 2, 0, 0, 0, 0];
+            let message = Message { function: 6, command: 0x38, number: number >> 2, data };
+            let message = message.answer();
+            let head = [6, 0, 0xff, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, message.len() as u8];
+            return Some((Duration::from_millis(1), [&head[..], &message].concat()));
+        }
         if let Some(keys) = &self.keys
             && let Some((session, sequence, message)) = packet::unsealed(keys, datagram)
         {
@@ -125,14 +148,13 @@ impl Bmc {
 
     fn command(&mut self, request: &Message) -> Option<(Duration, Vec<u8>)> {
         let line = match (request.function, request.command, request.data.first()) {
-            (0, 1, _) => "status",
-            (0, 2, Some(0)) => "off",
-            (0, 2, Some(1)) => "on",
-            _ => "",
+            (0, 1, _) => Some("status"),
+            (0, 2, Some(0)) => Some("off"),
+            (0, 2, Some(1)) => Some("on"),
+            _ => None,
         };
-        let asked = Asked { line: line.to_owned(), switches: matches!(line, "off" | "on") };
-        let (took, data) = match self.player.next(&asked) {
-            Some((took, Play::Octets(octets), _)) => (took, HEX.decode(octets.as_bytes()).ok()?),
+        let (took, data) = match line.and_then(&mut self.chassis) {
+            Some(answer) => answer,
             // Setting privileges and closing the session are part of the protocol, and are not
             // recorded.
             _ if request.function == 6 => {

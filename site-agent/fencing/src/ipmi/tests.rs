@@ -142,23 +142,7 @@ fn ipmitool_agrees_with_the_recordings_bmc_in_both_cipher_suites() {
                 if length == 1 {
                     return;
                 }
-                let datagram = &octets[..length];
-                // "Which sessions do you know?", in the old format: those of IPMI 2.0.
-                let answer = if datagram[4] == 0 {
-                    let data = vec![0, 1, 0x80, 4, 2, 0, 0, 0, 0];
-                    let message = packet::Message {
-                        function: 6,
-                        command: 0x38,
-                        number: datagram[18] >> 2,
-                        data,
-                    };
-                    let message = message.answer();
-                    let head = [6, 0, 0xff, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, message.len() as u8];
-                    Some([&head[..], &message].concat())
-                } else {
-                    bmc.hear(datagram).map(|(_, answer)| answer)
-                };
-                if let Some(answer) = answer {
+                if let Some((_, answer)) = bmc.hear(&octets[..length]) {
                     socket.send_to(&answer, from).unwrap();
                 }
             }

@@ -1,0 +1,144 @@
+//! The table: agent × device × action × fault.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+
+use crate::fault::Fault;
+use crate::known::Known;
+use crate::pool;
+use crate::script::{Script, library};
+use crate::worker::{Cell, Row};
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// Only these agents.
+    #[arg(long, value_delimiter = ',')]
+    agent: Vec<String>,
+    /// Only these devices, by the names of their files.
+    #[arg(long, value_delimiter = ',')]
+    device: Vec<String>,
+    /// Only these faults.
+    #[arg(long, value_delimiter = ',')]
+    fault: Vec<String>,
+    /// Use this device file instead of those in tests/devices/files.
+    #[arg(long)]
+    file: Option<PathBuf>,
+    /// Only healthy devices, and the serious findings of known.toml.
+    #[arg(long)]
+    quick: bool,
+    /// Append each result to this file as a line of JSON, and skip the cells that it has already.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+    /// Start a new Python for each call of an agent. That takes several times the CPU.
+    #[arg(long)]
+    cold: bool,
+    /// Show each call of the agent, and what the device heard and said.
+    #[arg(long)]
+    verbose: bool,
+}
+
+fn cells(options: &Options, known: &Known) -> anyhow::Result<Vec<Cell>> {
+    let scripts = match &options.file {
+        Some(path) => vec![Script::read(path)?],
+        None => library()?,
+    };
+    let mut cells = Vec::new();
+    for script in &scripts {
+        let first = Cell { cold: options.cold, ..Cell::new(script, Fault::NONE) };
+        let faults = Fault::all(script, first.wire).into_iter();
+        cells.extend(faults.map(|fault| Cell { fault, ..first.clone() }));
+        let agents = script.agents[1..].iter().cloned();
+        cells.extend(agents.map(|agent| Cell { agent, ..first.clone() }));
+        cells.extend(script.speaks[1..].iter().map(|&wire| Cell { wire, ..first.clone() }));
+    }
+    let among = |wanted: &[String], name: &String| wanted.is_empty() || wanted.contains(name);
+    cells.retain(|cell| {
+        among(&options.agent, &cell.agent)
+            && among(&options.device, &cell.script.name)
+            && among(&options.fault, &cell.fault.to_string())
+            && (!options.quick || cell.fault == Fault::NONE || known.is_serious(cell))
+    });
+    ensure!(!cells.is_empty(), "no cell matches; docs/fence-simulator.md lists the faults");
+    Ok(cells)
+}
+
+/// Returns whether all results agree with known.toml.
+pub(crate) fn run(options: &Options, jobs: usize) -> anyhow::Result<bool> {
+    let known = Known::read()?;
+    let cells = cells(options, &known)?;
+    let (mut rows, mut file) = (BTreeMap::new(), None);
+    if let Some(path) = &options.json {
+        let name = || path.display().to_string();
+        file = Some(File::options().append(true).create(true).open(path).with_context(name)?);
+        for line in std::fs::read_to_string(path)?.lines() {
+            let row: Row = serde_json::from_str(line).with_context(name)?;
+            rows.insert(row.cell.clone(), row);
+        }
+    }
+    let left: Vec<_> = cells.iter().filter(|cell| !rows.contains_key(&cell.name())).collect();
+    let done = AtomicUsize::new(0);
+    let new = pool::each(&left, jobs, |worker, cell| {
+        let mut row = worker.run(cell, |row| !known.compare(cell, row).gone.is_empty())?;
+        let transcript = std::mem::take(&mut row.transcript);
+        if let Some(mut file) = file.as_ref() {
+            file.write_all((serde_json::to_string(&row)? + "\n").as_bytes())?;
+        }
+        if options.verbose {
+            let calls = row.calls.iter().map(|call| format!("{}: {}", call.action, call.said));
+            let lines: Vec<_> = transcript.into_iter().chain(calls).collect();
+            println!("{}: {}\n  {}", row.cell, row.verdict, lines.join("\n  "));
+        }
+        let done = done.fetch_add(1, Ordering::Relaxed) + 1;
+        if done.is_multiple_of(50) {
+            eprintln!("{done} of {} cells", left.len());
+        }
+        Ok((row.cell.clone(), row))
+    })?;
+    rows.extend(new);
+    let results: Vec<_> = cells.iter().map(|cell| (cell, &rows[&cell.name()])).collect();
+    table(&results);
+    let mut agrees = true;
+    for (cell, row) in results {
+        let difference = known.compare(cell, row);
+        let new = difference.new.iter().map(|what| ("is not in known.toml", what));
+        for (how, what) in new.chain(difference.gone.iter().map(|what| ("was not found", what))) {
+            println!("FAILED: {}: {what} {how}", row.cell);
+            agrees = false;
+        }
+    }
+    if !agrees {
+        println!("To see a cell: tests/run fencing --verbose --device DEVICE --fault FAULT");
+    }
+    Ok(agrees)
+}
+
+fn table(results: &[(&Cell, &Row)]) {
+    let line = |device: &str, agent: &str, rows: &[&(&Cell, &Row)]| {
+        let count = |is: fn(&Row) -> bool| rows.iter().filter(|(_, row)| is(row)).count();
+        let calls = rows.iter().flat_map(|(_, row)| &row.calls);
+        println!(
+            "{device:<20} {agent:<22} {:>5} {:>5} {:>6} {:>7} {:>9} {:>10} {:>4}",
+            rows.len(),
+            calls.filter(|call| call.action != "metadata").count(),
+            count(|row| row.verdict == "dead" && !row.alive),
+            count(|row| row.crashed),
+            count(|row| row.false_off),
+            count(Row::false_dead),
+            count(|row| row.harmed),
+        );
+    };
+    let columns = "cells calls proofs crashes false-off false-dead harm";
+    println!("{:<20} {:<22} {columns}", "device", "agent");
+    let pairs = results.iter().map(|(cell, _)| (&cell.script.name, &cell.agent));
+    for pair in pairs.collect::<BTreeSet<_>>() {
+        let rows = results.iter().filter(|(cell, _)| (&cell.script.name, &cell.agent) == pair);
+        line(pair.0, pair.1, &rows.collect::<Vec<_>>());
+    }
+    line("all", "", &results.iter().collect::<Vec<_>>());
+}

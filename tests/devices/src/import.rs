@@ -1,0 +1,216 @@
+//! Public captures of real devices, converted at test time. Their licence keeps them out of the
+//! repository.
+//!
+//! A dialogue becomes a chain of screens. It has no model, so only the agent runs, and its answer
+//! must be the one that the file's name promises. An SNMP walk gives its plugs and its other objects
+//! to each of our device files that fits it, and Tierce then fences.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use data_encoding::HEXLOWER_PERMISSIVE as HEX;
+use regex_lite::{Regex, escape};
+use serde_json::Value;
+
+use crate::fault::{Fault, Kind};
+use crate::known::Known;
+use crate::pool;
+use crate::script::{Origin, Rule, Script, Wire, Words, files, library};
+use crate::worker::{Cell, Row};
+
+/// The names of dialogues, with their action and the agent's answer.
+const DIALOGUES: &[(&str, &str, &str)] = &[
+    ("already-off", "off", "Already OFF"),
+    ("already-on", "on", "Already ON"),
+    ("list", "list", ","),
+    ("off", "off", "Powered OFF"),
+    ("on", "on", "Powered ON"),
+    ("reboot", "reboot", "Rebooted"),
+    ("status-off", "status", "Status: OFF"),
+    ("status-on", "status", "Status: ON"),
+];
+
+/// All files below a folder.
+fn below(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut all = Vec::new();
+    for path in files(folder)? {
+        all.extend(if path.is_dir() { below(&path)? } else { vec![path] });
+    }
+    Ok(all)
+}
+
+/// Reads lines of seconds, speaker and octets. Returns the greeting and the rules.
+fn stream(text: &str) -> anyhow::Result<(String, Vec<Rule>)> {
+    let negotiation = Regex::new("(?s)\u{ff}\u{fa}.*?\u{ff}\u{f0}|\u{ff}[\u{fb}-\u{fe}].")?;
+    let mut turns: Vec<(bool, String)> = Vec::new();
+    for line in text.lines() {
+        let [_, who, octets, ..] = line.split('\t').collect::<Vec<_>>()[..] else { continue };
+        let octets = HEX.decode(octets.trim_start_matches("0x").as_bytes())?;
+        let text = octets.into_iter().map(char::from);
+        match turns.last_mut() {
+            Some((client, said)) if *client == (who == "client") => said.extend(text),
+            _ => turns.push((who == "client", text.collect())),
+        }
+    }
+    let (mut greeting, mut rules) = (String::new(), Vec::<Rule>::new());
+    for (client, text) in turns {
+        let mut text = negotiation.replace_all(&text, "").replace("\r\n", "\n");
+        text.retain(|c| c.is_ascii() && c != '\0');
+        if client {
+            // An empty line gets no rule. Its answer comes early, and waits in the agent's buffer.
+            let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
+            rules.extend(lines.map(|line| Rule {
+                hears: escape(line),
+                key: line.contains(char::is_control),
+                ..Rule::default()
+            }));
+        } else {
+            *rules.last_mut().map_or(&mut greeting, |rule| &mut rule.says) += &text;
+        }
+    }
+    Ok((greeting, rules))
+}
+
+/// Reads calls of a tool or of libcurl. A rule hears only their end: the start has addresses.
+fn calls(text: &str) -> anyhow::Result<Vec<Rule>> {
+    let rule = |call: &Value| {
+        let (request, response) = (&call["request"], &call["response"]);
+        let (last, says, status) = match request["argv"].as_array() {
+            Some(words) => (words.last()?.as_str()?, &response["stdout"], &response["return_code"]),
+            // libcurl's numbers for the URL and for the HTTP status.
+            None => {
+                let path = request["10002"].as_str()?.splitn(4, '/').last()?;
+                (path, &response["output"], &response["2097154"])
+            }
+        };
+        Some(Rule {
+            hears: format!(".*{}", escape(last)),
+            says: says.as_str().unwrap_or_default().to_owned(),
+            status: status.as_u64().map(|status| status as u16),
+            ..Rule::default()
+        })
+    };
+    let calls: Vec<Value> = serde_json::from_str(text)?;
+    calls.iter().map(|call| rule(call).context("a call has an unknown form")).collect()
+}
+
+fn dialogue(folder: &Path, path: &Path) -> anyhow::Result<(Cell, &'static str)> {
+    let name = path.strip_prefix(folder)?.with_extension("").display().to_string();
+    let known = DIALOGUES.iter().find(|(stem, ..)| name.ends_with(&format!("/{stem}")));
+    let (_, action, expected) = known.context("the name tells no action")?;
+    let (agent, text) = (name.split('/').next().unwrap_or(""), std::fs::read_to_string(path)?);
+    let (greeting, mut rules) =
+        if text.starts_with('[') { (String::new(), calls(&text)?) } else { stream(&text)? };
+    let heard = |pattern: &str| -> anyhow::Result<String> {
+        let pattern = Regex::new(pattern)?;
+        Ok(pattern.captures(&text).map_or("1", |c| c.get(1).map_or("1", |m| m.as_str())).into())
+    };
+    let tools = |names: &[&'static str]| names.iter().map(|name| (*name, "${program}")).collect();
+    let (wire, plug, parameters): (_, String, Vec<_>) = match agent {
+        "apc" => (Wire::Ssh, "1".into(), vec![]),
+        "rsa" => (Wire::Telnet, "1".into(), vec![("username", "USERID"), ("password", "PASSW0RD")]),
+        "ilo" => {
+            (Wire::Tls, "1".into(), vec![("username", "Administrator"), ("password", "password")])
+        }
+        "docker" => (
+            Wire::Https,
+            heard(r"containers/(\w+)/")?,
+            vec![("ssl_secure", ""), ("ssl_insecure", "1")],
+        ),
+        "emerson" => (Wire::Program, "1.1.1".into(), tools(&["snmpget_path", "snmpset_path"])),
+        "ipmilan" => (Wire::Program, "1".into(), tools(&["ipmitool_path"])),
+        _ => bail!("no transport is known for fence_{agent}"),
+    };
+    let screen = |at: usize| if at == 0 { "main".to_owned() } else { at.to_string() };
+    for (at, rule) in rules.iter_mut().enumerate() {
+        (rule.at, rule.goes) = (Some(screen(at)), Some(screen(at + 1)));
+    }
+    let script = Script {
+        device: name.clone(),
+        from: Origin::Capture,
+        agents: vec![format!("fence_{agent}")],
+        name,
+        speaks: vec![wire],
+        plugs: vec![plug],
+        named: false,
+        plug: None,
+        hosts: Vec::new(),
+        parameters: parameters.into_iter().map(|(n, value)| (n.into(), value.into())).collect(),
+        words: Words::default(),
+        login: Vec::new(),
+        greeting,
+        quiet: true,
+        screens: BTreeMap::new(),
+        missing: Rule::default(),
+        oids: BTreeMap::new(),
+        rules,
+    };
+    Ok((Cell { action: Some((*action).to_owned()), ..Cell::new(&script, Fault::NONE) }, expected))
+}
+
+/// One of our SNMP devices with the plugs and objects of a walk, if the walk has its power states.
+fn walk(ours: &Script, path: &Path) -> anyhow::Result<Option<Script>> {
+    let mut oids = BTreeMap::new();
+    for line in String::from_utf8_lossy(&std::fs::read(path)?).lines() {
+        let [oid, tag, value] = line.splitn(3, '|').collect::<Vec<_>>()[..] else { continue };
+        let kind = [("2", 'i'), ("4", 's'), ("6", 'o')].into_iter().find(|(of, _)| *of == tag);
+        oids.extend(kind.map(|(_, kind)| (oid.to_owned(), format!("{kind} {value}"))));
+    }
+    let state = ours.oids.iter().find(|(_, value)| *value == "i ${power}");
+    let Some((state, column)) =
+        state.and_then(|(oid, _)| Some((oid, oid.strip_suffix("${plug}")?)))
+    else {
+        return Ok(None);
+    };
+    let ids = oids.keys().filter_map(|oid| oid.strip_prefix(column));
+    let plugs: Vec<_> = ids.map(str::to_owned).collect();
+    oids.retain(|oid, _| !oid.starts_with(column));
+    oids.insert(state.clone(), ours.oids[state].clone());
+    let (device, from) = (path.display().to_string(), Origin::Capture);
+    Ok((plugs.len() > 1).then(|| Script { device, from, plugs, oids, ..ours.clone() }))
+}
+
+/// Returns whether every capture gives its answer.
+pub(crate) fn run(folder: &Path, jobs: usize) -> anyhow::Result<bool> {
+    let (mut tasks, library, known) = (Vec::new(), library()?, Known::read()?);
+    for path in below(folder)? {
+        let name = || path.display().to_string();
+        match path.extension().and_then(|end| end.to_str()) {
+            Some("log") => {
+                let (cell, said) = dialogue(&folder.join("dialogues"), &path).with_context(name)?;
+                tasks.push((cell, Some(said)));
+            }
+            Some("snmprec") => {
+                for ours in library.iter().filter(|script| !script.oids.is_empty()) {
+                    let Some(script) = walk(ours, &path).with_context(name)? else { continue };
+                    let fault = Fault { kind: Kind::Unreadable, after_off: false };
+                    let mut faults = Fault::all(&script, Wire::Snmp);
+                    faults.retain(|one| [Fault::NONE, fault].contains(one));
+                    tasks.extend(faults.into_iter().map(|one| (Cell::new(&script, one), None)));
+                }
+            }
+            _ => {}
+        }
+    }
+    let results = pool::each(&tasks, jobs, |worker, (cell, expected)| {
+        let right = |row: &Row| match expected {
+            Some(said) => row.verdict == "done" && row.calls[0].said.contains(said),
+            None => {
+                let difference = known.compare(cell, row);
+                difference.new.is_empty() && difference.gone.is_empty()
+            }
+        };
+        let row = worker.run(cell, |row| !right(row))?;
+        if !right(&row) {
+            let last = row.transcript.iter().rev().take(3).collect::<Vec<_>>();
+            println!("FAILED: {}: {}: {:?} {last:?}", cell.script.device, row.cell, row.calls);
+        }
+        Ok((expected.is_some(), right(&row)))
+    })?;
+    for (dialogues, what) in [(true, "dialogues"), (false, "cells on SNMP walks")] {
+        let all: Vec<_> = results.iter().filter(|(kind, _)| *kind == dialogues).collect();
+        println!("{} of {} {what}", all.iter().filter(|(_, right)| *right).count(), all.len());
+    }
+    Ok(!results.is_empty() && results.iter().all(|(_, right)| *right))
+}

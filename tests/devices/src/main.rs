@@ -1,0 +1,84 @@
+//! Simulated fence devices. They ask every fence agent, and Tierce's fencer, one question: do you
+//! ever call a running machine off?
+//!
+//! Data flow: a device file (`script`) and a `fault` make a `device`, whose `model` holds the truth.
+//! The servers in `wire` put it on the network of a sandbox (`pool`). There a `worker` lets Tierce
+//! fence a machine with an unmodified agent. The `campaign` compares the results with `known`.
+//!
+//! For users and contributors: docs/fence-simulator.md.
+
+#![forbid(unsafe_code)]
+
+mod campaign;
+mod device;
+mod fault;
+mod helper;
+mod history;
+mod import;
+mod known;
+mod model;
+mod own;
+mod pool;
+mod script;
+mod wire;
+mod worker;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+
+/// Runs fence agents and Tierce's fencer against simulated devices with faults.
+#[derive(Debug, Parser)]
+#[command(name = "tests/run fencing")]
+struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    campaign: campaign::Options,
+    /// How many cells run at once. A cell mostly waits.
+    #[arg(long, global = true, default_value = "8")]
+    jobs: std::num::NonZeroUsize,
+    #[arg(long, hide = true)]
+    worker: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Runs Tierce's own agents in this process, with random faults.
+    Own {
+        /// How many runs, of both agents together.
+        #[arg(long, default_value_t = 100_000)]
+        runs: u64,
+    },
+    /// Puts old bugs back into copies of the agents, and checks that each is caught.
+    History,
+    /// Plays captures of real devices to the agents.
+    Captures {
+        /// It has dialogues in dialogues/AGENT, and SNMP walks in files that end in .snmprec.
+        folder: PathBuf,
+    },
+}
+
+fn main() -> ExitCode {
+    let name = std::env::args().next().unwrap_or_default();
+    if let Some(code) = helper::run(name.rsplit('/').next().unwrap_or_default()) {
+        return ExitCode::from(code.unwrap_or(126));
+    }
+    let arguments = Arguments::parse();
+    let jobs = arguments.jobs.get();
+    let passed = match &arguments.command {
+        None if arguments.worker => worker::run().map(|()| true),
+        None => campaign::run(&arguments.campaign, jobs),
+        Some(Command::Own { runs }) => own::run(*runs),
+        Some(Command::History) => history::run(jobs),
+        Some(Command::Captures { folder }) => import::run(folder, jobs),
+    };
+    match passed {
+        Ok(passed) => ExitCode::from(u8::from(!passed)),
+        Err(error) => {
+            eprintln!("tests/run fencing: {error:#}");
+            ExitCode::from(2)
+        }
+    }
+}

@@ -19,13 +19,14 @@ use crate::pool;
 use crate::script::{Origin, Rule, Script, Wire, Words, files, library};
 use crate::worker::{Cell, Row};
 
-/// The names of dialogues, with their action and the agent's answer.
+/// The names of dialogues, with their action and the agent's answer. Some recordings of "off"
+/// and "already-off" have each other's names, so both accept either success.
 const DIALOGUES: &[(&str, &str, &str)] = &[
-    ("already-off", "off", "Already OFF"),
-    ("already-on", "on", "Already ON"),
+    ("already-off", "off", " OFF"),
+    ("already-on", "on", " ON"),
     ("list", "list", ","),
-    ("off", "off", "Powered OFF"),
-    ("on", "on", "Powered ON"),
+    ("off", "off", " OFF"),
+    ("on", "on", " ON"),
     ("reboot", "reboot", "Rebooted"),
     ("status-off", "status", "Status: OFF"),
     ("status-on", "status", "Status: ON"),
@@ -76,13 +77,12 @@ fn stream(text: &str) -> anyhow::Result<(String, Vec<Rule>)> {
 fn calls(text: &str) -> anyhow::Result<Vec<Rule>> {
     let rule = |call: &Value| {
         let (request, response) = (&call["request"], &call["response"]);
-        let (last, says, status) = match request["argv"].as_array() {
-            Some(words) => (words.last()?.as_str()?, &response["stdout"], &response["return_code"]),
-            // libcurl's numbers for the URL and for the HTTP status.
-            None => {
-                let path = request["10002"].as_str()?.splitn(4, '/').last()?;
-                (path, &response["output"], &response["2097154"])
-            }
+        let (last, says, status) = if let Some(words) = request["argv"].as_array() {
+            (words.last()?.as_str()?, &response["stdout"], &response["return_code"])
+        } else {
+            // These are libcurl's numbers for the URL and for the HTTP status.
+            let path = request["10002"].as_str()?.splitn(4, '/').last()?;
+            (path, &response["output"], &response["2097154"])
         };
         Some(Rule {
             hears: format!(".*{}", escape(last)),
@@ -165,8 +165,13 @@ fn walk(ours: &Script, path: &Path) -> anyhow::Result<Option<Script>> {
     };
     let ids = oids.keys().filter_map(|oid| oid.strip_prefix(column));
     let plugs: Vec<_> = ids.map(str::to_owned).collect();
-    oids.retain(|oid, _| !oid.starts_with(column));
-    oids.insert(state.clone(), ours.oids[state].clone());
+    // The states come from the model. So do the names by which the agent finds a plug.
+    for (oid, value) in &ours.oids {
+        if oid == state || value.contains("${plug}") {
+            oids.retain(|theirs, _| !theirs.starts_with(oid.trim_end_matches("${plug}")));
+            oids.insert(oid.clone(), value.clone());
+        }
+    }
     let (device, from) = (path.display().to_string(), Origin::Capture);
     Ok((plugs.len() > 1).then(|| Script { device, from, plugs, oids, ..ours.clone() }))
 }
@@ -194,12 +199,12 @@ pub(crate) fn run(folder: &Path, jobs: usize) -> anyhow::Result<bool> {
         }
     }
     let results = pool::each(&tasks, jobs, |worker, (cell, expected)| {
-        let right = |row: &Row| match expected {
-            Some(said) => row.verdict == "done" && row.calls[0].said.contains(said),
-            None => {
-                let difference = known.compare(cell, row);
-                difference.new.is_empty() && difference.gone.is_empty()
+        let right = |row: &Row| {
+            if let Some(said) = expected {
+                return row.verdict == "done" && row.calls[0].said.contains(said);
             }
+            let difference = known.compare(cell, row);
+            difference.new.is_empty() && difference.gone.is_empty()
         };
         let row = worker.run(cell, |row| !right(row))?;
         if !right(&row) {

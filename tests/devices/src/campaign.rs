@@ -84,7 +84,11 @@ pub(crate) fn run(options: &Options, jobs: usize) -> anyhow::Result<bool> {
     let left: Vec<_> = cells.iter().filter(|cell| !rows.contains_key(&cell.name())).collect();
     let done = AtomicUsize::new(0);
     let new = pool::each(&left, jobs, |worker, cell| {
-        let mut row = worker.run(cell, |row| !known.compare(cell, row).gone.is_empty())?;
+        // An agent that never ran says nothing false. That must not count as a result.
+        let ran = |row: &Row| row.calls.iter().any(|call| call.action == "off");
+        let incomplete = |row: &Row| !ran(row) || !known.compare(cell, row).gone.is_empty();
+        let mut row = worker.run(cell, incomplete)?;
+        ensure!(ran(&row), "the agent did not start in {}: {:?}", row.cell, row.calls);
         let transcript = std::mem::take(&mut row.transcript);
         if let Some(mut file) = file.as_ref() {
             file.write_all((serde_json::to_string(&row)? + "\n").as_bytes())?;

@@ -64,7 +64,9 @@ if os.fork():
     sys.exit()
 while True:
     with server.accept()[0] as client:
-        pid, path = client.recv(4096).decode().split()
+        pid, _, path = client.recv(4096).decode().partition(" ")
+        if not path:
+            continue  # The client was killed before it could ask.
         code = load(path)
         if not os.fork():
             try:

@@ -2,8 +2,8 @@
 //! repository.
 //!
 //! A dialogue becomes a chain of screens. It has no model, so only the agent runs, and its answer
-//! must be the one that the file's name promises. An SNMP walk gives its plugs and its other objects
-//! to each of our device files that fits it, and Tierce then fences.
+//! must be the one that the file's name promises. An SNMP walk gives its plugs and its other
+//! objects to each of our device files that fits it, and Tierce then fences.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -107,7 +107,7 @@ mod tests {
         }
     }
 
-    /// The campaign checks the file against the agents. This checks Tierce's table against the file.
+    /// The campaign checks the file against the agents. This checks Tierce's table against it.
     #[test]
     fn tierce_doubts_exactly_the_agents_that_need_it() {
         let known = Known::read().unwrap().0;

@@ -1,7 +1,7 @@
 //! Simulated fence devices. They ask every fence agent, and Tierce's fencer, one question: do you
 //! ever call a running machine off?
 //!
-//! Data flow: a device file (`script`) and a `fault` make a `device`, whose `model` holds the truth.
+//! Data flow: a device file (`script`) and a `fault` make a `device`, whose `model` is the truth.
 //! The servers in `wire` put it on the network of a sandbox (`pool`). There a `worker` lets Tierce
 //! fence a machine with an unmodified agent. The `campaign` compares the results with `known`.
 //!

@@ -43,7 +43,8 @@ const TABLE: &[(&str, &str, &[&str])] = &[
     ("tierce-ring", "core", &[]),
     ("tierce-membership", "driver", &["tierce-ring"]),
     ("tierce-controller", "core", &["tierce-cib", "tierce-scheduler"]),
-    ("tierce-fencing", "driver", &["tierce-sbd"]),
+    ("tierce-dump", "driver", &[]),
+    ("tierce-fencing", "driver", &["tierce-dump", "tierce-sbd"]),
     (
         "tierce-site",
         "driver",
@@ -53,6 +54,7 @@ const TABLE: &[(&str, &str, &[&str])] = &[
             "tierce-scheduler",
             "tierce-membership",
             "tierce-ring",
+            "tierce-dump",
             "tierce-executor",
             "tierce-fencing",
             "tierce-sbd",
@@ -242,9 +244,15 @@ fn no_program_is_built_with_mutants() {
 /// Without `panic = "abort"` (see the root's Cargo.toml) each program has to say it.
 #[test]
 fn a_panic_ends_every_program_that_is_installed() {
-    for main in
-        ["arbitrator", "site-agent", "site-agent/cli", "site-agent/lab", "site-agent/guard", "ras"]
-    {
+    for main in [
+        "arbitrator",
+        "site-agent",
+        "site-agent/cli",
+        "site-agent/lab",
+        "site-agent/guard",
+        "site-agent/dump",
+        "ras",
+    ] {
         let path = root().join(main).join("src/main.rs");
         let text = std::fs::read_to_string(&path).expect("readable");
         let ends = text.contains("abort_on_panic()") || text.contains("process::abort()");

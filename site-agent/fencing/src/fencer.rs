@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{self, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
@@ -20,7 +20,7 @@ use crate::error::FencingError;
 use crate::failure::{Failure, FailureKind};
 use crate::io::World;
 use crate::limits::{MAX_HISTORY, MAX_REQUESTS, MAX_STEPS};
-use crate::members::Members;
+use crate::members::{Member, Members};
 use crate::request::{Request, Verb};
 use crate::topology::{Layout, Level, Plan};
 use crate::verdict::{Outcome, Proof, Record, Verdict, Why};
@@ -72,6 +72,7 @@ impl Fencer {
         let history = Arc::new(Mutex::new(VecDeque::new()));
         let driver = Driver {
             dispatcher,
+            members: settings.members.subscribe(),
             settings: Arc::new(settings),
             history: Arc::clone(&history),
             running: JoinSet::new(),
@@ -183,6 +184,7 @@ impl Fencer {
 
 struct Driver {
     dispatcher: Dispatcher,
+    members: watch::Receiver<BTreeMap<String, Member>>,
     settings: Arc<Settings>,
     history: Arc<Mutex<VecDeque<Record>>>,
     running: JoinSet<Answer>,
@@ -199,12 +201,14 @@ struct Driver {
 enum Event {
     Asked(Option<Ask>),
     Answered(Id, Answer),
+    Members,
     Time,
 }
 
 impl Driver {
     async fn run(mut self, mut queue: mpsc::Receiver<Ask>) {
         self.describe_all();
+        self.members.mark_changed();
         loop {
             self.carry_out();
             if self.left && self.dispatcher.is_idle() {
@@ -217,6 +221,7 @@ impl Driver {
                     self.stops.remove(&id);
                     self.dispatcher.answered(now(), id, answer);
                 }
+                Event::Members => self.dispatcher.see(now(), self.settings.members.all()),
                 Event::Time => self.dispatcher.tick(now()),
             }
         }
@@ -227,8 +232,13 @@ impl Driver {
         let far = Instant::now() + Duration::from_hours(1);
         let mut timer = std::pin::pin!(sleep_until(deadline.unwrap_or(far)));
         let (running, orders, left) = (&mut self.running, &mut self.orders, self.left);
-        // Handle agents' answers first, because one may be the proof that somebody waits for.
+        let mut changed = std::pin::pin!(self.members.changed());
         poll_fn(|cx| {
+            // No decision may rest on an older table of members than the ring has.
+            if changed.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(Event::Members);
+            }
+            // Agents' answers come next, because one may be the proof that somebody waits for.
             while let Poll::Ready(Some(ended)) = running.poll_join_next_with_id(cx) {
                 // A task fails only with the runtime, or by a defect of ours.
                 let (task, answer) = ended.unwrap_or_else(|e| {

@@ -22,6 +22,7 @@
 //! * *BOUNDED*: a request has its verdict in time, whatever devices and agents do. A device that
 //!   hangs leaves the next level its share of the time.
 //! * *PROOF FIRST*: the verdict of a reboot does not wait for the power to come back.
+//! * *THE DUMP FIRST*: a node that has proved its own crash keeps its power until its dump ends.
 //! * *ONE AT A TIME*: two fencings of one node never overlap.
 //! * No secret appears in an argument, a log or an error.
 //!
@@ -33,6 +34,7 @@ mod agents;
 mod core;
 mod description;
 mod device;
+mod dump;
 mod error;
 mod failure;
 mod fencer;
@@ -55,6 +57,7 @@ pub use core::FenceStep;
 pub use core::dispatcher::Confirmation;
 pub use description::{Description, STATUS_AFTER};
 pub use device::{Agent, Device};
+pub use dump::{Crash, Dump};
 pub use error::FencingError;
 pub use failure::{Failure, FailureKind};
 pub use fencer::{Fencer, Settings, steps};

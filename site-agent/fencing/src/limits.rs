@@ -23,6 +23,8 @@ pub const LOOK_PAUSE: Duration = Duration::from_millis(200);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// For this long, a device's report that a node has power overrules an operator's confirmation.
 pub const POWER_KNOWN: Duration = Duration::from_mins(10);
+/// The wait for a crash kernel leaves the devices this long, or half of the time that is left.
+pub const AFTER_GRACE: Duration = Duration::from_secs(20);
 /// Requests under way at once. Sites have up to 32 nodes.
 pub const MAX_REQUESTS: usize = 256;
 /// Devices of a site.

@@ -11,11 +11,15 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use crate::dump::{Crash, Dump};
+
 /// What a node says about its present boot. Its text is a list of `name=value` words.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Boot {
     /// The kernel's `boot_id`.
     pub id: String,
+    /// What its crash kernel will do, if that has a key.
+    pub dump: Option<Dump>,
     /// The watchdog with which the node fences itself, if it runs SBD.
     pub watchdog: Option<Watchdog>,
 }
@@ -36,6 +40,9 @@ pub struct Watchdog {
 impl fmt::Display for Boot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "id={}", self.id)?;
+        if let Some(dump) = self.dump {
+            write!(f, " {dump}")?;
+        }
         if let Some(Watchdog { timeout, grace, disks, hardware }) = self.watchdog {
             let (timeout, grace) = (timeout.as_millis(), grace.as_millis());
             write!(f, " watchdog-ms={timeout} grace-ms={grace} disks={disks} hardware={hardware}")?;
@@ -59,7 +66,8 @@ impl FromStr for Boot {
                 hardware: words.get("hardware")?.parse().ok()?,
             })
         };
-        Ok(Self { id: (*words.get("id").ok_or(())?).to_owned(), watchdog: watchdog() })
+        let id = (*words.get("id").ok_or(())?).to_owned();
+        Ok(Self { id, dump: Dump::read(&words), watchdog: watchdog() })
     }
 }
 
@@ -72,6 +80,8 @@ pub struct Member {
     pub lost: Option<Instant>,
     /// How often it has joined. A proof for one boot is void once the node has joined again.
     pub joins: u32,
+    /// What a crash kernel of this node has last announced.
+    pub crash: Option<Crash>,
     /// The fencer asks the node with this boot to reset itself.
     pub reset: Option<String>,
 }
@@ -84,6 +94,16 @@ impl Members {
     /// What is known of a node now.
     pub fn get(&self, node: &str) -> Member {
         self.0.borrow().get(node).cloned().unwrap_or_default()
+    }
+
+    /// What is known of all nodes now.
+    pub(crate) fn all(&self) -> BTreeMap<String, Member> {
+        self.0.borrow().clone()
+    }
+
+    /// Reports every later change.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<String, Member>> {
+        self.0.subscribe()
     }
 
     /// Changes what is known of a node.
@@ -112,7 +132,9 @@ mod tests {
     fn a_boot_is_read_back_and_half_a_promise_is_none() {
         let (timeout, grace) = (Duration::from_secs(5), Duration::from_millis(1300));
         let watchdog = Some(Watchdog { timeout, grace, disks: 3, hardware: true });
-        let boot = Boot { id: "4f".to_owned(), watchdog };
+        let key = tierce_dump::SecretKey([1; 32]).public();
+        let dump = Some(Dump { key, grace, drain: timeout, timeout: grace * 9, nmi: true });
+        let boot = Boot { id: "4f".to_owned(), dump, watchdog };
         assert_eq!(format!("{boot} later=1").parse(), Ok(boot));
         assert_eq!("id=4f watchdog-ms=5000".parse::<Boot>().unwrap().watchdog, None);
         assert_eq!("".parse::<Boot>(), Err(()));

@@ -36,7 +36,7 @@ pub(crate) const SUCCESS: &str = "It succeeds only when the power was seen to ha
 
 /// The actions of an agent for BMCs.
 pub(crate) const ACTIONS: &[&str] =
-    &["on", "off", "reboot", "status", "monitor", "metadata", "validate-all"];
+    &["on", "off", "reboot", "diag", "status", "monitor", "metadata", "validate-all"];
 
 /// An agent.
 pub(crate) struct Program {
@@ -58,6 +58,8 @@ pub enum Order {
     Off,
     /// On.
     On,
+    /// A non-maskable interrupt. The power stays as it is.
+    Interrupt,
 }
 
 /// Whether a machine has power, as checked after a command.
@@ -265,6 +267,10 @@ fn act(
             return Ok(if on { 0 } else { 2 });
         }
         "monitor" => drop(obey(Order::Look)?),
+        "diag" => {
+            obey(Order::Interrupt)?;
+            println!("Success: Sent NMI");
+        }
         "on" => {
             obey(Order::On)?;
             println!("Success: Powered ON");

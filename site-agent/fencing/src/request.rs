@@ -83,10 +83,12 @@ pub enum Verb {
     On,
     /// Off and on in one command, without a check. Only for devices that cannot report the power.
     Reboot,
+    /// Send a non-maskable interrupt, which crashes the machine's kernel.
+    Diag,
 }
 
 impl Verb {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Describe,
         Self::Monitor,
         Self::List,
@@ -94,6 +96,7 @@ impl Verb {
         Self::Off,
         Self::On,
         Self::Reboot,
+        Self::Diag,
     ];
 
     /// The word of the FenceAgentAPI.
@@ -106,6 +109,7 @@ impl Verb {
             Self::Off => "off",
             Self::On => "on",
             Self::Reboot => "reboot",
+            Self::Diag => "diag",
         }
     }
 

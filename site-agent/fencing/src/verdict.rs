@@ -55,6 +55,14 @@ pub enum Proof {
         /// Which device knows it, and since when.
         seen: Seen,
     },
+    /// Its crash kernel has signed that the boot which the ring knew has ended. It still has power.
+    #[non_exhaustive]
+    Crashed {
+        /// The `boot_id` of the kernel that has crashed.
+        boot: String,
+        /// When that was known, in milliseconds after the request.
+        after_ms: u64,
+    },
     /// A person has looked, and says so.
     #[non_exhaustive]
     Confirmed {
@@ -78,6 +86,9 @@ impl fmt::Display for Proof {
             Self::PowerOff { seen } => ("without power", seen),
             Self::CutOff { seen } => ("cut off", seen),
             Self::SelfReset { reset, seen } => return write!(f, "{reset}: {seen}"),
+            Self::Crashed { boot, after_ms } => {
+                return write!(f, "crashed: boot {boot} is writing its dump ({after_ms} ms)");
+            }
             Self::Confirmed { by, note } => return write!(f, "confirmed by {by}: {note}"),
         };
         f.write_str(word)?;
@@ -169,6 +180,8 @@ pub enum Why {
     Unproven,
     /// The time for the request was over.
     OutOfTime,
+    /// The node rejoined, or this one lost its quorum, during the wait for a crash kernel.
+    RingChanged,
     /// Too many requests at once.
     Busy,
     /// The fencer ended.
@@ -190,6 +203,9 @@ impl fmt::Display for Why {
             }
             Self::OutOfTime => {
                 "no proof in the time given; repeat, or look at the machine and confirm by hand"
+            }
+            Self::RingChanged => {
+                "the ring has changed meanwhile; nothing was switched; see tierce nodes"
             }
             Self::Busy => "too many requests at once; repeat",
             Self::Ended => "fencing ended meanwhile; start it and repeat",

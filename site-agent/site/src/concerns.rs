@@ -23,6 +23,8 @@ pub(crate) const FAULT: &str = "tierce-fault-";
 pub(crate) const NO_AGENT: &str = "tierce-fault-agent";
 /// Followed by the id of a fence device that has failed its last check.
 pub(crate) const DEVICE_FAULT: &str = "tierce-fault-device-";
+/// The value says why the node would not announce its crash, or would not hear of another.
+pub(crate) const DUMP_FAULT: &str = "tierce-fault-dump";
 /// Followed by the number of a ring network. The value lists the nodes that are not reached on it.
 pub(crate) const LINK_FAULT: &str = "tierce-fault-link-";
 /// Followed by the id of a resource whose address has no carrier. The value is the interface.
@@ -44,6 +46,7 @@ pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<(String, 
     look.links();
     look.nodes();
     look.fencing();
+    look.dumps();
     look.failures();
     look.maintenance();
     look.found
@@ -200,6 +203,15 @@ impl Look<'_> {
         }
     }
 
+    fn dumps(&mut self) {
+        for [node, _, why] in reported(self.doc, DUMP_FAULT) {
+            self.found.push((
+                format!("a fencing may destroy a crash dump, because of node {node}: {why}"),
+                format!("on {node}: kdump-config status; see docs/crash-dumps.md"),
+            ));
+        }
+    }
+
     /// Resources that have failed on several nodes, or so often that a node is closed to them.
     fn failures(&mut self) {
         let mut failed: BTreeMap<&str, BTreeMap<&str, i32>> = BTreeMap::new();
@@ -250,7 +262,13 @@ impl Look<'_> {
             } else {
                 // It may have booted without its services, so the other cure stands beside it.
                 let start = format!("on {node}: systemctl start tierce-agent");
-                let (what, next) = if FencingView::in_force(self.doc, node).is_some() {
+                let fencing = FencingView::in_force(self.doc, node);
+                let (what, next) = if fencing.as_ref().is_some_and(|one| one.crashed) {
+                    (
+                        format!("node {node} has crashed, and may still be writing its dump"),
+                        format!("wait for its reboot; if it stays away after that, {start}"),
+                    )
+                } else if fencing.is_some() {
                     (
                         format!("node {node} was fenced and has not come back; it may be off"),
                         format!("tierce nodes fence --power-on {node}, or {start}"),
@@ -390,6 +408,7 @@ mod tests {
             (up, "expected='member'/>", "n2 is lost", "nodes confirm-off n2"),
             (up, "expected='down'/>", "n2 is down", "systemctl start"),
             (up, fenced, "fenced", "power-on n2"),
+            (up, &fenced.replace("dead=", "crashed='true' dead="), "its dump", "wait"),
             ("<!--a-->", &pair(NO_AGENT, "missing"), "n1 has no agent", "config check"),
             ("<!--a-->", &pair("fail-count-pdu#start_0", "INFINITY"), "pdu has failed", "--test"),
             (
@@ -418,6 +437,9 @@ mod tests {
             assert!(all.len() == 1 && is_ours == [false; 2], "{what}: {all:?}");
         }
         // Only Tierce's own nodes report their links.
+        let bare = WELL.replace("<!--a-->", &pair(DUMP_FAULT, "no crash kernel is loaded"));
+        let all = found(bare, Manager::Tierce);
+        assert!(all.len() == 1 && all[0].0.contains("n1: no crash kernel"), "{all:?}");
         let cut = WELL.replace("<!--a-->", &pair("tierce-fault-link-2", "n2"));
         let all = found(cut, Manager::Tierce);
         assert!(all.len() == 1 && all[0].0.contains("n1 does not reach n2"), "{all:?}");

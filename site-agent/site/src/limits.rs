@@ -22,6 +22,8 @@ pub const GLANCE: Duration = Duration::from_secs(1);
 pub const BY_HAND: Duration = Duration::from_secs(18);
 /// A fence device without a monitor operation is checked this often.
 pub const DEVICE_CHECK: Duration = Duration::from_mins(1);
+/// The pause before `tierce-dump` is started again.
+pub const DUMP_RETRY: Duration = Duration::from_mins(1);
 /// A node compares its health with what the CIB says of it this often.
 pub const HEALTH: Duration = Duration::from_secs(1);
 /// An agent that is away for so long is missing. A restart takes less.

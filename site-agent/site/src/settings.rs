@@ -52,6 +52,8 @@ pub struct File {
     /// The node's guard.
     #[serde(default)]
     pub guard: GuardSettings,
+    /// How the node announces its own crash. `None`: it does not.
+    pub dump: Option<DumpSettings>,
     /// Who decides between halves.
     pub arbitrator: Option<ArbitratorSettings>,
     /// All nodes of the site.
@@ -96,6 +98,29 @@ impl GuardSettings {
     /// W.
     pub fn margin(&self) -> Duration {
         Duration::from_millis(self.margin_ms)
+    }
+}
+
+/// How a node announces its own crash. [`tierce_fencing::Dump`] explains the times and the NMI.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
+pub struct DumpSettings {
+    /// The command that reloads the crash kernel; default `kdump-config reload`.
+    pub loader: Vec<String>,
+    /// Default 30 s.
+    pub grace_ms: u32,
+    /// Default 5 s.
+    pub drain_ms: u32,
+    /// Default 10 min.
+    pub timeout_ms: u32,
+    /// Default false.
+    pub nmi: bool,
+}
+
+impl Default for DumpSettings {
+    fn default() -> Self {
+        let loader = ["kdump-config", "reload"].map(str::to_owned).into();
+        Self { loader, grace_ms: 30_000, drain_ms: 5_000, timeout_ms: 600_000, nmi: false }
     }
 }
 
@@ -261,6 +286,7 @@ impl File {
             fence_agents: None,
             metrics: None,
             guard: GuardSettings::default(),
+            dump: None,
             arbitrator: None,
             nodes: Vec::new(),
         }

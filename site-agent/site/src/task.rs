@@ -4,6 +4,7 @@ mod acting;
 mod adopt;
 mod asks;
 mod done;
+mod dump;
 mod fencing;
 mod health;
 mod leaving;
@@ -42,6 +43,7 @@ use crate::store::{Rule, Store};
 use crate::view::{Fencings, MembershipView};
 use adopt::Running;
 use done::Done;
+use dump::Dumps;
 use health::Health;
 use leaving::Leaving;
 use strays::Strays;
@@ -97,6 +99,7 @@ struct Task {
     mend_at: Duration,
     leaving: Option<Leaving>,
     health: Health,
+    dumps: Dumps,
     /// The nodes that this one is fencing, by the number of the order.
     fencing: BTreeMap<u64, String>,
     /// What this node promises for its present boot.

@@ -121,6 +121,9 @@ pub struct FencingView {
     /// Whether it failed because a device said that the node still has power.
     #[serde(default)]
     pub powered: bool,
+    /// Whether the proof is a crash. The node then keeps its power until its dump has ended.
+    #[serde(default)]
+    pub crashed: bool,
     /// What was asked for, and what is known of the node, with what proves it.
     pub result: String,
     /// Why it was asked for.
@@ -201,6 +204,10 @@ impl FencingView {
             ended_at: seconds(),
             dead: outcome.verdict.proof().is_some(),
             powered: matches!(outcome.verdict, Verdict::Alive(_)),
+            crashed: matches!(
+                outcome.verdict,
+                Verdict::Dead(tierce_fencing::Proof::Crashed { .. })
+            ),
             result: outcome.to_string(),
             reason: reason.to_owned(),
             tries: outcome.tries.iter().map(ToString::to_string).collect(),
@@ -215,6 +222,7 @@ impl FencingView {
             ended_at: seconds(),
             dead: true,
             powered: false,
+            crashed: false,
             result: format!("{} says that it is down", said.by),
             reason: said.note.clone(),
             tries: Vec::new(),
@@ -230,6 +238,7 @@ impl FencingView {
             ("ended-at", self.ended_at.to_string()),
             ("dead", self.dead.to_string()),
             ("powered", self.powered.to_string()),
+            ("crashed", self.crashed.to_string()),
             ("result", self.result.clone()),
             ("reason", self.reason.clone()),
             ("tries", self.tries.join("\n")),
@@ -271,6 +280,7 @@ impl FencingView {
                 ended_at: text("ended-at").parse().unwrap_or_default(),
                 dead: text("dead") == "true",
                 // An earlier release has this fact only in its sentence.
+                crashed: entry.attr("crashed") == Some("true"),
                 powered: entry.attr("powered").map_or_else(
                     || text("result").contains("has power"),
                     |powered| powered == "true",
@@ -380,6 +390,7 @@ mod tests {
             by: "n1".to_owned(),
             ended_at: 1_798_000_000,
             dead: true,
+            crashed: false,
             powered: false,
             result: "off of n2: dead, \"pdu\" says <off>".to_owned(),
             reason: "lost".to_owned(),

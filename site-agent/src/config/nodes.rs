@@ -7,10 +7,10 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use tierce_site::settings::{ArbitratorSettings, File, GuardSettings, One};
+use tierce_site::settings::{ArbitratorSettings, DumpSettings, File, GuardSettings, One};
 use toml::Value;
 
-use super::types::{ClusterConfig, Config, MEMBER_PORT, MemberConfig, NodeConfig};
+use super::types::{ClusterConfig, Config, DumpConfig, MEMBER_PORT, MemberConfig, NodeConfig};
 
 /// UDP port of a site's ring, where an address names none.
 const RING_PORT: u16 = 5411;
@@ -30,6 +30,19 @@ impl NodeConfig {
     /// Where other members reach its agent by default.
     pub fn member_address(&self) -> Option<SocketAddr> {
         Some(SocketAddr::new(self.ring_addresses().ok()?.first()?.ip(), MEMBER_PORT))
+    }
+}
+
+impl From<DumpConfig> for DumpSettings {
+    fn from(dump: DumpConfig) -> Self {
+        let usual = Self::default();
+        Self {
+            loader: dump.loader.unwrap_or(usual.loader),
+            grace_ms: dump.grace_ms.unwrap_or(usual.grace_ms),
+            drain_ms: dump.drain_ms.unwrap_or(usual.drain_ms),
+            timeout_ms: dump.timeout_ms.unwrap_or(usual.timeout_ms),
+            nmi: dump.nmi.unwrap_or(usual.nmi),
+        }
     }
 }
 
@@ -92,6 +105,7 @@ impl Config {
                 margin_ms: cluster.guard_margin_ms.unwrap_or(usual.margin_ms),
                 sbd: usual.sbd,
             },
+            dump: cluster.dump.map(DumpSettings::from),
             arbitrator: arbitrator.map(|member| ArbitratorSettings {
                 name: member.name.clone(),
                 addresses: member.addresses.clone(),

@@ -483,6 +483,28 @@ pub struct ClusterConfig {
     /// The node's guard applies its last resort this many milliseconds before the lease ends.
     /// Default: 1000, or the watchdog's timeout with SBD.
     pub guard_margin_ms: Option<u64>,
+    /// Crash dumps.
+    pub dump: Option<DumpConfig>,
+}
+
+/// With this table, the node announces its own crash, and keeps its power until its dump has ended.
+/// See [crash-dumps.md](crash-dumps.md).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct DumpConfig {
+    /// The command that reloads the crash kernel. Default: `["kdump-config", "reload"]`.
+    pub loader: Option<Vec<String>>,
+    /// A fencing waits this many milliseconds for the crash kernel's first announcement. Default:
+    /// 30000.
+    pub grace_ms: Option<u32>,
+    /// An announcement is a proof when the crash kernel has run for this many milliseconds.
+    /// Default: 5000.
+    pub drain_ms: Option<u32>,
+    /// The power is cut when the dump has made no progress for this many milliseconds. Default:
+    /// 600000.
+    pub timeout_ms: Option<u32>,
+    /// Crash a silent node with a non-maskable interrupt, so that it leaves a dump. Default: false.
+    pub nmi: Option<bool>,
 }
 
 /// SBD at a site with `nodes`. The watchdog's timeout is `watchdog` of the lease times. The guard's

@@ -20,8 +20,8 @@ pub(super) fn call(folders: &Folders, name: &str, order: &Order) -> Result<Call,
         Verb::Off => "off",
         Verb::On => "on",
         Verb::Reboot => "reset",
-        Verb::Status => {
-            let said = "heartbeat plug-ins cannot tell a node's power state";
+        Verb::Status | Verb::Diag => {
+            let said = "heartbeat plug-ins cannot tell a node's power state, or send it an NMI";
             return Err(Failure::new(FailureKind::Unsupported, said));
         }
     };

@@ -24,7 +24,7 @@ pub(super) fn call(folders: &Folders, name: &str, order: &Order) -> Call {
     }
     let description = order.description.as_deref();
     if let Some(node) = &order.node
-        && matches!(order.verb, Verb::Status | Verb::Off | Verb::On | Verb::Reboot)
+        && matches!(order.verb, Verb::Status | Verb::Off | Verb::On | Verb::Reboot | Verb::Diag)
     {
         tell("nodename", node);
         for name in plug_arguments(&order.device.plug_argument, description) {
@@ -70,7 +70,7 @@ pub(super) fn read(order: &Order, code: i32, stdout: &str) -> Result<Option<Answ
         (Verb::Status, 0 | 2) => {
             return Err(format!("code {code} and its words do not say the same of the power"));
         }
-        (Verb::Monitor, 0 | 2) | (Verb::On | Verb::Reboot, 0) => Answer::Done,
+        (Verb::Monitor, 0 | 2) | (Verb::On | Verb::Reboot | Verb::Diag, 0) => Answer::Done,
         (Verb::Off, 0) => {
             let looks = order.description.as_ref().is_some_and(|d| d.status_after);
             match power.filter(|_| looks) {

@@ -86,7 +86,7 @@ pub(crate) fn asked(order: &Order) -> Asked {
     let switches = matches!(order.verb, Verb::Off | Verb::On | Verb::Reboot);
     let plug = match order.verb {
         Verb::Describe | Verb::Monitor | Verb::List => "",
-        Verb::Status | Verb::Off | Verb::On | Verb::Reboot => &order.plug,
+        Verb::Status | Verb::Off | Verb::On | Verb::Reboot | Verb::Diag => &order.plug,
     };
     let line = format!("{} {} {plug}", order.device.name(), order.verb);
     Asked { line: line.trim_end().to_owned(), switches }

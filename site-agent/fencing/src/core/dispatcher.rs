@@ -1,5 +1,7 @@
 //! The dispatcher: queues requests, merges equal ones, and handles confirmations by an operator.
 
+mod dump;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,6 +13,7 @@ use crate::device::{Device, Outlet};
 use crate::error::FencingError;
 use crate::failure::{Failure, FailureKind};
 use crate::limits::{MAX_REQUESTS, MAX_TIME, ORDER_TIME, POWER_KNOWN};
+use crate::members::Member;
 use crate::request::{Action, Delay, Request, Verb};
 use crate::topology::Layout;
 use crate::verdict::{Outcome, PowerBack, Proof, Record, Seen, Verdict, Why};
@@ -41,6 +44,10 @@ pub(crate) struct Dispatcher {
     orders: BTreeMap<Id, Given>,
     /// Nodes that have power as far as was seen last, and when.
     powered: BTreeMap<Arc<str>, (Instant, Seen)>,
+    /// What the ring knows of the nodes.
+    members: BTreeMap<String, Member>,
+    /// The fencings that wait for a dump, by node.
+    held: BTreeMap<Arc<str>, dump::Held>,
     /// Jobs that may be able to go on.
     due: BTreeSet<Id>,
     effects: VecDeque<Effect>,
@@ -79,6 +86,8 @@ impl Dispatcher {
             turns: BTreeMap::new(),
             orders: BTreeMap::new(),
             powered: BTreeMap::new(),
+            members: BTreeMap::new(),
+            held: BTreeMap::new(),
             due: BTreeSet::new(),
             effects: VecDeque::new(),
             last_id: 0,
@@ -93,6 +102,10 @@ impl Dispatcher {
 
     /// Takes a request; its verdict comes as an effect under this number.
     pub(crate) fn ask(&mut self, now: Instant, request: Request) -> Id {
+        self.admit(now, request, false)
+    }
+
+    fn admit(&mut self, now: Instant, request: Request, after_dump: bool) -> Id {
         let id = self.id();
         let asker = Asker { id, until: now + request.within.min(MAX_TIME) };
         let levels = match request.action {
@@ -115,6 +128,7 @@ impl Dispatcher {
             let turn = turn_of(&request.node);
             let what = (request.node.into(), request.action, request.reason);
             let mut job = Job::new(now, what, asker, levels, here);
+            job.after_dump = after_dump;
             self.take_turn(now, (id, &mut job, delay), turn);
             self.jobs.insert(id, job);
             self.due.insert(id);
@@ -259,6 +273,7 @@ impl Dispatcher {
     pub(crate) fn tick(&mut self, now: Instant) {
         self.due.extend(self.jobs.keys());
         self.settle(now);
+        self.release(now);
     }
 
     /// Everything goes on as far as it can.
@@ -283,6 +298,7 @@ impl Dispatcher {
     fn advance(&mut self, now: Instant, id: Id, mut job: Job) {
         let generation = job.generation;
         let level = job.level();
+        job.member = self.members.get(&*job.node).cloned().unwrap_or_default();
         job.step(now, &self.described);
         if job.level() != level
             && let Some((index, of)) = job.level()
@@ -341,6 +357,7 @@ impl Dispatcher {
             ended_at: 0,
         }));
         let node = turn_of(&job.node);
+        self.hold(&node, job);
         match &job.verdict {
             // Unfencing a node says nothing about its power.
             Some(Verdict::Alive(seen)) if job.action != Action::Unfence => {
@@ -391,6 +408,7 @@ impl Dispatcher {
         }
         let proof =
             Proof::Confirmed { by: said.by.trim().to_owned(), note: said.note.trim().to_owned() };
+        self.held.remove(&turn_of(&said.node));
         let waiting: Vec<Id> =
             self.jobs.iter().filter(|(_, job)| its(job)).map(|(id, _)| *id).collect();
         if waiting.is_empty() {
@@ -410,14 +428,15 @@ impl Dispatcher {
         self.effects.pop_front()
     }
 
-    /// When to [`tick`](Self::tick), if nothing else happens.
     /// Whether no request is under way.
     pub(crate) fn is_idle(&self) -> bool {
-        self.jobs.is_empty()
+        self.jobs.is_empty() && self.held.is_empty()
     }
 
+    /// When to [`tick`](Self::tick), if nothing else happens.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.jobs.values().filter_map(Job::deadline).chain(self.slots.deadline()).min()
+        let jobs = self.jobs.values().filter_map(Job::deadline);
+        jobs.chain(self.slots.deadline()).chain(self.held_until()).min()
     }
 
     pub(crate) fn devices(&self) -> &[Arc<Device>] {

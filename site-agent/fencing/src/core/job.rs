@@ -4,6 +4,8 @@
 //! the next level. The verdict is reported as soon as it is known. Restoring the power comes
 //! afterwards, and has its own timeout.
 
+mod dump;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,6 +16,7 @@ use crate::description::Description;
 use crate::device::{Agent, Outlet};
 use crate::failure::{Failure, FailureKind};
 use crate::limits::{LOOK_PART, MAX_TRIES_KEPT};
+use crate::members::Member;
 use crate::request::{Action, Verb};
 use crate::verdict::{Outcome, PowerBack, Proof, Seen, Try, Verdict, Why};
 
@@ -25,6 +28,8 @@ enum Phase {
     /// Another fencing of the node goes first.
     Queued,
     Delayed(Instant),
+    /// It waits for a crash kernel.
+    Dump(dump::Wait),
     Level(usize),
     PowerBack,
     Over,
@@ -52,6 +57,10 @@ pub(crate) struct Job {
     pub(crate) action: Action,
     pub(crate) reason: String,
     pub(crate) askers: Vec<Asker>,
+    /// What the ring knows of the node.
+    pub(crate) member: Member,
+    /// It takes the power that an earlier job has left on for a dump.
+    pub(crate) after_dump: bool,
     levels: Vec<Vec<Outlet>>,
     /// The node asks for itself.
     here: bool,
@@ -89,6 +98,8 @@ impl Job {
             action,
             reason,
             askers: vec![asker],
+            member: Member::default(),
+            after_dump: false,
             levels,
             here,
             phase: Phase::Queued,
@@ -164,10 +175,18 @@ impl Job {
     pub(crate) fn step(&mut self, now: Instant, described: &Described) {
         loop {
             match self.phase {
+                Phase::Delayed(_) | Phase::Dump(_) if self.has_crashed() => {
+                    return self.conclude_crashed(now, described);
+                }
                 Phase::Queued | Phase::Delayed(_) if now >= self.deadline => {
                     return self.conclude(Verdict::Unknown(Why::OutOfTime), described, now);
                 }
-                Phase::Delayed(until) if now >= until => self.enter(now, 0, described),
+                Phase::Delayed(until) if now >= until => self.begin(now, described),
+                Phase::Dump(wait) => {
+                    if !self.stop_listening(now, wait, described) {
+                        return;
+                    }
+                }
                 Phase::Level(at) => match self.judge(now) {
                     None => return,
                     Some(Ok(verdict)) => return self.conclude(verdict, described, now),
@@ -333,6 +352,7 @@ impl Job {
             Answer::Failed(failure) => Err(failure.clone()),
         };
         let seen = seen(&outlet.device, &outlet.plug, self.begun, now);
+        let listens = matches!(self.phase, Phase::Dump(_));
         if generation == self.generation
             && let Some(work) = self.works.get_mut(work)
         {
@@ -344,7 +364,7 @@ impl Job {
             match &work.end {
                 Some(End::Failed(failure)) if said.is_ok() => said = Err(failure.clone()),
                 Some(End::Unproven(why)) => said = Err(Failure::new(FailureKind::Unproven, why)),
-                Some(End::On) if self.action != Action::Status => {
+                Some(End::On) if self.action != Action::Status && !listens => {
                     said = Err(Failure::new(FailureKind::VerifyFailed, "the power is still on"));
                 }
                 _ => {}
@@ -379,7 +399,7 @@ impl Job {
         let phase = match self.phase {
             Phase::Queued => Some(self.deadline),
             Phase::Delayed(until) => Some(until.min(self.deadline)),
-            Phase::Level(_) | Phase::PowerBack => Some(self.until),
+            Phase::Dump(_) | Phase::Level(_) | Phase::PowerBack => Some(self.until),
             Phase::Over => None,
         };
         let works = self.works.iter().filter_map(Work::deadline);

@@ -1,6 +1,7 @@
 //! Tests the core with simulated machines and devices, on virtual time. What a device reports can
 //! differ from the real power state.
 
+mod dump;
 mod worth;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +47,8 @@ enum Kind {
     Wordy,
     /// The machine is suspended: "off" to the device, which does nothing about it.
     Suspended,
+    /// Honest, and can send an NMI.
+    Interrupts,
     /// Knows nothing of any machine: lets others go on, or does not.
     Gate(bool),
 }
@@ -231,7 +234,7 @@ impl Room {
                     _ => Answer::Done,
                 }
             }
-            Verb::Monitor | Verb::Reboot | Verb::Describe => Answer::Done,
+            Verb::Monitor | Verb::Reboot | Verb::Describe | Verb::Diag => Answer::Done,
         }
     }
 
@@ -277,6 +280,7 @@ fn describe(kind: Kind) -> Description {
     let mut verbs = BTreeSet::from([Verb::Off, Verb::On, Verb::List, Verb::Status, Verb::Monitor]);
     match kind {
         Kind::Blind => drop(verbs.remove(&Verb::Status)),
+        Kind::Interrupts => drop(verbs.insert(Verb::Diag)),
         Kind::Gate(_) => verbs = [Verb::Off, Verb::On, Verb::Monitor].into(),
         _ => {}
     }

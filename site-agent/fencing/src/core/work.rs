@@ -28,6 +28,8 @@ pub(crate) enum Goal {
         here: bool,
     },
     Look,
+    /// A non-maskable interrupt.
+    Interrupt,
 }
 
 /// How an outlet's part ended.
@@ -142,6 +144,11 @@ impl Work {
         self.worth().proves()
     }
 
+    /// Whether it has sent a command whose failure leaves open what the device has done.
+    pub(crate) fn may_have_obeyed(&self) -> bool {
+        self.since.is_some() && !matches!(&self.end, Some(End::Failed(why)) if why.kind.is_final())
+    }
+
     /// The order that leads to the goal.
     fn verb(&self) -> Verb {
         match self.goal {
@@ -152,6 +159,7 @@ impl Work {
             Goal::Off | Goal::Restart => Verb::Off,
             Goal::On | Goal::LetIn { .. } => Verb::On,
             Goal::Look => Verb::Status,
+            Goal::Interrupt => Verb::Diag,
         }
     }
 
@@ -159,7 +167,7 @@ impl Work {
         let takes_power = matches!(self.goal, Goal::Off | Goal::Restart);
         let has_a_part = match self.worth() {
             Worth::Gate => takes_power,
-            Worth::Aside => self.goal != Goal::Look,
+            Worth::Aside => !matches!(self.goal, Goal::Look | Goal::Interrupt),
             _ => true,
         };
         if !has_a_part {
@@ -278,6 +286,10 @@ impl Work {
             (_, Answer::Failed(failure)) if self.worth() == Worth::Resets => {
                 self.end = Some(End::Failed(failure));
             }
+            // A second interrupt could stop the crash kernel that the first has started.
+            (Stage::Order, Answer::Failed(failure)) if self.goal == Goal::Interrupt => {
+                self.end = Some(End::Failed(failure));
+            }
             (Stage::Order, Answer::Done) => {
                 self.went_off |= self.was_on;
                 self.obeys(now);
@@ -317,7 +329,7 @@ impl Work {
     fn obeys(&mut self, now: Instant) {
         self.obeyed = Some(now);
         match self.goal {
-            Goal::On | Goal::LetIn { .. } => self.end = Some(End::Done),
+            Goal::On | Goal::LetIn { .. } | Goal::Interrupt => self.end = Some(End::Done),
             _ if !self.proves() => self.end = Some(End::Done),
             _ if self.can(Verb::Status) => self.stage = Stage::Look,
             _ => {
@@ -337,7 +349,7 @@ impl Work {
                 let still = Failure::new(FailureKind::VerifyFailed, "the power is still off");
                 self.again_or(now, End::Failed(still));
             }
-            Goal::On | Goal::LetIn { .. } => self.end = Some(End::Done),
+            Goal::On | Goal::LetIn { .. } | Goal::Interrupt => self.end = Some(End::Done),
             _ if off => match self.doubt() {
                 Some(why) => self.end = Some(End::Unproven(why)),
                 None if self.must_certify() => self.stage = Stage::Certify,

@@ -20,6 +20,7 @@ use crate::program::{Order, Powered};
 const CHASSIS: u8 = 0;
 const GET_STATUS: u8 = 1;
 const CONTROL: u8 = 2;
+const DIAGNOSTIC_INTERRUPT: u8 = 4;
 const APPLICATION: u8 = 6;
 const SET_PRIVILEGE: u8 = 0x3b;
 const CLOSE: u8 = 0x3c;
@@ -215,8 +216,11 @@ impl Client {
             }
             Stage::Privilege => self.sealed(APPLICATION, SET_PRIVILEGE, vec![privilege]),
             Stage::Order => {
-                let on = u8::from(self.order == Order::On);
-                self.sealed(CHASSIS, CONTROL, vec![on])
+                let control = match self.order {
+                    Order::Interrupt => DIAGNOSTIC_INTERRUPT,
+                    order => u8::from(order == Order::On),
+                };
+                self.sealed(CHASSIS, CONTROL, vec![control])
             }
             Stage::Look | Stage::Close => self.sealed(CHASSIS, GET_STATUS, Vec::new()),
         })
@@ -350,6 +354,7 @@ impl Client {
         let asked = match (self.stage, self.order) {
             (Stage::Privilege, _) => "",
             (Stage::Order, Order::On) => "on",
+            (Stage::Order, Order::Interrupt) => "diag",
             (Stage::Order, _) => "off",
             _ => "status",
         };
@@ -389,6 +394,7 @@ impl Client {
             Order::Look => true,
             Order::Off => !on,
             Order::On => on,
+            Order::Interrupt => self.refused.is_none(),
         };
         if obeyed {
             self.end = Some(Ok(Powered(on)));

@@ -17,7 +17,7 @@ use super::packet::{
 use crate::io::cassette::Play;
 use crate::io::{Asked, Cassette, Fault, Player};
 
-/// Answers "status", "off" and "on" with a delay, and with a completion code and its data. `None`
+/// Answers "status", "off", "on" and "diag" with a delay, a completion code and its data. `None`
 /// means that the BMC does not know the command.
 pub type Chassis = Box<dyn FnMut(&str) -> Option<(Duration, Vec<u8>)> + Send>;
 
@@ -151,6 +151,7 @@ impl Bmc {
             (0, 1, _) => Some("status"),
             (0, 2, Some(0)) => Some("off"),
             (0, 2, Some(1)) => Some("on"),
+            (0, 2, Some(4)) => Some("diag"),
             _ => None,
         };
         let (took, data) = match line.and_then(&mut self.chassis) {

@@ -51,6 +51,20 @@ fn a_recording_answers_whoever_has_the_password_of_the_player() {
 }
 
 #[test]
+fn an_nmi_is_sent_and_a_bmc_that_has_none_says_so() {
+    let interrupt = |text: &str| {
+        let mut network =
+            Played::new(Cassette::read(text).unwrap(), ("fence", "hunter2"), GUID, []);
+        obey(&mut network, &target(), Order::Interrupt, [7; 32], None)
+    };
+    let sends = r#"{"version":1,"tracks":[
+        {"asked":"diag","after":"","answers":[{"ms":1,"said":{"octets":"00"}}]},
+        {"asked":"status","after":"","answers":[{"ms":1,"said":{"octets":"00010000"}}]}]}"#;
+    assert_eq!(interrupt(sends), Ok(Powered(true)));
+    assert_eq!(kind(&interrupt(&sends.replace("diag", "off"))), FailureKind::Refused);
+}
+
+#[test]
 fn datagrams_that_are_lost_late_or_repeated_cost_time_and_no_more() {
     for number in 1..=14 {
         for fault in [Fault::Drop, Fault::Delay(600), Fault::Repeat] {

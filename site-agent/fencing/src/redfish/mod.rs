@@ -75,6 +75,7 @@ pub fn obey(
     let system = asker.system(&path, target)?;
     let wanted = match order {
         Order::Look => return state(&system),
+        Order::Interrupt => return asker.reset(&system, "Nmi")?.map_or(Ok(Powered(true)), Err),
         Order::On => "On",
         Order::Off => "ForceOff",
     };

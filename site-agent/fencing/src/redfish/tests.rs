@@ -34,6 +34,16 @@ fn a_recorded_service_obeys_and_one_that_only_says_so_is_found_out() {
 }
 
 #[test]
+fn an_nmi_is_sent_only_to_a_system_that_offers_it() {
+    let interrupt = |text: &str| {
+        let player = Player::new(Cassette::read(text).unwrap(), []);
+        obey(&mut Played::new(player, Duration::from_secs(5)), &target(), Order::Interrupt, None)
+    };
+    assert_eq!(interrupt(&OBEYS.replace("ForceOff", "Nmi")), Ok(Powered(true)));
+    assert_eq!(interrupt(&OBEYS.replace("Nmi", "On")).unwrap_err().kind, FailureKind::Unsupported);
+}
+
+#[test]
 fn only_the_word_off_means_off() {
     for state in [json!("PoweringOff"), json!("Paused"), json!(null), json!("off"), json!(0)] {
         assert!(state_of(&state).is_err(), "{state}");

@@ -32,7 +32,7 @@ async fn fence(members: &Members, parameters: &[(&str, &str)], within: Duration)
 fn members(watchdog: Option<Watchdog>, lost: bool) -> Members {
     let members = Members::default();
     members.change("n2", |member| {
-        member.boot = Some(Boot { id: "7".to_owned(), watchdog });
+        member.boot = Some(Boot { id: "7".to_owned(), dump: None, watchdog });
         member.lost = lost.then(Instant::now);
     });
     members

@@ -256,6 +256,8 @@ impl Task {
         let watchdog = self.members.get(&node).boot.and_then(|boot| boot.watchdog);
         let levels = fencer.plan(&node).levels.len() as u32;
         let within = FENCING.max(2 * levels * watchdog.map(sbd::silent).unwrap_or_default());
+        let dump = self.members.get(&node).dump();
+        let within = within + dump.map_or(Duration::ZERO, |dump| dump.longest_wait());
         self.work.spawn(async move {
             let outcome = fencer.fence(Request::new(&node, action, &reason, within)).await;
             let ok = match action {

@@ -12,7 +12,8 @@ use tokio::time::sleep;
 
 use super::{Done, Task, clock};
 use crate::concerns::{
-    ADDRESS_FAULT, BOOT, DEVICE_FAULT, FAULT, LINK_FAULT, NO_AGENT, addresses, attributes,
+    ADDRESS_FAULT, BOOT, DEVICE_FAULT, DUMP_FAULT, FAULT, LINK_FAULT, NO_AGENT, addresses,
+    attributes,
 };
 use crate::limits::{AGENT_AWAY, LINK_AWAY};
 use crate::links;
@@ -40,6 +41,7 @@ impl Task {
         }
         let mut faults = self.dead_links().await;
         faults.extend(self.dead_addresses().await);
+        faults.extend(self.keep_dumps().await.map(|why| (DUMP_FAULT.to_owned(), why)));
         let (now, health) = (clock(), &mut self.health);
         let lacks = self.agent.is_none() && self.node.acting().is_some();
         health.no_agent_since = lacks.then(|| health.no_agent_since.unwrap_or(now.since));

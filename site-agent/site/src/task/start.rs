@@ -11,7 +11,7 @@ use tierce_node::{Kept, Node};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{Health, Running, Strays, Task, Underway, members};
+use super::{Dumps, Health, Running, Strays, Task, Underway, members};
 use crate::actions::Agents;
 use crate::agent;
 use crate::arbitrator::Arbitrator;
@@ -86,8 +86,9 @@ impl Site {
             mend_at: Duration::ZERO,
             leaving: None,
             health: Health::default(),
+            dumps: Dumps::default(),
             fencing: BTreeMap::new(),
-            boot: Boot { id: members::boot_id(), watchdog },
+            boot: Boot { id: members::boot_id(), dump: None, watchdog },
             members: Members::default(),
         };
         tokio::spawn(task.run(events, asked, writes));

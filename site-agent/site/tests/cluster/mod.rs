@@ -4,6 +4,7 @@ mod adopt;
 mod cables;
 mod changes;
 mod daily;
+mod guest_dumps;
 mod handover;
 mod machines;
 mod pacemaker;

@@ -38,6 +38,11 @@ impl Kernel {
         self.dir.join("vmlinuz")
     }
 
+    /// The folder that `tests/guest.sh` has filled.
+    pub fn folder(&self) -> &Path {
+        &self.dir
+    }
+
     /// The ELF file, which QEMU enters directly.
     pub(super) fn unpacked(&self) -> PathBuf {
         self.dir.join("vmlinux")

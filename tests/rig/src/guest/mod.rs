@@ -31,9 +31,14 @@ const BRIDGE: &str = "guests";
 /// a panic into a reset.
 pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off rodata=off \
     cryptomgr.notests no_timer_check tsc=reliable init_on_alloc=0 audit=0 lsm=capability \
-    ipv6.disable=1 8250.nr_uarts=2 initcall_blacklist=tracer_init_tracefs,trace_eval_init,\
+    ipv6.disable=1 8250.nr_uarts=2 iomem=relaxed nox2apic \
+    initcall_blacklist=tracer_init_tracefs,trace_eval_init,\
     init_blk_tracer,init_kprobe_trace,ftrace_check_for_weak_functions,cubictcp_register,\
     load_system_certificate_list,crypto_kdf108_init,slab_sysfs_init,i8042_init";
+
+/// A command for [`Guest::send`] that hangs the kernel. It makes the local APIC hold back every
+/// interrupt but the NMI. Half a second passes first, so that the shell can still answer.
+pub const HANG: &str = "sleep 0.5; devmem 0xfee00080 32 0xf0";
 
 /// Whether this machine can run guests. Says so when not, as [`crate::may_run`] does.
 pub fn may_run() -> bool {

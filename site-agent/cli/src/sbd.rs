@@ -121,6 +121,10 @@ fn name(text: &str) -> Result<Name, Failure> {
     })
 }
 
+fn report(error: &DiskError) {
+    eprintln!("error: {}", plain(&error.to_string()));
+}
+
 fn failed(error: &DiskError, follows: &str) -> Failure {
     let next = "check the path and the disk, as root, and repeat";
     Failure::new(codes::UNAVAILABLE, error.to_string(), follows, "lsblk", next)
@@ -151,7 +155,7 @@ impl Session<'_> {
         if errors.len() == all.len()
             && let Some((last, others)) = errors.split_last()
         {
-            others.iter().for_each(|error| eprintln!("error: {}", plain(&error.to_string())));
+            others.iter().copied().for_each(report);
             return Err(failed(last, "no disk has answered as it should"));
         }
         if self.ctx.out.is_json() {
@@ -162,7 +166,7 @@ impl Session<'_> {
             self.ctx.out.json(&view)?;
         } else {
             self.ctx.out.text(text)?;
-            errors.iter().for_each(|error| eprintln!("error: {}", plain(&error.to_string())));
+            errors.iter().copied().for_each(report);
         }
         Ok(if errors.is_empty() { Exit::Ok } else { Exit::Unwell(codes::DEGRADED) })
     }

@@ -151,7 +151,8 @@ that no node read. Use `cluster push`.
         command.build();
         describe(&mut page, &command, "");
         let entries = page.matches("\n## tierce").count();
-        assert!(entries <= 60, "{entries} commands are too many to learn; merge some");
+        // 60, and the six of `tierce sbd`: decision 0037.
+        assert!(entries <= 66, "{entries} commands are too many to learn; merge some");
         page += OLD_NAMES;
         for (old, new) in RENAMED {
             let _ = writeln!(page, "| `{old}` | `{new}` |");

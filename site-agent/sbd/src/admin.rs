@@ -68,7 +68,7 @@ const SIGNATURES: &[(usize, &[u8], &str)] = &[
     (510, b"\x55\xaa", "a partition table or a boot sector"),
 ];
 
-/// Looks at the sectors that `create` would overwrite. Refuses a disk that this machine has mounted.
+/// Looks at the sectors that `create` would overwrite. Refuses a disk that is mounted here.
 pub fn content(disk: &mut Disk) -> Result<Content, DiskError> {
     if is_claimed(disk.path()) {
         return Err(disk.error("it is mounted, or it is part of another device; see lsblk"));

@@ -36,7 +36,7 @@ fn theirs() -> (Disks, Guest) {
     let guest =
         boot(&disks, Image::new().program(SBD).file("/etc/passwd", "root:x:0:0::/:/bin/sh"));
     let sbd = "mkdir -p /dev/shm; SBD_SYNC_RESOURCE_STARTUP=no SBD_PACEMAKER=no \
-               sbd -d /dev/vda -P -P -n n1 -w /dev/watchdog -p /run/sbd.pid watch >/dev/console 2>&1";
+               sbd -d /dev/vda -P -P -n n1 -w /dev/watchdog -p /run/pid watch >/dev/console 2>&1";
     guest.run(sbd).unwrap();
     let ping = || admin::ping(&mut Disk::new(disks.all[0].path()), name("n1"), name("host")).ok();
     until(SOON, ping).expect("sbd does not answer a test");
@@ -73,7 +73,7 @@ fn the_watchdog_resets_a_silent_machine_before_the_proof() {
     if !may_run() {
         return;
     }
-    for fault in ["kill -STOP GUARD", "kill -KILL GUARD"] {
+    for fault in ["kill -STOP GUARD", "kill -KILL GUARD", tierce_rig::guest::HANG] {
         let (disks, guest, guard) = ours();
         guest.send(&fault.replace("GUARD", &guard)).unwrap();
         std::thread::sleep(Duration::from_secs(1));

@@ -110,7 +110,7 @@ impl Receiver {
         } else if is_ours || message.boot.is_some() {
             Turn { health: Ok(uuid), message: is_ours.then_some(message), write: clear }
         } else {
-            // It may be the pill that ended the last boot, or a new one. So this read allows no pet.
+            // It may be the last boot's pill, or a new one. So this read allows no pet.
             Turn { health: Err(Fault::Stale), message: None, write: clear }
         }
     }

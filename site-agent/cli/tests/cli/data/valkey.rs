@@ -107,8 +107,10 @@ fn the_status_leads_to_a_primary_after_both_sites_have_lost_their_power() {
     s.wait_for_writes(PARIS);
     s.sh(ROME, "sleep 2; sync -f $DATA").unwrap();
     s.sh(PARIS, "sync -f $DATA").unwrap();
-    [ROME, PARIS].into_iter().for_each(|site| s.cluster.power_off(site));
-    [ROME, PARIS].into_iter().for_each(|site| s.power_on(site).unwrap());
+    s.cluster.power_off(ROME);
+    s.cluster.power_off(PARIS);
+    s.power_on(ROME).unwrap();
+    s.power_on(PARIS).unwrap();
     let before = s.all_acknowledged().len();
     s.wait(PARIS, "the first advice of the status brings the writes back", || {
         std::thread::sleep(Duration::from_millis(500));

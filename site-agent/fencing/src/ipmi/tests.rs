@@ -59,7 +59,8 @@ fn an_nmi_is_sent_and_a_bmc_that_has_none_says_so() {
     };
     let sends = r#"{"version":1,"tracks":[
         {"asked":"diag","after":"","answers":[{"ms":1,"said":{"octets":"00"}}]},
-        {"asked":"status","after":"","answers":[{"ms":1,"said":{"octets":"00010000"}}]}]}"#;
+        {"asked":"status","after":"","answers":[{"ms":1,"said":{"octets":"00010000"}}]},
+        {"asked":"status","after":"diag","answers":[{"ms":1,"said":{"octets":"00010000"}}]}]}"#;
     assert_eq!(interrupt(sends), Ok(Powered(true)));
     assert_eq!(kind(&interrupt(&sends.replace("diag", "off"))), FailureKind::Refused);
 }

@@ -149,8 +149,8 @@ pub const COPY_ACTION: Duration = Duration::from_secs(10);
 pub const COPY_COMMIT: Duration = Duration::from_secs(2);
 /// Steps in one round of a copy's task: each kind of action, with a report after it.
 pub const COPY_STEPS: usize = 12;
-/// How often a refused promotion is asked for again. The pauses add up to 2.5 s.
-pub const PROMOTE_TRIES: u32 = 6;
+/// How often a refused promotion or report is sent again. The pauses add up to 2.5 s.
+pub const COMMIT_TRIES: u32 = 6;
 /// The polls over which the write rate is taken for an estimated ceiling.
 pub const RATE_SAMPLES: usize = 10;
 /// The room below the ceiling of an idle primary, if `max-loss` is zero or a time.

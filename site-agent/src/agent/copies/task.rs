@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::link::{Known, Link};
 use super::progress::Progress;
 use crate::limits::{
-    CATCH_UP, COPY_ACTION, COPY_POLL, COPY_POLL_SOON, COPY_STEPS, LAST_REPORT, PROMOTE_TRIES,
+    CATCH_UP, COMMIT_TRIES, COPY_ACTION, COPY_POLL, COPY_POLL_SOON, COPY_STEPS, LAST_REPORT,
     REJOIN_AGAIN, REJOIN_LONGEST,
 };
 use crate::report::redactor;
@@ -330,7 +330,7 @@ impl Task {
                 (Ok(seen), Ok(_)) => self.fork(driver, &seen).await,
                 (_, Err(why)) | (Err(why), _) => Err(why),
             };
-            if done.is_ok() || tries == PROMOTE_TRIES {
+            if done.is_ok() || tries == COMMIT_TRIES {
                 return done;
             }
             // The store may have been starting. An earlier report may have overtaken the
@@ -379,6 +379,26 @@ impl Task {
         self.rejoin(driver, &step).await
     }
 
+    /// The ledger must stop counting on this copy before it changes.
+    async fn report_seeding(&mut self, driver: &Driver) -> Result<(), String> {
+        let seeding = Observation { role: CopyRole::Seeding, ..Observation::default() };
+        self.manager.trouble = None;
+        let mut tries = 0;
+        loop {
+            let known = self.known().await.ok_or(NOT_IN_LEDGER)?;
+            let done = match self.ask(&known, &seeding, |manager, scene| manager.report(scene)) {
+                Some(report) => self.carry_out(driver, &report).await,
+                None => Ok(()),
+            };
+            if done.is_ok() || tries == COMMIT_TRIES {
+                return done;
+            }
+            // This machine may not have seen the result of its last report yet.
+            sleep(COPY_POLL_SOON * (1 << tries)).await;
+            tries += 1;
+        }
+    }
+
     async fn rejoin(&mut self, driver: &Driver, step: &CopyStep) -> Result<String, String> {
         let known = self.known().await.ok_or(NOT_IN_LEDGER)?;
         let own = match known.facts.data.lineage(&self.me) {
@@ -387,12 +407,7 @@ impl Task {
             }
             _ => "its old copy".to_owned(),
         };
-        // The ledger must stop counting on this copy before it changes.
-        let seeding = Observation { role: CopyRole::Seeding, ..Observation::default() };
-        self.manager.trouble = None;
-        if let Some(report) = self.ask(&known, &seeding, |manager, scene| manager.report(scene)) {
-            self.carry_out(driver, &report).await.inspect_err(|why| self.pause_rejoin(why))?;
-        }
+        self.report_seeding(driver).await.inspect_err(|why| self.pause_rejoin(why))?;
         let printed = driver.run(step, REJOIN_LONGEST).await.inspect_err(|why| {
             self.link.alarm(format!("the copy of {} has not rejoined: {why}", self.name));
             self.note_trouble(why);

@@ -49,6 +49,9 @@ fn a_synchronous_database_loses_nothing_and_heals_by_itself() {
     s.wait_for(PARIS, [Primary, Synchronous]);
     assert_eq!(s.count_lost(PARIS), 0);
     assert!(s.must(PARIS, "tickets show db --history").contains("is saved in"));
+
+    s.run(PARIS, "create role hasty; alter role hasty set synchronous_commit = off");
+    s.wait_for_status(PARIS, "synchronous_commit is not on");
 }
 
 #[test]

@@ -109,7 +109,7 @@ pub(crate) fn run(ctx: &Ctx, args: &SbdArgs) -> Result<Exit, Failure> {
 }
 
 /// The times of a node with this file, if it runs SBD.
-fn times(config: &Config) -> Option<Times> {
+pub(crate) fn times(config: &Config) -> Option<Times> {
     let node = config.node_settings().filter(|node| node.guard.sbd.is_some())?;
     Some(Times::new(node.guard.margin(), node.timing().bound()))
 }

@@ -167,11 +167,8 @@ impl Sbd {
 fn receive(shared: &Shared, at: usize, mut disk: Disk, mut receiver: Receiver, times: Times) {
     loop {
         let begun = now();
-        let image = disk.read(receiver.sectors()).and_then(|image| {
-            // A node that runs sbd treats this one as dead after the header's time.
-            let (has, needs) = (image.header.msgwait, times.silent());
-            if has < needs { Err(Fault::Msgwait { has, needs }) } else { Ok(image) }
-        });
+        let image = disk.read(receiver.sectors());
+        let image = image.and_then(|image| image.header.suits(times).map(|()| image));
         let turn = receiver.read(now(), image);
         let mut keeper = shared.keeper();
         keeper.read(at, begun, now(), &turn);

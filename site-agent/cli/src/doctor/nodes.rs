@@ -1,9 +1,27 @@
 //! The fence devices of this site's own nodes.
 
 use tierce_agent::config::{Cluster, Config};
+use tierce_sbd::{Disk, admin};
 use tierce_site::control::try_devices;
 
 use super::Found;
+use crate::limits::SBD_DISK;
+
+/// Reads each disk of SBD. That needs no daemon, and a node does not start without its disks.
+pub(super) fn sbd(config: &Config) -> Vec<Found> {
+    let Some((sbd, times)) = config.sbd.as_ref().zip(crate::sbd::times(config)) else {
+        return Vec::new();
+    };
+    let read = move |disk: &mut Disk| {
+        let suits = disk.read(1).and_then(|image| image.header.suits(times));
+        suits.map(|()| disk.path().display().to_string()).map_err(|fault| disk.error(fault))
+    };
+    let found = |read: Result<String, tierce_sbd::DiskError>| match read {
+        Ok(path) => Found::good("sbd", format!("{path} has a header that suits this node")),
+        Err(e) => Found::bad("sbd", e.to_string(), "repair it, then: tierce sbd list"),
+    };
+    admin::on_each(&sbd.disks, SBD_DISK, read).into_iter().map(found).collect()
+}
 
 /// Tries them as `tierce nodes fence --test` does.
 pub(super) fn fencing(config: &Config) -> Vec<Found> {

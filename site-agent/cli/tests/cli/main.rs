@@ -16,6 +16,7 @@ mod moving;
 mod plan;
 mod report;
 mod route;
+mod sbd;
 mod screens;
 mod setup;
 mod support;

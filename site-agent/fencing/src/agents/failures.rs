@@ -30,12 +30,16 @@ const PHRASES: &[(&str, FailureKind)] = &[
     ("no such file or directory", FailureKind::NotInstalled),
 ];
 
-/// Classifies a failure by its message. Our own agents name the kind: "ERROR: \[kind\] …".
+/// Reads the error of one of our own agents: "\[kind\] message; next step".
+pub(super) fn own(said: &str) -> Option<(FailureKind, &str)> {
+    let (word, rest) = said.strip_prefix('[')?.split_once("] ")?;
+    let kind = FailureKind::of_word(word)?;
+    let message = rest.strip_suffix(kind.next_step()).and_then(|rest| rest.strip_suffix("; "));
+    Some((kind, message.unwrap_or(rest)))
+}
+
+/// Classifies the failure of another agent by its message.
 pub(super) fn kind(said: &str) -> FailureKind {
-    let own = said.strip_prefix('[').and_then(|rest| rest.split_once(']'));
-    if let Some(kind) = own.and_then(|(word, _)| FailureKind::of_word(word)) {
-        return kind;
-    }
     let said = said.to_lowercase();
     let found = PHRASES.iter().find(|(phrase, _)| said.contains(phrase));
     found.map_or(FailureKind::Refused, |(_, kind)| *kind)

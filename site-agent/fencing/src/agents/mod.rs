@@ -134,7 +134,10 @@ pub(crate) fn read(order: &Order, ran: &Ran) -> Answer {
         Ok(Some(answer)) => answer,
         Ok(None) => {
             let said = failures::of_failure(ran);
-            fails(failures::kind(&said), &format!("{said} (code {code})"))
+            match failures::own(&said) {
+                Some((kind, message)) => fails(kind, message),
+                None => fails(failures::kind(&said), &format!("{said} (code {code})")),
+            }
         }
         Err(why) => fails(FailureKind::Broken, &why),
     }

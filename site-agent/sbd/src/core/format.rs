@@ -171,6 +171,13 @@ impl Header {
         })
     }
 
+    /// Whether a node with these times may use the disk. A node that runs sbd treats it as dead
+    /// after `msgwait`.
+    pub fn suits(&self, times: Times) -> Result<(), Fault> {
+        let (has, needs) = (self.msgwait, times.silent());
+        if has < needs { Err(Fault::Msgwait { has, needs }) } else { Ok(()) }
+    }
+
     /// As it is on the disk.
     pub fn sector(&self) -> Sector {
         let mut sector = [0; 512];

@@ -1,0 +1,61 @@
+//! `tierce sbd`, and what `tierce doctor` says of the disks.
+
+use std::process::Command;
+
+use tierce_rig::SharedDisk;
+
+use super::support::tierce;
+
+/// A site of three nodes, with the lease times of docs/sbd.md.
+const FILE: &str = r#"tenant = "shop"
+site = "paris"
+node = "p1"
+data = "DATA"
+profile = "lan"
+timing = { promise = "10s", watchdog = "5s" }
+sbd = { disks = ["DISK", "/dev/tierce-none"] }
+member = [
+  { name = "paris", role = "site", nodes = [
+    { name = "p1", id = 1, addresses = ["10.0.0.1"] },
+    { name = "p2", id = 2, addresses = ["10.0.0.2"] },
+    { name = "p3", id = 3, addresses = ["10.0.0.3"] },
+  ] },
+  { name = "rome", role = "site", addresses = ["10.0.1.1:9930"] },
+  { name = "zurich", role = "arbitrator", addresses = ["10.0.2.1:9930"] },
+]
+"#;
+
+#[test]
+fn a_disk_is_overwritten_only_on_purpose_and_each_bad_disk_is_named() {
+    if !tierce_rig::may_run(&["/usr/sbin/sbd", "/sbin/losetup", "/sbin/mkfs.ext4"]) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let shared = SharedDisk::new(&dir.path().join("disk"), 512).unwrap();
+    let (disk, file) = (shared.path().to_str().unwrap(), dir.path().join("agent.toml"));
+    let text = FILE.replace("DISK", disk).replace("DATA", dir.path().to_str().unwrap());
+    std::fs::write(&file, text).unwrap();
+    let both = |words: &[&str]| tierce(&[words, &["--config", file.to_str().unwrap()]].concat());
+    let one = |words: &[&str]| tierce(&[&["sbd", "--disk", disk], words].concat());
+    let run = |program, words: &[&str]| {
+        assert!(Command::new(program).args(words).output().unwrap().status.success());
+    };
+
+    run("/sbin/mkfs.ext4", &["-q", disk]);
+    assert!(one(&["create"]).failed(107).err.contains("ext4 file system"));
+    both(&["sbd", "create", "--yes"]).failed(69);
+    assert!(one(&["list"]).failed(69).err.contains("no SBD header"), "it was left alone");
+    one(&["create", "--yes", "--watchdog", "2s"]).failed(64);
+    one(&["create", "--yes", "--watchdog", "3s"]).ok();
+    let checks = both(&["doctor"]).out;
+    assert!(checks.contains("msgwait is 6 s") && checks.contains("tierce-none"), "{checks}");
+
+    run("/usr/sbin/sbd", &["-d", disk, "allocate", "old"]);
+    assert!(one(&["create"]).failed(107).err.contains("a slot of old"));
+    assert!(one(&["ping", "old"]).failed(69).err.contains("has not answered"));
+    let listed = one(&["-o", "json"]).ok().json();
+    assert_eq!(listed["slots"][0]["message"]["command"], "test", "{listed}");
+    assert!(one(&["clear", "old"]).ok().out.contains("removed \"test\""));
+    let shown = both(&["sbd", "show", "-o", "json"]);
+    assert_eq!((shown.code, &shown.json()["times"]["answeredMs"]), (190, &5_500.into()));
+}

@@ -167,7 +167,8 @@ fn a_lease_ends_in_time_while_pacemaker_is_busy_with_another_service() {
         let status = sites.acting(0)?.1;
         status.tickets.iter().any(|t| t.name == "web" && t.state == TicketState::Held).then_some(())
     });
-    sites.keep_busy(0, false).unwrap();
+    // The ticket is back before Pacemaker takes commands on every node.
+    wait(&sites, "the slow service is told to stop", || sites.keep_busy(0, false));
     sites.keep_busy(0, true).unwrap();
     move_to(&sites, 0);
     assert!(at(&sites, 0).is_some(), "{}", sites.tails());

@@ -8,7 +8,7 @@ set -euo pipefail
 disk=$1 kernel=$2
 shift 2
 version=$(cat "$kernel/version")
-units=$(dirname "$0")/../systemd
+units=$(dirname "$0")/../../deploy/systemd
 # The system stays beside the kernel, because making it takes a minute.
 root=$kernel/debian
 
@@ -31,6 +31,8 @@ if [ ! -e "$root/var/lib/kdump/initrd.img-$version" ]; then
 	chroot "$root" /etc/kernel/postinst.d/kdump-tools "$version"
 fi
 
+# Without this copy, kdump-config makes the initramfs again, which takes an emulator minutes.
+cp "$root/etc/kdump/sysctl.conf" "$root/var/lib/kdump/latest_sysctls-$version"
 for program; do strip -o "$root/usr/bin/${program##*/}" "$program"; done
 cp "$units/tierce-dump.service" "$root/lib/systemd/system/"
 mkdir -p "$root/lib/systemd/system/kdump-tools-dump.service.wants"

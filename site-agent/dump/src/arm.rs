@@ -103,13 +103,15 @@ pub(crate) fn arm(request: &Request<'_>) -> io::Result<PublicKey> {
 fn replace(kexec: &Path) -> io::Result<()> {
     const NONE: Option<&str> = None;
     let bind = |from: &Path, to: &Path| mount(Some(from), to, NONE, MsFlags::MS_BIND, NONE);
+    // In the new namespace, the kernel would name this file without regard to a changed root.
+    let program = std::env::current_exe()?;
     fs::create_dir_all(PRIVATE)?;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     mount(Some("ramfs"), PRIVATE, Some("ramfs"), MsFlags::empty(), Some("mode=700"))?;
     File::create(REAL_KEXEC)?;
     bind(kexec, Path::new(REAL_KEXEC))?;
-    Ok(bind(&std::env::current_exe()?, kexec)?)
+    Ok(bind(&program, kexec)?)
 }
 
 /// Acts as `kexec` for the loader. If the key cannot be added, it makes the loader's own call,

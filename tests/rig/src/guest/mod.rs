@@ -37,7 +37,7 @@ pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off
     load_system_certificate_list,crypto_kdf108_init,slab_sysfs_init,i8042_init";
 
 /// A command for [`Guest::send`] that hangs the kernel. It makes the local APIC hold back every
-/// interrupt but the NMI. Half a second passes first, so that the shell can still answer.
+/// interrupt but the NMI. Half a second passes first, so that the console can still be written.
 pub const HANG: &str = "sleep 0.5; devmem 0xfee00080 32 0xf0";
 
 /// Whether this machine can run guests. Says so when not, as [`crate::may_run`] does.

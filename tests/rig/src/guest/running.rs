@@ -80,7 +80,7 @@ impl Drop for Qemu {
 #[derive(Debug)]
 pub struct Guest {
     qemu: Qemu,
-    shell: Mutex<BufReader<UnixStream>>,
+    shell: Mutex<Shell>,
     monitor: UnixStream,
     seen: Shared,
     _dir: TempDir,
@@ -109,7 +109,7 @@ impl Guest {
         shell.set_read_timeout(Some(GUEST_ANSWERS)).map_err(failed())?;
         let (events, noted) = (monitor.try_clone().map_err(failed())?, seen.clone());
         std::thread::spawn(move || note_events(events, &noted));
-        let shell = Mutex::new(BufReader::new(shell));
+        let shell = Mutex::new(Shell { port: BufReader::new(shell), unread: 0 });
         let guest = Self { qemu, shell, monitor, seen, _dir: dir };
         guest.order("qmp_capabilities")?;
         guest.ask("the guest boots", "")?;
@@ -136,15 +136,12 @@ impl Guest {
         self.run(&format!("{program} >/dev/console 2>&1 & echo $!"))
     }
 
-    /// Sends a command that may end the guest before it can answer. Returns the moment of sending.
+    /// Sends a command that may end the guest's shell, and returns the moment of sending. It waits
+    /// for no answer, because a crash kernel keeps the guest running without a shell.
     pub fn send(&self, command: &str) -> Result<Mono> {
-        let sent = Mono::now();
-        let line = quoted(&format!("({command}) >/dev/console 2>&1 &"));
-        // The command runs in the background, so only a dead guest gives no answer.
-        match self.ask(command, &line) {
-            Err(error) if self.ended(GONE).is_none() => Err(error),
-            _ => Ok(sent),
-        }
+        let mut shell = self.shell.lock().unwrap_or_else(PoisonError::into_inner);
+        let (sent, line) = (Mono::now(), quoted(&format!("({command}) >/dev/console 2>&1 &")));
+        shell.write(&line).map(|()| sent).map_err(|_| late(&self.seen, command))
     }
 
     /// Waits for a line of the console that contains `text`. Returns the first one and its moment.
@@ -211,14 +208,38 @@ impl Guest {
 
     fn ask(&self, what: &str, line: &str) -> Result<(i32, String)> {
         let mut shell = self.shell.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut output, mut status) = (Vec::new(), String::new());
-        // Without an answer there is no status, whatever the error was.
-        let _ = (shell.get_mut().write_all(line.as_bytes()))
-            .and_then(|()| shell.read_until(STATUS, &mut output))
-            .and_then(|_| shell.read_line(&mut status));
-        let code = status.trim().parse().map_err(|_| late(&self.seen, what))?;
-        output.pop();
-        Ok((code, String::from_utf8_lossy(&output).trim().to_owned()))
+        let answer = shell.write(line).ok().and_then(|()| shell.last_answer());
+        answer.ok_or_else(|| late(&self.seen, what))
+    }
+}
+
+/// The host's end of [`SHELL`].
+#[derive(Debug)]
+struct Shell {
+    port: BufReader<UnixStream>,
+    /// How many commands have an answer that is not read yet.
+    unread: usize,
+}
+
+impl Shell {
+    fn write(&mut self, line: &str) -> std::io::Result<()> {
+        self.unread += 1;
+        self.port.get_mut().write_all(line.as_bytes())
+    }
+
+    /// The exit status and the output of the last command. `None`: the shell does not answer.
+    fn last_answer(&mut self) -> Option<(i32, String)> {
+        let mut last = None;
+        while self.unread > 0 {
+            let (mut output, mut status) = (Vec::new(), String::new());
+            self.port.read_until(STATUS, &mut output).ok()?;
+            self.port.read_line(&mut status).ok()?;
+            output.pop();
+            let output = String::from_utf8_lossy(&output).trim().to_owned();
+            last = Some((status.trim().parse().ok()?, output));
+            self.unread -= 1;
+        }
+        last
     }
 }
 

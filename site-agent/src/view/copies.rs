@@ -226,7 +226,7 @@ impl Scene {
     pub(super) fn way_from_unfit_holder(&self, t: &Ticket, holder: &MemberName) -> Option<String> {
         t.loss_at(holder, &self.facts.sites()).err()?.price()?;
         let name = &t.name;
-        Some(format!("give it up; the status then offers a grant: tierce tickets revoke {name}"))
+        Some(format!("revoke the ticket, then read the status again: tierce tickets revoke {name}"))
     }
 
     /// What a move or a grant to this site would lose. `None`: the ticket has no data.

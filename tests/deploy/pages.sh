@@ -46,6 +46,7 @@ make_machine() { # make_machine NAME ADDRESS
 	ip -n "$1" link set lo up
 	ip -n "$1" route add default via 10.0.0.254
 	cp "$package" "$root/tmp/tierce.deb"
+	rm -f "$root/var/lib/man-db/auto-update" # nobody reads the index of manual pages here
 	# The service's name, and its page for probes.
 	echo 10.0.0.100 web.example >>"$root/etc/hosts"
 	mkdir -p "$root/var/www/html"

@@ -39,14 +39,15 @@ async fn an_expired_certificate_is_refused_on_either_side() {
     let short = world.path("short");
     let info = brief.issue_to(Role::Site, &name("short"), &short).unwrap();
     let old_arb = world.path("old-arb");
-    brief.issue_to(Role::Arbitrator, &name("old-arb"), &old_arb).unwrap();
+    // It is issued later, so it may end a whole second later.
+    let last = brief.issue_to(Role::Arbitrator, &name("old-arb"), &old_arb).unwrap();
     assert!(info.is_expiring(SystemTime::now()), "two seconds are less than a third");
     let mut arb = world.arbitrator("arb");
     let mut site = Node::start(&short, fast());
     site.dial(&arb.id, &[arb.addr()]);
     site.until_up(&arb.id).await;
     arb.until_up(&site.id).await;
-    sleep(info.left(SystemTime::now()) + Duration::from_millis(1_100)).await;
+    sleep(last.left(SystemTime::now()) + Duration::from_millis(1_100)).await;
     // The connection that is there goes on; the next is refused.
     assert_eq!(site.link.peers().len(), 1);
     drop(site);

@@ -38,7 +38,8 @@ impl Daemon {
             skip("dbus-daemon is not installed");
             return None;
         };
-        common::eventually("the bus listens", || socket.exists()).await;
+        let listens = || std::os::unix::net::UnixStream::connect(&socket).is_ok();
+        common::eventually("the bus listens", listens).await;
         Some(Self { process, address })
     }
 }

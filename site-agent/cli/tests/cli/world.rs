@@ -67,6 +67,13 @@ impl Cluster {
     pub(crate) fn form(tickets: &str, prepare: impl FnOnce(&Path)) -> Self {
         let cluster = Self::of(3, tickets, prepare);
         until("the cluster", || tierce_at(&cluster.paris, &["status", "--linear"]));
+        // Two members are a majority, so paris may not have reached the third one yet.
+        let begun = Instant::now();
+        let is_reached = |m: &serde_json::Value| m["name"] == "paris" || m["connected"] == true;
+        while !cluster.json(&["status"])["members"].as_array().unwrap().iter().all(is_reached) {
+            assert!(begun.elapsed() < PATIENCE, "paris does not reach every member");
+            std::thread::sleep(Duration::from_millis(100));
+        }
         cluster
     }
 

@@ -15,7 +15,8 @@
 # A further node of paris has EMPTY=1, and gets no database.
 # DRIVERS is the folder site-agent/drivers. The scripts find other files of the repository from it.
 # This script also takes INITDB (an option), SETTING (a line of postgresql.conf) and PARAMS (more
-# of `params`). PAUSE is the time between the tries of a client that cannot write.
+# of `params`). PAUSE is the time between the tries of a client that cannot write. SERVICE is an IPv4
+# address that follows the ticket.
 set -eu
 for bin in /usr/lib/postgresql/*/bin; do PATH=$bin:$PATH; done
 export PGHOST=@pg # an abstract socket belongs to its machine
@@ -30,6 +31,7 @@ create() {
 	printf '%s\n' "listen_addresses='*'" "unix_socket_directories='@pg'" shared_buffers=16MB \
 		"${SETTING:-}" >>"$DATA/postgresql.conf"
 	echo 'host postgres,replication tierce all scram-sha-256' >>"$DATA/pg_hba.conf"
+	[ -z "${SERVICE:-}" ] || echo "host all postgres $SERVICE/32 trust" >>"$DATA/pg_hba.conf"
 	as postgres --single -j -D "$DATA" postgres >/dev/null <<-'END'
 		create table t (id uuid primary key default gen_random_uuid());
 		create role tierce login replication password 'sesame' in role pg_checkpoint;
@@ -46,6 +48,8 @@ store() {
 table() {
 	store
 	echo "sites.$OTHER_SITE = \"host=$OTHER_ADDRESS user=tierce password=sesame\""
+	[ -z "${SERVICE:-}" ] ||
+		printf '%s\n' '[ticket.address]' "ip = '$SERVICE'" "interface = 'lo'" "gate = 'required'"
 }
 
 write() {

@@ -3,9 +3,13 @@
 //! It speaks PostgreSQL's protocol itself, for two reasons. It must see a warning, which makes a
 //! commit unacknowledged. And it must outlive the machine, or a loss of power would take its last
 //! notes along.
+//!
+//! That client uses a local socket, so only the end of the server stops it. A second client at each
+//! site can use the service address, as an application does. The kernel's gate stops that one, too.
 
 use std::collections::BTreeSet;
-use std::io::{BufReader, Read as _, Write as _};
+use std::io::{self, BufReader, Read};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +27,12 @@ use super::PATIENCE;
 const PAUSE: Duration = Duration::from_millis(10);
 /// An abstract socket belongs to its machine, and no cut of the network affects it.
 const SOCKET: &str = "pg/.s.PGSQL.5432";
+/// The address that follows the ticket, if it has one.
+pub(super) const SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 54), 5432);
+/// A closed gate sends no reset. The client gives up after this time, which outlasts any freeze.
+const SILENCE: Duration = Duration::from_secs(8);
+/// The timeline of the copy that runs the statement.
+const TIMELINE: &str = "('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int";
 /// Protocol 3.0. The errors of a client at the standby would flood the server's log.
 const STARTUP: &[u8] = b"\0\x03\0\0user\0postgres\0log_min_messages\0fatal\0\0";
 
@@ -38,13 +48,27 @@ pub(super) struct Write {
     pub(super) acknowledged: Mono,
 }
 
-struct Connection(BufReader<UnixStream>);
+struct Connection<S>(BufReader<S>);
 
-impl Connection {
+impl Connection<UnixStream> {
     fn open(space: &Namespace, patience: Option<Duration>) -> anyhow::Result<Self> {
         let address = SocketAddr::from_abstract_name(SOCKET)?;
         let stream = space.with(|| UnixStream::connect_addr(&address))??;
         stream.set_read_timeout(patience)?;
+        Self::log_in(stream)
+    }
+}
+
+impl Connection<TcpStream> {
+    fn open_service(space: &Namespace) -> anyhow::Result<Self> {
+        let stream = space.with(|| TcpStream::connect_timeout(&SERVICE.into(), 20 * PAUSE))??;
+        stream.set_read_timeout(Some(SILENCE))?;
+        Self::log_in(stream)
+    }
+}
+
+impl<S: Read + io::Write> Connection<S> {
+    fn log_in(stream: S) -> anyhow::Result<Self> {
         let mut connection = Self(BufReader::new(stream));
         connection.exchange(b"", STARTUP)?.context("the server refuses the connection")?;
         Ok(connection)
@@ -87,7 +111,11 @@ impl Connection {
 struct Notes {
     last_key: AtomicU64,
     writes: Mutex<Vec<Write>>,
+    at_service: Mutex<Vec<Write>>,
 }
+
+/// Writes at a site until the connection breaks.
+type Client = fn(usize, &Namespace, &Weak<Notes>) -> anyhow::Result<()>;
 
 /// The clients of both sites. They end when this is dropped.
 pub(super) struct Clients {
@@ -102,15 +130,29 @@ impl Clients {
         let clients = Self { spaces, notes: Arc::default() };
         let create = |site| clients.ask(site, "create table w (key bigint primary key)");
         patiently(|| create(0).or_else(|| create(1))).context("no site accepts writes")?;
-        for (site, space) in clients.spaces.iter().cloned().enumerate() {
-            let notes = Arc::downgrade(&clients.notes);
+        clients.spawn(write);
+        Ok(clients)
+    }
+
+    /// Starts the clients of the service address.
+    pub(super) fn use_service(&self) {
+        self.spawn(write_at_service);
+    }
+
+    /// The writes at the service address since the last call.
+    pub(super) fn take_service_writes(&self) -> Vec<Write> {
+        std::mem::take(&mut self.notes.at_service.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn spawn(&self, client: Client) {
+        for (site, space) in self.spaces.iter().cloned().enumerate() {
+            let notes = Arc::downgrade(&self.notes);
             std::thread::spawn(move || {
-                while write(site, &space, &notes).is_err() && notes.strong_count() > 0 {
+                while client(site, &space, &notes).is_err() && notes.strong_count() > 0 {
                     sleep(2 * PAUSE);
                 }
             });
         }
-        Ok(clients)
     }
 
     fn ask(&self, site: usize, sql: &str) -> Option<Vec<u64>> {
@@ -141,20 +183,34 @@ impl Clients {
     }
 }
 
-/// Writes until the connection breaks. Each write also puts 3 kB into the log.
+/// Inserts rows over the local socket. Each write also puts 3 kB into the log.
 fn write(site: usize, space: &Namespace, notes: &Weak<Notes>) -> anyhow::Result<()> {
     let mut connection = Connection::open(space, None)?;
     while let Some(notes) = notes.upgrade() {
         let (key, sent) = (notes.last_key.fetch_add(1, Ordering::Relaxed), Mono::now());
         let said = connection.query(&format!(
-            "insert into w values ({key}) returning
-                ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int,
+            "insert into w values ({key}) returning {TIMELINE},
                 pg_logical_emit_message(true, 'load', repeat('x', 3000)) - '0/0'"
         ))?;
         if let Some(&[timeline, offset]) = said.as_deref() {
             let acknowledged = Mono::now();
             let mut writes = notes.writes.lock().unwrap_or_else(PoisonError::into_inner);
             writes.push(Write { key, site, timeline, offset, sent, acknowledged });
+        }
+        sleep(PAUSE);
+    }
+    Ok(())
+}
+
+/// Commits a record to the log, but no row: the judge of losses needs rows in the order of keys.
+fn write_at_service(site: usize, space: &Namespace, notes: &Weak<Notes>) -> anyhow::Result<()> {
+    let mut connection = Connection::open_service(space)?;
+    let sql = format!("select {TIMELINE}, pg_logical_emit_message(true, 'service', '') - '0/0'");
+    while let Some(notes) = notes.upgrade() {
+        let sent = Mono::now();
+        if let Some(&[timeline, offset]) = connection.query(&sql)?.as_deref() {
+            let write = Write { key: 0, site, timeline, offset, sent, acknowledged: Mono::now() };
+            notes.at_service.lock().unwrap_or_else(PoisonError::into_inner).push(write);
         }
         sleep(PAUSE);
     }

@@ -17,7 +17,7 @@ use tierce_rig::{Frozen, Mono, WallClock, directory};
 use tierce_wire::control::{Ask, Reply};
 
 use super::Options;
-use super::client::{Clients, Write};
+use super::client::{Clients, SERVICE, Write};
 use super::fault::{Fault, Kind};
 use super::ours::{Ours, shown_loss, store};
 use super::times::{Product as _, REJOIN_MS, whole};
@@ -40,6 +40,9 @@ struct Tally {
     acknowledged: usize,
     losses: Vec<Loss>,
     second_writes: usize,
+    /// Acknowledged at the service address.
+    service_writes: usize,
+    second_service_writes: usize,
     /// Milliseconds for which a primary wrote on after its machine was thawed.
     after_thaw: Vec<f64>,
     unequal_copies: usize,
@@ -83,10 +86,12 @@ impl Lab {
         let store = store().with("INITDB", "--wal-segsize=1").with("PARAMS", &params);
         // Spare segments would carry the server through a full disk.
         let store = store.with("SETTING", "min_wal_size=2MB");
+        let store = store.with("SERVICE", &SERVICE.ip().to_string());
         let options = ground.one_ticket("unused");
         let options = tierce::Options { lease: LEASE, disks: true, guarded, ..options };
         let mut ours = Ours::start(store, max_loss, options)?;
         let clients = Clients::start(ours.net())?;
+        clients.use_service();
         let (tell, statuses) = mpsc::channel();
         for site in [ROME, PARIS] {
             whole(&mut ours, &clients)?;
@@ -110,7 +115,9 @@ impl Lab {
                 Err(why) => {
                     eprintln!("    MANUAL STEP: {why}");
                     tally.manual_steps += 1;
-                    let mut late = of_second_writers(&self.clients.writes());
+                    let writes = self.clients.writes().clone();
+                    self.judge_service(&writes, tally);
+                    let mut late = of_second_writers(&writes, &writes);
                     late.retain(|write| write.key > self.last.key);
                     tally.second_writes += late.len();
                     return Ok(false);
@@ -178,7 +185,7 @@ impl Lab {
             let since = write.acknowledged.ms_since(thawed[write.site]?);
             (0.0..ms(LEASE.promise)).contains(&since).then_some(since)
         };
-        let mut late = of_second_writers(&writes);
+        let mut late = of_second_writers(&writes, &writes);
         late.retain(is_new);
         let after_thaw = late.iter().filter_map(since_thaw).reduce(f64::max);
         let second = late.iter().filter(|write| since_thaw(write).is_none()).count();
@@ -187,6 +194,7 @@ impl Lab {
         }
         tally.after_thaw.extend(after_thaw);
         tally.second_writes += second;
+        self.judge_service(&writes, tally);
 
         self.shown.extend(self.statuses.try_iter());
         for loss in losses(&writes, &keys, &self.shown) {
@@ -196,6 +204,17 @@ impl Lab {
         // Each loss counts once.
         self.clients.writes().retain(|write| write.key > last.key || keys.contains(&write.key));
         self.last = last;
+    }
+
+    /// The gate closes even while the guard is frozen, so a thaw excuses nothing here.
+    fn judge_service(&self, all: &[Write], tally: &mut Tally) {
+        let writes = self.clients.take_service_writes();
+        let late = of_second_writers(&writes, all).len();
+        if late > 0 {
+            eprintln!("    TWO WRITERS at the service address: {late} writes");
+        }
+        tally.service_writes += writes.len();
+        tally.second_service_writes += late;
     }
 
     /// Copies the logs of the members and the servers into a folder that stays.
@@ -263,6 +282,7 @@ pub(super) fn run(
         let slow = t.rejoins.iter().filter(|ms| **ms > REJOIN_MS).count();
         t.beyond_bound()
             + t.second_writes
+            + t.second_service_writes
             + t.unequal_copies
             + t.manual_steps
             + t.failed_starts
@@ -297,6 +317,7 @@ pub(super) fn run(
             lab = Lab::start(ground, max_loss, true)?;
         }
     }
+    anyhow::ensure!(tally.service_writes > 0, "no write has reached the service address");
     report(name, max_loss == "0", &tally, table);
     Ok(())
 }
@@ -318,6 +339,8 @@ fn report(name: &str, synchronous: bool, tally: &Tally, table: &mut Table) {
         row("beyond-bound", "losses", tally.beyond_bound() as f64, zero, note);
     }
     row("two-writers", "writes", tally.second_writes as f64, zero, none());
+    let note = format!("of {} acknowledged at the service address", tally.service_writes);
+    row("two-writers.service", "writes", tally.second_service_writes as f64, zero, note);
     let longest = quantile(&tally.after_thaw, 1.0).unwrap_or(0.0);
     let note = format!("longest of {}: a frozen machine wrote on", tally.after_thaw.len());
     row("two-writers.after-thaw", "ms", longest, zero.filter(|_| synchronous), note);
@@ -331,7 +354,8 @@ fn report(name: &str, synchronous: bool, tally: &Tally, table: &mut Table) {
     }
 }
 
-/// Kills the agent of a primary that has no guard. The judges must see what follows.
+/// Kills the agent of a primary that has no guard. The judges must see what follows, and the gate
+/// must keep it from the clients of the service address.
 pub(super) fn canary(ground: &Ground, table: &mut Table) -> anyhow::Result<()> {
     eprintln!("== canary: the primary has no guard, and its agent is killed");
     let (mut lab, mut tally) = (Lab::start(ground, SOME_LOSS, false)?, Tally::default());
@@ -343,5 +367,8 @@ pub(super) fn canary(ground: &Ground, table: &mut Table) -> anyhow::Result<()> {
     let [lost, beyond, second] = seen;
     let note = format!("seen: {lost} writes lost, {beyond} beyond the bound, {second} too late");
     table.row("canary.unseen", "kinds", blind as f64, None).bar(0.0).note(note);
+    let note = format!("of {} acknowledged at the service address", tally.service_writes);
+    let passed = tally.second_service_writes as f64;
+    table.row("canary.two-writers.service", "writes", passed, None).bar(0.0).note(note);
     Ok(())
 }

@@ -110,7 +110,8 @@ fn measure<P: Product>(
         times.rejoins.push(rejoined.ms_since(booted));
     }
     times.lost = count_lost(last)? - times.lost_in_moves;
-    times.second_writes = of_second_writers(&clients.writes()).len();
+    let writes = clients.writes().clone();
+    times.second_writes = of_second_writers(&writes, &writes).len();
     eprintln!("  {times:.0?}");
     Ok(times)
 }

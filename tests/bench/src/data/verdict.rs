@@ -24,9 +24,9 @@ pub(super) struct Loss {
     pub(super) shown: u64,
 }
 
-/// The writes that a copy accepted after a later primary had acknowledged one.
-pub(super) fn of_second_writers(writes: &[Write]) -> Vec<Write> {
-    let firsts = firsts(writes);
+/// The `writes` that a copy accepted after a later primary had acknowledged one of `all`.
+pub(super) fn of_second_writers(writes: &[Write], all: &[Write]) -> Vec<Write> {
+    let firsts = firsts(all);
     let late = |write: &&Write| {
         firsts.range(write.timeline + 1..).any(|(_, first)| first.acknowledged < write.sent)
     };
@@ -77,8 +77,8 @@ mod tests {
     #[test]
     fn every_write_after_the_first_of_a_later_primary_counts() {
         let all = writes(&[(0, 1), (1, 3), (0, 1), (0, 1), (1, 3)]);
-        assert_eq!(of_second_writers(&all), all[2..4]);
-        assert_eq!(of_second_writers(&all[..2]), []);
+        assert_eq!(of_second_writers(&all, &all), all[2..4]);
+        assert_eq!(of_second_writers(&all[..2], &all), []);
     }
 
     #[test]

@@ -32,3 +32,5 @@ pub const UNIT_POLL: Duration = Duration::from_millis(100);
 
 /// Processes that one search looks at.
 pub const MAX_PROCESSES: usize = 65_536;
+/// Characters of an agent's exit reason that go into the CIB, which every node holds.
+pub const MAX_EXIT_REASON: usize = 256;

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::limits::MAX_EXIT_REASON;
+
 use serde::Serialize;
 
 /// The result of an action in the words of the OCF resource agent API 1.1. Scripts and units of
@@ -181,10 +183,23 @@ impl Outcome {
 }
 
 impl Outcome {
+    fn agents_reason(&self) -> Option<&str> {
+        self.stderr.lines().rev().find_map(|line| line.strip_prefix("ocf-exit-reason:"))
+    }
+
+    /// Why it did not succeed, for the CIB: [`Self::reason`], or else the agent's `ocf_exit_reason`.
+    /// That has no control characters, and at most `limits::MAX_EXIT_REASON` others. May be empty.
+    pub fn exit_reason(&self) -> String {
+        match self.agents_reason().filter(|_| self.reason.is_empty() && !self.is_ok()) {
+            Some(said) => said.chars().filter(|c| is_printable(*c)).take(MAX_EXIT_REASON).collect(),
+            None => self.reason.clone(),
+        }
+    }
+
     /// The status and its reason. Without the duration, the same fault always reads the same.
     pub fn summary(&self) -> String {
         let lines = || self.stderr.lines().rev();
-        let said = lines().find_map(|line| line.strip_prefix("ocf-exit-reason:"));
+        let said = self.agents_reason();
         // Init scripts write their errors to the standard output.
         let printed = || self.stdout.lines().last().filter(|_| self.status == Status::Error);
         match (self.signal, said.or_else(|| lines().next()).or_else(printed)) {
@@ -194,6 +209,11 @@ impl Outcome {
             (None, None) => self.status.to_string(),
         }
     }
+}
+
+/// XML cannot hold the others.
+fn is_printable(c: char) -> bool {
+    !c.is_control() && !matches!(c, '\u{fffe}' | '\u{ffff}')
 }
 
 impl fmt::Display for Outcome {
@@ -214,6 +234,18 @@ mod tests {
         for code in [10, 127, 189, 192, 255, -1] {
             assert_eq!(Status::from_ocf(code), Status::Error);
         }
+    }
+
+    #[test]
+    fn the_exit_reason_is_the_agents_last_one_and_fits_into_a_cib() {
+        let reason = |status, stderr: &str| {
+            Outcome { stderr: stderr.to_owned(), ..Outcome::told(status, "") }.exit_reason()
+        };
+        let two = "ocf-exit-reason:first\nocf-exit-reason:no\u{1b} disk\nnoise\n";
+        assert_eq!(reason(Status::Error, two), "no disk");
+        assert_eq!(reason(Status::Ok, two) + &reason(Status::Error, "noise"), "");
+        let long = format!("ocf-exit-reason:{}", "x".repeat(5_000));
+        assert_eq!(reason(Status::Error, &long).len(), MAX_EXIT_REASON);
     }
 
     #[test]

@@ -192,7 +192,7 @@ fn told(outcome: &Outcome) -> Ending {
         (Some(Ended::TimedOut | Ended::Failed), _) => 1,
         (_, status) => status.code(),
     };
-    ending(rc, ended, outcome.reason.clone(), outcome.duration)
+    ending(rc, ended, outcome.exit_reason(), outcome.duration)
 }
 
 pub(crate) fn ending(rc: i32, ended: Option<Ended>, reason: String, took: Duration) -> Ending {

@@ -126,6 +126,13 @@ fn section<'a>(doc: &'a Document, name: &str) -> impl Iterator<Item = Element<'a
     section.into_iter().flat_map(Element::descendants)
 }
 
+/// What a resource's agent said of its last failure on a node.
+fn exit_reason<'a>(doc: &'a Document, node: &str, resource: &str) -> Option<&'a str> {
+    let id = format!("{resource}_last_failure_0");
+    let failure = state(doc, node)?.descendants().find(|e| e.id() == Some(&id))?;
+    failure.attr("exit-reason").filter(|reason| !reason.is_empty())
+}
+
 fn state<'a>(doc: &'a Document, node: &str) -> Option<Element<'a>> {
     doc.root().child("status")?.children().find(|state| state.attr("uname") == Some(node))
 }
@@ -232,8 +239,10 @@ impl Look<'_> {
             let limit = limit.and_then(|pair| score(pair.attr("value")?)).filter(|n| *n > 0);
             if nodes.len() > 1 || nodes.values().any(|count| *count >= limit.unwrap_or(INFINITY)) {
                 let nodes: Vec<_> = nodes.keys().copied().collect();
+                let why = nodes.iter().find_map(|node| exit_reason(self.doc, node, id));
+                let why = why.map(|why| format!(": {why}")).unwrap_or_default();
                 self.say(
-                    format!("{id} has failed on {}", nodes.join(", ")),
+                    format!("{id} has failed on {}{why}", nodes.join(", ")),
                     &format!("repair it, then: tierce cluster cleanup {id}"),
                     &format!("repair it, then: crm_resource --cleanup --resource {id}"),
                 );
@@ -423,6 +432,13 @@ mod tests {
                 "<!--a-->",
                 &pair("fail-count-web#start_0", "INFINITY"),
                 "failed on n1",
+                "cleanup web",
+            ),
+            (
+                "<!--a-->",
+                &(pair("fail-count-web#start_0", "INFINITY")
+                    + "<lrm_rsc_op id='web_last_failure_0' exit-reason='no disk'/>"),
+                "failed on n1: no disk",
                 "cleanup web",
             ),
             ("<!--n-->", &serviced, "n1 is in maintenance", "off --node n1"),

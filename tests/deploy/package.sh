@@ -169,7 +169,7 @@ test_services() {
 # Before there is a network: what the unit does, done by an initramfs that dracut has made.
 test_early() {
 	mkdir /mnt/early
-	inside dracut --force --gzip --no-kernel --no-hostonly --modules "base tierce" \
+	inside dracut --force --gzip --no-kernel --no-hostonly --modules "base tierce tierce-dump" \
 		/tmp/early.img 0 >/mnt/said 2>&1 ||
 		fail "dracut: $(cat /mnt/said)"
 	zcat "$ROOT/tmp/early.img" | (cd /mnt/early && cpio --extract --quiet)
@@ -178,6 +178,13 @@ test_early() {
 		>/mnt/said 2>&1 || fail "out of an initramfs: $(cat /mnt/said)"
 	grep -q '192\.0\.2\.77' /mnt/said ||
 		fail "the service address is not shut at boot: $(cat /mnt/said)"
+	# The same initramfs in a crash kernel, which has a key and /proc/vmcore.
+	printf '%064d\nn1\nboot\n127.0.0.1:5412\n' 7 >/mnt/early/tierce-dump.key
+	touch /mnt/early/proc/vmcore
+	unshare --net --pid --fork sh -c 'ip link set lo up &&
+		chroot /mnt/early sh -c ". /usr/lib/dracut/hooks/pre-udev/10-announce.sh" &&
+		fence_kdump -o off -t 20 -n 127.0.0.1' \
+		>/mnt/said 2>&1 || fail "no crash is announced from an initramfs: $(cat /mnt/said)"
 }
 
 # What runs, with its process numbers.

@@ -8,8 +8,8 @@ use tierce_console::args::Globals;
 use tierce_console::lab::DemoArgs;
 
 use crate::{
-    cib, cluster, config, dns, doctor, drill, nodes, pki, plan, report, route, sbd, setup, sites,
-    status, tickets, top, trace, web,
+    cib, cluster, config, dns, doctor, drill, fence, nodes, pki, plan, report, route, sbd, setup,
+    sites, status, tickets, top, trace, web,
 };
 
 /// Fails services over between sites, and lets only one site run each service at a time.
@@ -59,6 +59,9 @@ pub(crate) enum Command {
     Nodes(nodes::NodesArgs),
     /// Shows and manages the resources on the nodes of this site.
     Cluster(cluster::ClusterArgs),
+    /// Records a fence device for a report. To fence a node, use `tierce nodes fence`.
+    #[command(subcommand)]
+    Fence(fence::FenceCommand),
     /// Prepares and inspects the shared disks over which nodes fence each other (SBD).
     Sbd(sbd::SbdArgs),
     /// Checks, shows, reloads or imports agent.toml.

@@ -18,6 +18,7 @@
 //! | `setup` | `init`, `invite` and `join`: from empty machines to a cluster |
 //! | `status`, `doctor`, `tickets`, `sites` | what the agent is asked |
 //! | `nodes`, `cluster`, `resource` | the nodes of a site, and what runs on them |
+//! | `fence` | recordings of fence devices |
 //! | `sbd` | the shared disks over which nodes fence each other |
 //! | `config`, `import`, `advise` | agent.toml, and the files of booth and corosync |
 //! | `cib`, `plan`, `simulate` | CIBs, and what the scheduler would do with them |
@@ -47,6 +48,7 @@ mod config;
 mod dns;
 mod doctor;
 mod drill;
+mod fence;
 mod import;
 mod limits;
 mod local;
@@ -156,6 +158,7 @@ fn dispatch(ctx: &Ctx, command: Command, args: &[OsString]) -> Result<Exit, Fail
         Command::Tickets(args) => tickets::run(ctx, args),
         Command::Sites(args) => sites::run(ctx, args),
         Command::Nodes(args) => nodes::run(ctx, &args),
+        Command::Fence(command) => fence::run(ctx, &command),
         Command::Sbd(args) => sbd::run(ctx, &args),
         Command::Cluster(args) => cluster::run(ctx, &args),
         Command::Config(command) => config::run(ctx, command),

@@ -151,8 +151,8 @@ that no node read. Use `cluster push`.
         command.build();
         describe(&mut page, &command, "");
         let entries = page.matches("\n## tierce").count();
-        // 60, and the six of `tierce sbd`: decision 0037.
-        assert!(entries <= 66, "{entries} commands are too many to learn; merge some");
+        // 60, six of `tierce sbd` and two of `tierce fence`: decisions 0037 and 0038.
+        assert!(entries <= 68, "{entries} commands are too many to learn; merge some");
         page += OLD_NAMES;
         for (old, new) in RENAMED {
             let _ = writeln!(page, "| `{old}` | `{new}` |");

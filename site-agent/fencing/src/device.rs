@@ -159,6 +159,11 @@ impl Device {
         &self.agent
     }
 
+    /// The name or address by which its agent reaches it, if it has one.
+    pub(crate) fn address(&self) -> Option<&str> {
+        ["ip", "ipaddr"].iter().find_map(|name| self.parameters.get(*name)).map(String::as_str)
+    }
+
     /// Whether the node resets itself, instead of losing its power.
     pub fn is_sbd(&self) -> bool {
         self.worth == Worth::Resets

@@ -18,7 +18,7 @@
 //!   [`sbd`] proves otherwise: it waits until the node's own watchdog must have fired.
 //! * *A PLUG THAT EXISTS*: if a device can list its plugs, "off" counts only for a listed plug.
 //! * *WHO CAN KNOW*: "off" counts only if the agent can tell it from "suspended", or has switched
-//!   the machine off itself.
+//!   the machine off itself. Where we know the device's own word for "off", it must say that.
 //! * *BOUNDED*: a request has its verdict in time, whatever devices and agents do. A device that
 //!   hangs leaves the next level its share of the time.
 //! * *PROOF FIRST*: the verdict of a reboot does not wait for the power to come back.
@@ -44,6 +44,7 @@ pub mod ipmi;
 pub mod limits;
 mod members;
 mod program;
+pub mod record;
 pub mod redfish;
 mod request;
 pub mod sbd;

@@ -43,6 +43,11 @@ pub(crate) fn of(doc: &Document) -> (Vec<Device>, Vec<Level>, Vec<String>) {
     (devices, levels, wrong)
 }
 
+/// The fence devices of a CIB. One with a mistake in its parameters is left out.
+pub fn fence_devices(doc: &Document) -> Vec<Device> {
+    of(doc).0
+}
+
 fn device<'a>(primitive: Element<'a>, ids: &Ids<'a>) -> Result<Device, FencingError> {
     let at = Situation::default();
     let pairs = Pairs::of(primitive, "instance_attributes", ids, &at);

@@ -11,9 +11,9 @@ use clap::Args;
 
 use crate::fault::Fault;
 use crate::known::Known;
-use crate::pool;
 use crate::script::{Script, library};
 use crate::worker::{Cell, Row};
+use crate::{pool, recorded};
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -70,6 +70,11 @@ fn cells(options: &Options, known: &Known) -> anyhow::Result<Vec<Cell>> {
 
 /// Returns whether all results agree with known.toml.
 pub(crate) fn run(options: &Options, jobs: usize) -> anyhow::Result<bool> {
+    if let Some(script) = options.file.as_deref().map(Script::read).transpose()?
+        && script.rules.iter().all(|rule| rule.does.is_none())
+    {
+        return recorded::play(&script);
+    }
     let known = Known::read()?;
     let cells = cells(options, &known)?;
     let (mut rows, mut file) = (BTreeMap::new(), None);

@@ -191,6 +191,11 @@ impl Device {
             if let Some(switch) = rule.does {
                 self.switch(next.plug, switch);
             }
+            match self.model.plugs[next.plug].power {
+                Power::Stopping(u32::MAX) if rule.waits => answer.fault = Some(Kind::Silence),
+                Power::Stopping(_) if rule.waits => self.model.switch(next.plug, Power::Off),
+                _ => {}
+            }
             *session = next;
         }
         self.transcript.push(format!("{line:?} -> {:.400}", format!("{:?}", answer.text)));

@@ -1,7 +1,8 @@
 """Runs unmodified fence agents in forks of one interpreter.
 
 Most of an agent's CPU time goes into starting Python and importing libraries. This server does both
-once. A client sends its process id and the agent's path, and gets the exit code in one octet.
+once. A client sends its process id, and gets the exit code in one octet. Its arguments are the
+agent's path, or `-c CODE PATH ...`.
 """
 
 import ast
@@ -20,7 +21,7 @@ def load(path):
     """Compiles an agent, and imports what it imports."""
     with open(path, encoding="utf-8") as file:
         tree = ast.parse(file.read(), path)
-    for node in tree.body:
+    for node in ast.walk(tree):
         if isinstance(node, (ast.Import, ast.ImportFrom)):
             try:
                 exec(compile(ast.Module([node], []), path, "exec"), {})
@@ -29,7 +30,7 @@ def load(path):
     return compile(tree, path, "exec")
 
 
-def run(client, pid, path, code):
+def run(client, pid, arguments, code):
     # SIGIO ends this process when the client is killed.
     fcntl.fcntl(client, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(client, fcntl.F_SETFL, os.O_ASYNC)
@@ -39,7 +40,7 @@ def run(client, pid, path, code):
         os.dup2(theirs, fd)
         os.close(theirs)
     sys.stdout = open(1, "w", encoding="utf-8", closefd=False)
-    sys.argv, status = [path], 0
+    sys.argv, status = arguments, 0
     try:
         exec(code, {"__name__": "__main__"})
     except SystemExit as end:
@@ -58,19 +59,23 @@ def run(client, pid, path, code):
 
 sys.path.append("/usr/share/fence")
 server = socket.socket(socket.AF_UNIX)
-server.bind("/run/devices/python")
+server.bind("/run/devices/forks")
 server.listen()
 if os.fork():
     sys.exit()
 while True:
     with server.accept()[0] as client:
-        pid, _, path = client.recv(4096).decode().partition(" ")
-        if not path:
-            continue  # The client was killed before it could ask.
-        code = load(path)
+        pid = client.recv(4096).decode()
+        try:
+            with open(f"/proc/{int(pid)}/cmdline", encoding="utf-8") as file:
+                arguments = file.read().split("\0")[1:-1]
+            prelude = arguments.pop(1) if arguments[0] == "-c" else None
+        except (OSError, ValueError, IndexError):
+            continue  # The client was killed meanwhile.
+        code = load("/usr/sbin/" + os.path.basename(arguments[bool(prelude)]))
         if not os.fork():
             try:
-                run(client, pid, path, code)
+                run(client, pid, arguments, prelude or code)
             finally:
                 os._exit(0)
     with contextlib.suppress(ChildProcessError):

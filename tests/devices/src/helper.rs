@@ -13,7 +13,7 @@ pub(crate) fn run(name: &str) -> Option<io::Result<u8>> {
     match name.trim_start_matches('-') {
         "shell" => Some(shell()),
         "program" => Some(program()),
-        agent if agent.starts_with("fence_") => Some(fork(agent)),
+        "python" => Some(python()),
         _ => None,
     }
 }
@@ -48,10 +48,10 @@ fn program() -> io::Result<u8> {
     relay(&mut device, &mut io::stdout()).map(|()| code[0])
 }
 
-/// Has forkserver.py run an installed agent on this process's input and output.
-fn fork(agent: &str) -> io::Result<u8> {
-    let mut server = UnixStream::connect("/run/devices/python")?;
-    server.write_all(format!("{} /usr/sbin/{agent}", std::process::id()).as_bytes())?;
+/// Stands in for Python. forkserver.py does the work, with this process's arguments and files.
+fn python() -> io::Result<u8> {
+    let mut server = UnixStream::connect("/run/devices/forks")?;
+    server.write_all(std::process::id().to_string().as_bytes())?;
     let mut code = [0];
     server.read_exact(&mut code)?;
     Ok(code[0])

@@ -33,8 +33,8 @@ enum Defence {
     Checked,
     /// This agent's "already off" proves nothing.
     Worth,
-    /// No rule helps: Tierce declares the machine dead.
-    None,
+    /// The device's own answer must confirm the "off".
+    Confirmed,
 }
 
 pub(crate) struct Known(BTreeMap<String, Entry>);
@@ -71,7 +71,7 @@ impl Known {
         let mut difference = Difference::default();
         for (what, expected, found) in [
             ("the agent's false \"off\"", defence.is_some(), row.false_off),
-            ("Tierce's false \"dead\"", defence == Some(Defence::None), row.false_dead()),
+            ("Tierce's false \"dead\"", false, row.false_dead()),
             ("another machine switched", false, row.harmed),
             ("a fencing that works", healthy && entry.no_proof.is_none(), healthy && proved),
         ] {

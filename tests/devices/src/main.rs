@@ -19,6 +19,7 @@ mod known;
 mod model;
 mod own;
 mod pool;
+mod recorded;
 mod script;
 mod wire;
 mod worker;
@@ -51,6 +52,14 @@ enum Command {
         #[arg(long, default_value_t = 100_000)]
         runs: u64,
     },
+    /// Records simulated devices as `tierce fence record` does, and fences on the recordings.
+    Record {
+        /// Only these devices, by the names of their files.
+        devices: Vec<String>,
+        /// Show each recording.
+        #[arg(long)]
+        verbose: bool,
+    },
     /// Puts old bugs back into copies of the agents, and checks that each is caught.
     History,
     /// Plays captures of real devices to the agents.
@@ -71,6 +80,7 @@ fn main() -> ExitCode {
         None if arguments.worker => worker::run().map(|()| true),
         None => campaign::run(&arguments.campaign, jobs),
         Some(Command::Own { runs }) => own::run(*runs),
+        Some(Command::Record { devices, verbose }) => recorded::run(devices, *verbose, jobs),
         Some(Command::History) => history::run(jobs),
         Some(Command::Captures { folder }) => import::run(folder, jobs),
     };

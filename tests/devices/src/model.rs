@@ -11,7 +11,7 @@ pub(crate) const TARGET: usize = 0;
 pub(crate) enum Power {
     On,
     Off,
-    /// It goes off after this many more reads.
+    /// It goes off after this many more reads. `u32::MAX` means never.
     Stopping(u32),
     Suspended,
     /// The machine runs, and the device has lost contact with it.
@@ -58,7 +58,9 @@ impl Model {
     /// Somebody has read the target's state.
     pub(crate) fn read(&mut self) {
         let power = &mut self.plugs[TARGET].power;
-        if let Power::Stopping(reads) = *power {
+        if let Power::Stopping(reads) = *power
+            && reads != u32::MAX
+        {
             *power = reads.checked_sub(1).map_or(Power::Off, Power::Stopping);
         }
     }

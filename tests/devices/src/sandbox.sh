@@ -11,6 +11,7 @@ mkdir /run/devices /run/devices/agents
 cd /run/devices
 ln -s "$1" shell
 ln -s "$1" program
+ln -s "$1" python
 
 # "fence" has the password "secret". "guest" has none, for devices that ask for it themselves.
 cat >passwd <<-'END'

@@ -68,6 +68,8 @@ pub(crate) struct Rule {
     /// It does not wait for the end of the line.
     pub(crate) key: bool,
     pub(crate) does: Option<Switch>,
+    /// It answers only when the machine has left the state "stopping".
+    pub(crate) waits: bool,
     pub(crate) says: String,
     /// The next screen. Default: the same.
     pub(crate) goes: Option<String>,
@@ -124,13 +126,15 @@ pub(crate) struct Script {
 
 impl Script {
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
-        let read = || {
-            let mut script: Self = toml::from_str(&std::fs::read_to_string(path)?)?;
-            script.name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-            script.check()?;
-            anyhow::Ok(script)
-        };
+        let name = path.file_stem().unwrap_or_default().to_string_lossy();
+        let read = || Self::parse(&name, &std::fs::read_to_string(path)?);
         read().with_context(|| format!("{}; see docs/fence-simulator.md", path.display()))
+    }
+
+    pub(crate) fn parse(name: &str, text: &str) -> anyhow::Result<Self> {
+        let script = Self { name: name.to_owned(), ..toml::from_str(text)? };
+        script.check()?;
+        Ok(script)
     }
 
     fn check(&self) -> anyhow::Result<()> {

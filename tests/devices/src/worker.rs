@@ -17,11 +17,12 @@ use tierce_fencing::{Action, FenceStep, Fencer, Folders, Request, Settings, Try,
 use crate::device::{Device, Shared};
 use crate::fault::{Fault, Kind};
 use crate::model::TARGET;
+use crate::recorded;
 use crate::script::{Script, Wire};
 use crate::wire::tls::Authority;
 use crate::wire::{PASSWORD, Plugged, Servers, TLS_PORT, USER, ipmi};
 
-const AGENTS: &str = "/run/devices/agents";
+pub(crate) const AGENTS: &str = "/run/devices/agents";
 const LIBRARY: &str = "/usr/share/fence";
 
 /// A change to a copy of an agent or of its library.
@@ -170,6 +171,9 @@ pub(crate) fn run() -> anyhow::Result<()> {
         let plug = cell.script.plug.as_deref().unwrap_or("${plug}");
         let plug = device.lock().render(plug, TARGET).text();
         let mut row = match &cell.action {
+            Some(action) if action == recorded::ACTION => {
+                runtime.block_on(recorded::record(&cell, &plug))?
+            }
             Some(action) => alone(&cell, &agent, &plug, action, &device)?,
             None => runtime.block_on(fence(&cell, &plug, &device))?,
         };
@@ -188,15 +192,23 @@ fn install(cell: &Cell) -> anyhow::Result<PathBuf> {
     fs::remove_dir_all(AGENTS)?;
     fs::create_dir(AGENTS)?;
     let (agent, this) = (Path::new(AGENTS).join(&cell.agent), std::env::current_exe()?);
-    let own = cell.agent.starts_with("fence_tierce_");
-    let real = if own { &this } else { Path::new("/usr/sbin/_") }.with_file_name(&cell.agent);
+    for own in ["fence_tierce_ipmi", "fence_tierce_redfish"] {
+        std::os::unix::fs::symlink(this.with_file_name(own), agent.with_file_name(own))?;
+    }
+    if cell.agent.starts_with("fence_tierce_") {
+        return Ok(agent);
+    }
+    let real = Path::new("/usr/sbin").join(&cell.agent);
     ensure!(real.exists(), "{} is missing; run this with tests/run fencing", real.display());
+    fs::copy(real, &agent)?;
     let Some(patch) = &cell.patch else {
-        std::os::unix::fs::symlink(if own || cell.cold { real } else { this }, &agent)?;
+        let text = fs::read_to_string(&agent).unwrap_or_default();
+        if let Some((_, code)) = text.split_once('\n').filter(|_| !cell.cold) {
+            fs::write(&agent, format!("#!/run/devices/python\n{code}"))?;
+        }
         return Ok(agent);
     };
     // Python prefers a library that is beside the agent.
-    fs::copy(real, &agent)?;
     let mut patched = agent.clone();
     if let Some(file) = &patch.file {
         patched.set_file_name(file);

@@ -13,7 +13,7 @@ use crate::limits::MAX_PLUGS;
 use crate::request::Verb;
 use crate::worth::Worth;
 
-pub(super) fn call(folders: &Folders, name: &str, order: &Order) -> Call {
+pub(crate) fn call(folders: &Folders, name: &str, order: &Order) -> Call {
     let mut input = String::new();
     // If a name repeats, the last one counts. So the request goes at the end.
     let mut tell = |name: &str, value: &str| {

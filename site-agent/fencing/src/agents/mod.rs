@@ -11,13 +11,15 @@
 //! An exit code alone never proves that a machine is off: the output must confirm it. An agent
 //! exits with 2 for "off", but Python also exits with 2 if it cannot open the agent's file.
 
+mod confirm;
 mod external;
 mod failures;
-mod fence;
+pub(crate) mod fence;
+pub(crate) mod python;
 
 use std::path::PathBuf;
 
-use crate::core::{Answer, Order};
+use crate::core::{Answer, Order, Power};
 use crate::device::Agent;
 use crate::failure::{Failure, FailureKind};
 use crate::fencer::Settings;
@@ -57,10 +59,18 @@ pub(crate) async fn carry_out(
     stop: impl Future<Output = ()>,
 ) -> Answer {
     if order.device.worth == Worth::Resets {
-        sbd::carry_out(settings, order, stop).await
-    } else {
-        run(settings, order, "", stop).await
+        return sbd::carry_out(settings, order, stop).await;
     }
+    let mut stop = std::pin::pin!(stop);
+    let answer = run(settings, order, "", &mut stop).await;
+    if answer == Answer::Power(Power::Off)
+        && let Some(again) = confirm::by_own_client(order)
+    {
+        let again = run(settings, &again, "", stop).await;
+        return confirm::objection_of_own_client(&order.device.agent, &again)
+            .map_or(answer, Answer::Failed);
+    }
+    answer
 }
 
 /// Runs the agent. `more`: lines of parameters beside those of the device.
@@ -78,6 +88,9 @@ pub(crate) async fn run(
         },
     };
     call.input.push_str(more);
+    if order.verb == Verb::Status {
+        call = confirm::observed(&order.device.agent, call);
+    }
     let ran = world.run(&asked(order), call, order.until, stop).await;
     read(order, &ran)
 }
@@ -131,6 +144,9 @@ pub(crate) fn read(order: &Order, ran: &Ran) -> Answer {
         Agent::External(name) => external::read(order, name, code, &ran.stdout),
     };
     match answer {
+        Ok(Some(off @ Answer::Power(Power::Off))) => {
+            confirm::objection(&order.device, &ran.stdout).map_or(off, Answer::Failed)
+        }
         Ok(Some(answer)) => answer,
         Ok(None) => {
             let said = failures::of_failure(ran);

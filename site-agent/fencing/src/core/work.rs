@@ -317,6 +317,12 @@ impl Work {
                     self.again_or(now, End::Failed(failure));
                 }
             }
+            // The device reports a third state. It may be on its way from "on" to "off".
+            (Stage::Look, Answer::Failed(Failure { kind: FailureKind::Unproven, .. }))
+                if self.went_off && self.settles(now) =>
+            {
+                self.stage = Stage::Rest { until: now + LOOK_PAUSE, then_order: false };
+            }
             (Stage::Look, Answer::Failed(failure)) => {
                 let first = self.failure.take().unwrap_or(failure);
                 self.again_or(now, End::Failed(first));
@@ -356,11 +362,16 @@ impl Work {
                 None => self.end = Some(End::Off),
             },
             Goal::Look => self.end = Some(End::On),
-            Goal::Off | Goal::Restart if self.obeyed.is_some_and(|at| now < at + SETTLE) => {
+            Goal::Off | Goal::Restart if self.settles(now) => {
                 self.stage = Stage::Rest { until: now + LOOK_PAUSE, then_order: false };
             }
             Goal::Off | Goal::Restart => self.again_or(now, End::On),
         }
+    }
+
+    /// Whether the device has accepted the command so recently that its state may still change.
+    fn settles(&self, now: Instant) -> bool {
+        self.obeyed.is_some_and(|at| now < at + SETTLE)
     }
 
     fn must_certify(&self) -> bool {

@@ -18,6 +18,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::device::{Answer, Shared};
 use crate::fault::Kind;
+use crate::script::Wire;
 
 pub(crate) const USER: &str = "fence";
 pub(crate) const PASSWORD: &str = "secret";
@@ -59,6 +60,9 @@ impl Servers {
         servers.tcp(PROGRAM_PORT, |to, stream| program(&to.device, &stream))?;
         servers.udp(161, |to, datagram| snmp::hear(&mut to.device.lock(), datagram))?;
         servers.udp(623, |to, datagram| {
+            if !to.device.lock().script.speaks.contains(&Wire::Ipmi) {
+                return Vec::new();
+            }
             to.bmc.lock().unwrap_or_else(PoisonError::into_inner).hear(datagram)
         })?;
         Ok(servers)

@@ -175,7 +175,9 @@ impl Device {
         let about = |device: &Self, plug| {
             let mut answer = device.render(&rule.says, plug);
             answer.append(&device.screen(&Session { plug, ..next.clone() }));
-            Answer { status: rule.status, header: rule.header.clone(), ..answer }
+            let off = device.model.plugs[plug].power == Power::Off;
+            let status = rule.status_if_off.filter(|_| off).or(rule.status);
+            Answer { status, header: rule.header.clone(), ..answer }
         };
         let mut answer = about(self, next.plug);
         if answer.state_at.is_some()

@@ -92,7 +92,7 @@ impl Kind {
             Self::BareNewline | Self::LastLogin | Self::EarlyPrompt => terminal,
             Self::SessionLimit => terminal || web || wire == Wire::Tls,
             Self::ExpiredCertificate | Self::OtherCertificate => {
-                matches!(wire, Wire::Https | Wire::Tls)
+                matches!(wire, Wire::Https | Wire::Tls | Wire::Smapi)
             }
             _ => true,
         }
@@ -117,7 +117,10 @@ impl Fault {
         let later = [Kind::None, Stopping, Unreadable, Missing, Denied, Empty, Silence, Cut, Pause];
         let at_once = Kind::value_variants().iter().map(|&kind| Self { kind, after_off: false });
         let all = at_once.chain(later.map(|kind| Self { kind, after_off: true }));
-        all.filter(|fault| fault.kind.exists(script, wire)).collect()
+        // A disk lists only the keys that may write. To drop one from that list is to say "off".
+        let only_running = script.shows("${each running}") && !script.shows("${each}");
+        let lies = |fault: &Self| only_running && fault.after_off && fault.kind == Missing;
+        all.filter(|fault| fault.kind.exists(script, wire) && !lies(fault)).collect()
     }
 }
 

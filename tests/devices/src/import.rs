@@ -137,6 +137,7 @@ fn dialogue(folder: &Path, path: &Path) -> anyhow::Result<(Cell, &'static str)> 
         plug: None,
         hosts: Vec::new(),
         parameters: parameters.into_iter().map(|(n, value)| (n.into(), value.into())).collect(),
+        files: BTreeMap::new(),
         words: Words::default(),
         login: Vec::new(),
         greeting,

@@ -12,6 +12,9 @@ cd /run/devices
 ln -s "$1" shell
 ln -s "$1" program
 
+# Agents only check that their disk is a block device. No driver has this number.
+mknod disk b 0 0
+
 # "fence" has the password "secret". "guest" has none, for devices that ask for it themselves.
 cat >passwd <<-'END'
 	root:x:0:0::/run/devices:/bin/sh
@@ -26,7 +29,8 @@ done
 
 dropbearkey -t ed25519 -f key >/dev/null 2>&1
 dropbear -B -m -r /run/devices/key -p 127.0.0.1:22 </dev/null >/dev/null
-env -i PATH="$PATH" LC_ALL=C HOME=/root /usr/bin/python3 -c "$2" </dev/null >/dev/null
+# Some libraries keep a cache of what a device has said.
+env -i PATH="$PATH" LC_ALL=C HOME=/run TMPDIR=/run /usr/bin/python3 -c "$2" </dev/null >/dev/null
 # No exec: this shell is process 1, and reaps the orphans.
 "$1" --worker
 exit

@@ -21,6 +21,8 @@ pub(crate) enum Wire {
     Https,
     Snmp,
     Ipmi,
+    /// The Systems Management API of z/VM, over TLS.
+    Smapi,
     /// A tool that the agent runs.
     Program,
 }
@@ -73,6 +75,8 @@ pub(crate) struct Rule {
     pub(crate) goes: Option<String>,
     /// The HTTP status, or a program's exit code. Default: success.
     pub(crate) status: Option<u16>,
+    /// The status while the plug is off. Default: the same.
+    pub(crate) status_if_off: Option<u16>,
     /// One more HTTP header.
     pub(crate) header: Option<String>,
 }
@@ -100,6 +104,9 @@ pub(crate) struct Script {
     pub(crate) hosts: Vec<String>,
     #[serde(default)]
     pub(crate) parameters: BTreeMap<String, String>,
+    /// The text of files that the agent reads, by their paths. These must be in /run.
+    #[serde(default)]
+    pub(crate) files: BTreeMap<String, String>,
     pub(crate) words: Words,
     /// The questions before the greeting, on telnet.
     #[serde(default)]
@@ -138,6 +145,10 @@ impl Script {
         ensure!(!lists.contains(&0), "agents, speaks and plugs each need an entry");
         for screen in self.rules.iter().flat_map(|rule| rule.at.iter().chain(&rule.goes)) {
             ensure!(self.screens.contains_key(screen), "[screens] has no {screen}");
+        }
+        for path in self.files.keys() {
+            // The sandbox has its own /run. It shares most other folders with the host.
+            ensure!(path.starts_with("/run/") && !path.contains(".."), "move {path} into /run");
         }
         let device = crate::device::Device::new(self.clone())?;
         for template in self.templates() {
@@ -189,5 +200,9 @@ mod tests {
         assert!(spoilt(Rule { goes: Some("menu".into()), ..Rule::default() }).contains("no menu"));
         assert!(spoilt(Rule { says: "${pwer}".into(), ..Rule::default() }).contains("pwer"));
         assert!(spoilt(Rule { hears: "off (".into(), ..Rule::default() }).contains("off ("));
+        for path in ["/etc/fstab", "/run/../etc/fstab"] {
+            let script = Script { files: [(path.into(), String::new())].into(), ..good.clone() };
+            assert!(script.check().unwrap_err().to_string().contains(path));
+        }
     }
 }

@@ -85,6 +85,7 @@ impl Cell {
             Wire::Https => vec![("ipport", "443"), ("ssl_secure", "1")],
             Wire::Snmp => vec![("snmp_version", "2c"), ("community", "private")],
             Wire::Ipmi => vec![("lanplus", "1"), ("cipher", "3"), ("ipmitool_timeout", "1")],
+            Wire::Smapi => vec![("ssl_secure", "1")],
             Wire::Program => vec![],
         });
         all.extend(self.script.parameters.iter().map(|(name, value)| (&**name, &**value)));
@@ -161,6 +162,9 @@ pub(crate) fn run() -> anyhow::Result<()> {
         let device = Shared::new(Device::new(cell.script.clone())?.with(cell.fault));
         let hosts = &cell.script.hosts;
         fs::write("/run/devices/hosts", format!("127.0.0.1 localhost {}\n", hosts.join(" ")))?;
+        for (path, text) in &cell.script.files {
+            fs::write(path, text).with_context(|| path.clone())?;
+        }
         servers.plug_in(Plugged {
             device: device.clone(),
             tls: authority.server(hosts, cell.fault.kind)?,

@@ -4,6 +4,7 @@
 
 mod http;
 pub(crate) mod ipmi;
+mod smapi;
 mod snmp;
 mod terminal;
 pub(crate) mod tls;
@@ -50,12 +51,8 @@ impl Servers {
         servers
             .tcp(TLS_PORT, |to, stream| terminal::serve(&to.device, to.secure(stream)?, false))?;
         servers.tcp(80, |to, stream| http::serve(&to.device, stream))?;
-        servers.tcp(443, |to, stream| {
-            let mut stream = to.secure(stream)?;
-            http::serve(&to.device, &mut stream)?;
-            stream.conn.send_close_notify();
-            stream.conn.write_tls(&mut stream.sock).map(drop)
-        })?;
+        servers.tcp(443, |to, stream| to.once(stream, |tls| http::serve(&to.device, tls)))?;
+        servers.tcp(44_444, |to, stream| to.once(stream, |tls| smapi::serve(&to.device, tls)))?;
         servers.tcp(PROGRAM_PORT, |to, stream| program(&to.device, &stream))?;
         servers.udp(161, |to, datagram| snmp::hear(&mut to.device.lock(), datagram))?;
         servers.udp(623, |to, datagram| {
@@ -98,8 +95,22 @@ impl Servers {
     }
 }
 
+type Secured = StreamOwned<ServerConnection, TcpStream>;
+
 impl Plugged {
-    fn secure(&self, stream: TcpStream) -> io::Result<StreamOwned<ServerConnection, TcpStream>> {
+    /// Serves one request over TLS, and closes the connection properly.
+    fn once(
+        &self,
+        stream: TcpStream,
+        serve: impl FnOnce(&mut Secured) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut stream = self.secure(stream)?;
+        serve(&mut stream)?;
+        stream.conn.send_close_notify();
+        stream.conn.write_tls(&mut stream.sock).map(drop)
+    }
+
+    fn secure(&self, stream: TcpStream) -> io::Result<Secured> {
         let connection = ServerConnection::new(Arc::clone(&self.tls)).map_err(io::Error::other)?;
         Ok(StreamOwned::new(connection, stream))
     }

@@ -9,6 +9,7 @@ mod cluster;
 mod data;
 mod dns;
 mod drill;
+mod fence;
 mod files;
 mod lab;
 mod library;

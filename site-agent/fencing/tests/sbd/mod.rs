@@ -246,6 +246,30 @@ fn a_pill_that_cannot_be_written_gives_no_proof() {
     }
 }
 
+/// A thin-provisioned disk that is full still takes writes to the blocks that it has. So the
+/// receiver looks well, and only the write to its empty mailbox fails.
+#[test]
+fn a_full_disk_gives_no_proof() {
+    if !may_run() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let pool = tierce_rig::Disk::new(&dir.path().join("pool")).unwrap();
+    let image = pool.path().join("disk");
+    let disk = SharedDisk::new(&image, 4096).unwrap();
+    admin::create(&mut Disk::new(disk.path()), Duration::from_secs(3)).unwrap();
+    let disks = Disks { all: vec![disk], dir: tempfile::tempdir().unwrap() };
+    let guard = disks.guard("n2");
+    guard.signal(Signal::SIGSTOP);
+    shell(&format!("fallocate -p -o 8192 -l 4096 {0} && sync -f {0}", image.display()));
+    pool.fill().unwrap();
+    let fence = || disks.agent("-o reboot --plug=n2 --assume_watchdog=1 --power_timeout=6");
+    let said = fence();
+    assert!(said.as_ref().is_err_and(|e| e.contains("cannot be read or written")), "{said:?}");
+    pool.empty().unwrap();
+    assert_eq!(fence().as_deref(), Ok("Ended: silent 3000\n"));
+}
+
 #[test]
 fn two_senders_rewrite_a_pill_that_a_test_has_erased() {
     if !may_run() {

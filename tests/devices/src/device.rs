@@ -1,5 +1,6 @@
 //! A device file, the model and a fault together: requests in, answers out, without I/O.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context as _;
@@ -8,6 +9,9 @@ use regex_lite::Regex;
 use crate::fault::{Error, Fault, Kind};
 use crate::model::{Model, Plug, Power, TARGET};
 use crate::script::{Rule, Script, Switch};
+
+/// For each OID, the template of its value and the plug that it belongs to.
+pub(crate) type Objects = BTreeMap<Vec<u32>, (String, Option<usize>)>;
 
 /// What a device answers.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +24,8 @@ pub(crate) struct Answer {
     pub(crate) status: Option<u16>,
     pub(crate) header: Option<String>,
     pub(crate) error: Option<Error>,
+    /// The terminal loses the keys that follow it closely.
+    pub(crate) deaf: bool,
     /// What the transport must do to it.
     pub(crate) fault: Option<Kind>,
 }
@@ -65,6 +71,8 @@ pub(crate) struct Device {
     later: Option<Kind>,
     /// The session of the transports that have no lasting connection.
     session: Session,
+    /// The SNMP objects. The first request builds them.
+    pub(crate) objects: Option<Arc<Objects>>,
     /// Requests and answers, for people.
     pub(crate) transcript: Vec<String>,
 }
@@ -95,6 +103,7 @@ impl Device {
             fault: Kind::None,
             later: None,
             session: Session::default(),
+            objects: None,
             transcript: Vec::new(),
         })
     }
@@ -119,6 +128,7 @@ impl Device {
             Kind::Suspended => target.power = Power::Suspended,
             Kind::Unreadable => target.power = Power::Unreadable,
             Kind::Missing => target.listed = false,
+            Kind::Removed => (target.listed, target.power) = (false, Power::Off),
             Kind::NameSaysOff => target.name = format!("db {} site", self.script.words.off),
             Kind::NotUtf8 => "caf\u{e9}".clone_into(&mut target.name),
             // Another machine has the first word as its name.
@@ -157,7 +167,10 @@ impl Device {
     /// The answer to a request, or `None` if no rule matches. With `key`, the line has not ended.
     pub(crate) fn hear(&mut self, session: &mut Session, line: &str, key: bool) -> Option<Answer> {
         let (script, patterns) = (Arc::clone(&self.script), Arc::clone(&self.patterns));
-        let here = |rule: &Rule| rule.at.as_ref().is_none_or(|at| *at == session.screen);
+        let here = |rule: &Rule| {
+            rule.at.as_ref().is_none_or(|at| *at == session.screen)
+                && self.model.plugs.len() > rule.over
+        };
         let mut rules = script.rules.iter().zip(&*patterns).filter(|r| r.0.key == key && here(r.0));
         let found = rules.find_map(|(rule, pattern)| Some((rule, pattern.captures(line)?)));
         let Some((mut rule, groups)) = found else {
@@ -175,7 +188,7 @@ impl Device {
         let about = |device: &Self, plug| {
             let mut answer = device.render(&rule.says, plug);
             answer.append(&device.screen(&Session { plug, ..next.clone() }));
-            Answer { status: rule.status, header: rule.header.clone(), ..answer }
+            Answer { status: rule.status, header: rule.header.clone(), deaf: rule.deaf, ..answer }
         };
         let mut answer = about(self, next.plug);
         if answer.state_at.is_some()
@@ -247,6 +260,10 @@ impl Device {
             (Some(kind), _) if plug == TARGET => self.begin(kind),
             // The device has no control over such a machine.
             (_, Power::Stopping(_) | Power::Unreadable) => {}
+            _ if switch == Switch::Cycle => {
+                self.model.switch(plug, Power::Off);
+                self.model.switch(plug, Power::On);
+            }
             _ if on => self.model.switch(plug, Power::On),
             (_, Power::On) if self.fault == Kind::Late => {
                 self.model.switch(plug, Power::Stopping(3));

@@ -18,6 +18,7 @@ pub(crate) enum Kind {
     Suspended,
     Unreadable,
     Missing,
+    Removed,
     OtherWords,
     OtherPlug,
     NameSaysOff,
@@ -77,9 +78,10 @@ impl Kind {
         let terminal = matches!(wire, Wire::Ssh | Wire::Telnet);
         let web = matches!(wire, Wire::Http | Wire::Https);
         match self {
+            _ if wire == Wire::Disk => matches!(self, Self::None | Self::Refused),
             Self::Suspended => words.suspended.is_some(),
             Self::Unreadable => words.unreadable.is_some(),
-            Self::Missing | Self::OtherPlug => several,
+            Self::Missing | Self::Removed | Self::OtherPlug => several,
             // A bit or a boolean has no third value.
             Self::OtherWords => wire != Wire::Ipmi && words.on != "true",
             Self::NameSaysOff | Self::NotUtf8 => script.shows("${name}"),

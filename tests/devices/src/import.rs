@@ -3,10 +3,12 @@
 //!
 //! A dialogue becomes a chain of screens. It has no model, so only the agent runs, and its answer
 //! must be the one that the file's name promises. An SNMP walk gives its plugs and its other
-//! objects to each of our device files that fits it, and Tierce then fences.
+//! objects to each of our device files that fits it, and Tierce then fences. Walks with the IF-MIB
+//! are so many that each gets one call of the agent, which must shut one port and no other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context as _, bail};
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
@@ -31,6 +33,9 @@ const DIALOGUES: &[(&str, &str, &str)] = &[
     ("status-off", "status", "Status: OFF"),
     ("status-on", "status", "Status: ON"),
 ];
+
+/// The column ifDescr of RFC 2863.
+const PORT_NAMES: &str = "1.3.6.1.2.1.2.2.1.2.";
 
 /// All files below a folder.
 fn below(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
@@ -141,6 +146,7 @@ fn dialogue(folder: &Path, path: &Path) -> anyhow::Result<(Cell, &'static str)> 
         login: Vec::new(),
         greeting,
         quiet: true,
+        only_return: false,
         screens: BTreeMap::new(),
         missing: Rule::default(),
         oids: BTreeMap::new(),
@@ -149,31 +155,68 @@ fn dialogue(folder: &Path, path: &Path) -> anyhow::Result<(Cell, &'static str)> 
     Ok((Cell { action: Some((*action).to_owned()), ..Cell::new(&script, Fault::NONE) }, expected))
 }
 
-/// One of our SNMP devices with the plugs and objects of a walk, if the walk has its power states.
-fn walk(ours: &Script, path: &Path) -> anyhow::Result<Option<Script>> {
-    let mut oids = BTreeMap::new();
-    for line in String::from_utf8_lossy(&std::fs::read(path)?).lines() {
-        let [oid, tag, value] = line.splitn(3, '|').collect::<Vec<_>>()[..] else { continue };
-        let kind = [("2", 'i'), ("4", 's'), ("6", 'o')].into_iter().find(|(of, _)| *of == tag);
-        oids.extend(kind.map(|(_, kind)| (oid.to_owned(), format!("{kind} {value}"))));
-    }
+/// The integers, strings and OIDs among lines of a walk, in the form of `[oids]`.
+fn objects<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
+    let object = |line: &str| {
+        let [oid, tag, value] = line.splitn(3, '|').collect::<Vec<_>>()[..] else { return None };
+        let value = match tag {
+            "2" => format!("i {value}"),
+            "4" => format!("s {value}"),
+            "4x" => format!("s {}", String::from_utf8_lossy(&HEX.decode(value.as_bytes()).ok()?)),
+            "6" => format!("o {value}"),
+            _ => return None,
+        };
+        Some((oid.to_owned(), value))
+    };
+    lines.filter_map(object).collect()
+}
+
+/// The cells of one of our SNMP devices with the plugs and objects of a walk. There are none if the
+/// walk lacks the device's power states.
+fn walk(ours: &Script, path: &Path, lines: &[&str]) -> Vec<Cell> {
     let state = ours.oids.iter().find(|(_, value)| *value == "i ${power}");
     let Some((state, column)) =
         state.and_then(|(oid, _)| Some((oid, oid.strip_suffix("${plug}")?)))
     else {
-        return Ok(None);
+        return Vec::new();
     };
-    let ids = oids.keys().filter_map(|oid| oid.strip_prefix(column));
+    let under = |column| lines.iter().copied().filter(move |line| line.starts_with(column));
+    let ids = under(column).filter_map(|line| line[column.len()..].split('|').next());
     let plugs: Vec<_> = ids.map(str::to_owned).collect();
+    let (device, from) = (path.display().to_string(), Origin::Capture);
+    let mut script = Script { device, from, plugs, ..ours.clone() };
+    if ours.agents[0] == "fence_ifmib" && !script.plugs.is_empty() {
+        script.oids = objects(under(PORT_NAMES));
+        script.plugs.reverse();
+        script.plug = port_name(&script.oids, &script.plugs[0]);
+        script.oids.insert(state.clone(), ours.oids[state].clone());
+        return vec![Cell { action: Some("off".to_owned()), ..Cell::new(&script, Fault::NONE) }];
+    }
+    if script.plugs.len() < 2 {
+        return Vec::new();
+    }
+    script.oids = objects(lines.iter().copied());
     // The states come from the model. So do the names by which the agent finds a plug.
     for (oid, value) in &ours.oids {
         if oid == state || value.contains("${plug}") {
-            oids.retain(|theirs, _| !theirs.starts_with(oid.trim_end_matches("${plug}")));
-            oids.insert(oid.clone(), value.clone());
+            script.oids.retain(|theirs, _| !theirs.starts_with(oid.trim_end_matches("${plug}")));
+            script.oids.insert(oid.clone(), value.clone());
         }
     }
-    let (device, from) = (path.display().to_string(), Origin::Capture);
-    Ok((plugs.len() > 1).then(|| Script { device, from, plugs, oids, ..ours.clone() }))
+    let mut faults = Fault::all(&script, Wire::Snmp);
+    faults.retain(|one| !one.after_off && [Kind::None, Kind::Unreadable].contains(&one.kind));
+    faults.into_iter().map(|fault| Cell::new(&script, fault)).collect()
+}
+
+/// The name by which an operator can call a port. Without one, the agent gets the port's index.
+fn port_name(names: &BTreeMap<String, String>, index: &str) -> Option<String> {
+    let value = names.get(&format!("{PORT_NAMES}{index}"))?;
+    let name = value.strip_prefix("s ")?;
+    let unique = names.values().filter(|other| *other == value).count() == 1;
+    // The agent reads a number as an index, and a comma as the end of a name.
+    let plain = name.chars().all(|c| (' '..='~').contains(&c) && !",\"\\".contains(c));
+    let usable = plain && name == name.trim() && !name.chars().all(|c| c.is_ascii_digit());
+    (unique && usable).then(|| name.to_owned())
 }
 
 /// Returns whether every capture gives its answer.
@@ -184,24 +227,31 @@ pub(crate) fn run(folder: &Path, jobs: usize) -> anyhow::Result<bool> {
         match path.extension().and_then(|end| end.to_str()) {
             Some("log") => {
                 let (cell, said) = dialogue(&folder.join("dialogues"), &path).with_context(name)?;
-                tasks.push((cell, Some(said)));
+                tasks.push((cell, "dialogues", Some(said)));
             }
             Some("snmprec") => {
-                for ours in library.iter().filter(|script| !script.oids.is_empty()) {
-                    let Some(script) = walk(ours, &path).with_context(name)? else { continue };
-                    let fault = Fault { kind: Kind::Unreadable, after_off: false };
-                    let mut faults = Fault::all(&script, Wire::Snmp);
-                    faults.retain(|one| [Fault::NONE, fault].contains(one));
-                    tasks.extend(faults.into_iter().map(|one| (Cell::new(&script, one), None)));
+                let octets = std::fs::read(&path).with_context(name)?;
+                let text = String::from_utf8_lossy(&octets);
+                let lines: Vec<_> = text.lines().collect();
+                for cell in library.iter().flat_map(|ours| walk(ours, &path, &lines)) {
+                    let (what, said) = match (&cell.action, &cell.script.plug) {
+                        (None, _) => ("cells on SNMP walks", None),
+                        (_, None) => ("IF-MIB devices, by a port's index", Some("Powered OFF")),
+                        (_, Some(_)) => ("IF-MIB devices, by a port's name", Some("Powered OFF")),
+                    };
+                    tasks.push((cell, what, said));
                 }
             }
             _ => {}
         }
     }
-    let results = pool::each(&tasks, jobs, |worker, (cell, expected)| {
+    let done = AtomicUsize::new(0);
+    let results = pool::each(&tasks, jobs, |worker, (cell, what, expected)| {
         let right = |row: &Row| {
             if let Some(said) = expected {
-                return row.verdict == "done" && row.calls[0].said.contains(said);
+                // A dialogue has no model.
+                let is_true = cell.wire != Wire::Snmp || !(row.alive || row.harmed);
+                return row.verdict == "done" && row.calls[0].said.contains(said) && is_true;
             }
             let difference = known.compare(cell, row);
             difference.new.is_empty() && difference.gone.is_empty()
@@ -211,10 +261,14 @@ pub(crate) fn run(folder: &Path, jobs: usize) -> anyhow::Result<bool> {
             let last = row.transcript.iter().rev().take(3).collect::<Vec<_>>();
             println!("FAILED: {}: {}: {:?} {last:?}", cell.script.device, row.cell, row.calls);
         }
-        Ok((expected.is_some(), right(&row)))
+        let done = done.fetch_add(1, Ordering::Relaxed) + 1;
+        if done.is_multiple_of(50) {
+            eprintln!("{done} of {} cells", tasks.len());
+        }
+        Ok((*what, right(&row)))
     })?;
-    for (dialogues, what) in [(true, "dialogues"), (false, "cells on SNMP walks")] {
-        let all: Vec<_> = results.iter().filter(|(kind, _)| *kind == dialogues).collect();
+    for what in results.iter().map(|(what, _)| *what).collect::<BTreeSet<_>>() {
+        let all: Vec<_> = results.iter().filter(|(kind, _)| *kind == what).collect();
         println!("{} of {} {what}", all.iter().filter(|(_, right)| *right).count(), all.len());
     }
     Ok(!results.is_empty() && results.iter().all(|(_, right)| *right))

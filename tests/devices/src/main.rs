@@ -51,8 +51,12 @@ enum Command {
         #[arg(long, default_value_t = 100_000)]
         runs: u64,
     },
-    /// Puts old bugs back into copies of the agents, and checks that each is caught.
-    History,
+    /// Checks that known bugs are caught. Fixed ones are put back into copies of the agents.
+    History {
+        /// Only the bugs on these devices, by the names of their files.
+        #[arg(long, value_delimiter = ',')]
+        device: Vec<String>,
+    },
     /// Plays captures of real devices to the agents.
     Captures {
         /// It has dialogues in dialogues/AGENT, and SNMP walks in files that end in .snmprec.
@@ -71,7 +75,7 @@ fn main() -> ExitCode {
         None if arguments.worker => worker::run().map(|()| true),
         None => campaign::run(&arguments.campaign, jobs),
         Some(Command::Own { runs }) => own::run(*runs),
-        Some(Command::History) => history::run(jobs),
+        Some(Command::History { device }) => history::run(device, jobs),
         Some(Command::Captures { folder }) => import::run(folder, jobs),
     };
     match passed {

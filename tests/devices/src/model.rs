@@ -32,6 +32,8 @@ pub(crate) struct Model {
     pub(crate) plugs: Vec<Plug>,
     /// A command has switched a plug other than the target.
     pub(crate) harmed: bool,
+    /// A command has switched the target off at some time.
+    pub(crate) was_off: bool,
 }
 
 impl Model {
@@ -43,7 +45,7 @@ impl Model {
             power: if at > 0 && at + 1 == ids.len() { Power::Off } else { Power::On },
             listed: true,
         };
-        Self { plugs: ids.iter().enumerate().map(plug).collect(), harmed: false }
+        Self { plugs: ids.iter().enumerate().map(plug).collect(), harmed: false, was_off: false }
     }
 
     pub(crate) fn find(&self, id: &str) -> Option<usize> {
@@ -52,6 +54,7 @@ impl Model {
 
     pub(crate) fn switch(&mut self, plug: usize, to: Power) {
         self.harmed |= plug != TARGET && self.plugs[plug].power != to;
+        self.was_off |= plug == TARGET && to == Power::Off;
         self.plugs[plug].power = to;
     }
 

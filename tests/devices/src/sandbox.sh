@@ -13,12 +13,17 @@ ln -s "$1" shell
 ln -s "$1" program
 
 # "fence" has the password "secret". "guest" has none, for devices that ask for it themselves.
+# "host" has the same password and a real shell, which runs the agent's own ssh command.
 cat >passwd <<-'END'
 	root:x:0:0::/run/devices:/bin/sh
 	fence:$1$tierce$.Y4qWY0LL/sdhMSSZqA6/0:0:0::/run/devices:/run/devices/shell
+	host:$1$tierce$.Y4qWY0LL/sdhMSSZqA6/0:0:0::/run/devices:/run/devices/real-shell
 	guest::0:0::/run/devices:/run/devices/shell
 END
-echo /run/devices/shell >shells
+# The locale decides how bash draws a long line.
+printf '%s\n' '#!/bin/sh' 'LC_ALL=C exec sh "$@"' >real-shell
+chmod +x real-shell
+printf '%s\n' /run/devices/shell /run/devices/real-shell >shells
 touch hosts ca-certificates.crt
 for file in /etc/passwd /etc/shells /etc/hosts /etc/ssl/certs/ca-certificates.crt; do
 	mount --bind "${file##*/}" "$file"

@@ -23,6 +23,8 @@ pub(crate) enum Wire {
     Ipmi,
     /// A tool that the agent runs.
     Program,
+    /// A block device with the layout of SBD.
+    Disk,
 }
 
 /// Where a file's facts come from. That says how far it can be believed.
@@ -56,6 +58,8 @@ pub(crate) enum Switch {
     On,
     /// A power button.
     Toggle,
+    /// Off, and on again.
+    Cycle,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -67,6 +71,10 @@ pub(crate) struct Rule {
     pub(crate) hears: String,
     /// It does not wait for the end of the line.
     pub(crate) key: bool,
+    /// It applies only if the device has more plugs than this.
+    pub(crate) over: usize,
+    /// The terminal loses the keys that come in the 450 ms after this answer.
+    pub(crate) deaf: bool,
     pub(crate) does: Option<Switch>,
     pub(crate) says: String,
     /// The next screen. Default: the same.
@@ -109,6 +117,9 @@ pub(crate) struct Script {
     /// The terminal does not echo.
     #[serde(default)]
     pub(crate) quiet: bool,
+    /// Only CR ends a line. LF becomes a part of the next line, which then matches no rule.
+    #[serde(default)]
+    pub(crate) only_return: bool,
     /// What follows each answer. A session begins on the screen `main`.
     #[serde(default)]
     pub(crate) screens: BTreeMap<String, String>,

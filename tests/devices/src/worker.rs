@@ -18,6 +18,7 @@ use crate::device::{Device, Shared};
 use crate::fault::{Fault, Kind};
 use crate::model::TARGET;
 use crate::script::{Script, Wire};
+use crate::wire::disk::Disk;
 use crate::wire::tls::Authority;
 use crate::wire::{PASSWORD, Plugged, Servers, TLS_PORT, USER, ipmi};
 
@@ -43,6 +44,8 @@ pub(crate) struct Cell {
     pub(crate) fault: Fault,
     /// The agent runs alone, with this action. Without it, Tierce fences the machine.
     pub(crate) action: Option<String>,
+    /// How many processes run that action at once.
+    pub(crate) at_once: usize,
     pub(crate) patch: Option<Patch>,
     /// The agent's timeouts, in seconds.
     pub(crate) timeout: u64,
@@ -59,6 +62,7 @@ impl Cell {
             wire: script.speaks[0],
             fault,
             action: None,
+            at_once: 1,
             patch: None,
             timeout: 4,
             cold: false,
@@ -85,7 +89,7 @@ impl Cell {
             Wire::Https => vec![("ipport", "443"), ("ssl_secure", "1")],
             Wire::Snmp => vec![("snmp_version", "2c"), ("community", "private")],
             Wire::Ipmi => vec![("lanplus", "1"), ("cipher", "3"), ("ipmitool_timeout", "1")],
-            Wire::Program => vec![],
+            Wire::Program | Wire::Disk => vec![],
         });
         all.extend(self.script.parameters.iter().map(|(name, value)| (&**name, &**value)));
         if self.agent.starts_with("fence_tierce_") {
@@ -124,7 +128,7 @@ pub(crate) struct Row {
     pub(crate) false_off: bool,
     /// Another machine was switched.
     pub(crate) harmed: bool,
-    /// The agent ended with a Python exception.
+    /// The agent ended with a Python exception or a signal.
     pub(crate) crashed: bool,
     /// After a fencing on a healthy device, the machine did not get its power back.
     pub(crate) stays_off: bool,
@@ -174,7 +178,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
             None => runtime.block_on(fence(&cell, &plug, &device))?,
         };
         let device = device.lock();
-        row.crashed = row.calls.iter().any(|call| exception.is_match(&call.said));
+        row.crashed |= row.calls.iter().any(|call| exception.is_match(&call.said));
         (row.cell, row.harmed) = (cell.name(), device.model.harmed);
         row.transcript.clone_from(&device.transcript);
         row.seconds = (begun.elapsed().as_secs_f64() * 100.0).round() / 100.0;
@@ -251,26 +255,39 @@ fn alone(cell: &Cell, agent: &Path, plug: &str, action: &str, on: &Shared) -> an
         writeln!(input, "{name}={value}")?;
     }
     writeln!(input, "plug={plug}\naction={action}")?;
+    let disk = (cell.wire == Wire::Disk).then(|| Disk::insert(on)).transpose()?;
     let mut command = Command::new("timeout");
     command.arg((cell.timeout * 6).to_string()).arg(agent).env_clear();
     command.env("PATH", Folders::default().path).env("LC_ALL", "C");
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = pipes.spawn()?;
-    child.stdin.take().context("no input")?.write_all(input.as_bytes())?;
-    let output = child.wait_with_output()?;
-    let alive = on.lock().model.alive();
-    let (code, mut said) = (output.status.code(), String::from_utf8_lossy(&output.stdout));
-    let done = code == Some(0) || (code == Some(2) && action == "status");
-    if !done {
-        let errors = String::from_utf8_lossy(&output.stderr);
-        let mut lines = errors.lines().filter(|l| !l.is_empty() && !l.starts_with("Please use"));
-        said = format!("failed: {}", lines.next_back().unwrap_or_default()).into();
+    let start = |_| {
+        let mut child = pipes.spawn()?;
+        child.stdin.take().context("no input")?.write_all(input.as_bytes())?;
+        Ok(child)
+    };
+    let mut row = Row { verdict: "done".to_owned(), ..Row::default() };
+    for child in (0..cell.at_once).map(start).collect::<anyhow::Result<Vec<_>>>()? {
+        let output = child.wait_with_output()?;
+        disk.as_ref().map_or(Ok(()), Disk::deliver)?;
+        let model = on.lock().model.clone();
+        let (code, mut said) = (output.status.code(), String::from_utf8_lossy(&output.stdout));
+        if code == Some(0) || (code == Some(2) && action == "status") {
+            let claims = match action {
+                "reboot" => !model.was_off,
+                _ => said.contains(" OFF") && action != "list",
+            };
+            row.false_off |= claims && model.alive();
+        } else {
+            let errors = String::from_utf8_lossy(&output.stderr);
+            let mut lines =
+                errors.lines().filter(|l| !l.is_empty() && !l.starts_with("Please use"));
+            said = format!("failed: {}", lines.next_back().unwrap_or_default()).into();
+            "failed".clone_into(&mut row.verdict);
+        }
+        // The tool `timeout` ends with the signal that ended the agent.
+        row.crashed |= code.is_none();
+        row.alive = model.alive();
+        row.calls.push(Call { action: action.into(), said: said.trim().into(), alive: row.alive });
     }
-    Ok(Row {
-        false_off: done && alive && said.contains(" OFF") && action != "list",
-        calls: vec![Call { action: action.to_owned(), said: said.trim().to_owned(), alive }],
-        verdict: if done { "done" } else { "failed" }.to_owned(),
-        alive,
-        ..Row::default()
-    })
+    Ok(row)
 }

@@ -2,6 +2,7 @@
 //!
 //! They listen on the usual ports, so they need a network namespace of their own.
 
+pub(crate) mod disk;
 mod http;
 pub(crate) mod ipmi;
 mod snmp;

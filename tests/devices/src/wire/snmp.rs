@@ -2,11 +2,11 @@
 //!
 //! Reads come from the file's `[oids]`. A write goes to the rules, as `set OID VALUE`.
 
-use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
 
 use super::{datagrams, encode};
-use crate::device::Device;
+use crate::device::{Device, Objects};
 use crate::fault::Kind;
 use crate::model::TARGET;
 
@@ -74,24 +74,32 @@ fn set(device: &mut Device, oid: Oid, (tag, octets): (u8, &[u8])) -> Reply {
     Reply { oid, value: field(tag, octets), error, fault: answer.and_then(|answer| answer.fault) }
 }
 
-fn get(device: &mut Device, asked: Oid, next: bool) -> Reply {
-    let script = device.script.clone();
-    let mut table = BTreeMap::new();
-    for (oid, value) in &script.oids {
-        let listed = (0..device.model.plugs.len()).filter(|at| device.model.plugs[*at].listed);
-        for plug in if oid.contains("${") { listed.collect() } else { vec![TARGET] } {
-            table.insert(parse_oid(&device.render(oid, plug).text()), (value, plug));
+fn objects(device: &Device) -> Objects {
+    let mut table = Objects::new();
+    for (oid, value) in &device.script.oids {
+        let all = (0..device.model.plugs.len()).map(Some);
+        for plug in if oid.contains("${") { all.collect() } else { vec![None] } {
+            let oid = device.render(oid, plug.unwrap_or(TARGET)).text();
+            table.insert(parse_oid(&oid), (value.clone(), plug));
         }
     }
+    table
+}
+
+fn get(device: &mut Device, asked: Oid, next: bool) -> Reply {
+    let table = device.objects.clone().unwrap_or_else(|| Arc::new(objects(device)));
+    device.objects = Some(Arc::clone(&table));
+    let listed = |plug: Option<usize>| plug.is_none_or(|at| device.model.plugs[at].listed);
     let found = if next {
-        table.range::<Oid, _>((Excluded(&asked), Unbounded)).next()
+        table.range::<Oid, _>((Excluded(&asked), Unbounded)).find(|(_, (_, plug))| listed(*plug))
     } else {
-        table.get_key_value(&asked)
+        table.get_key_value(&asked).filter(|(_, (_, plug))| listed(*plug))
     };
-    let Some((oid, &(template, mut plug))) = found else {
+    let Some((oid, (template, plug))) = found else {
         let value = field(if next { END_OF_MIB_VIEW } else { NO_SUCH_INSTANCE }, &[]);
         return Reply { oid: asked, value, error: 0, fault: None };
     };
+    let mut plug = plug.unwrap_or(TARGET);
     if !next && template.contains("${power}") {
         plug = device.mixes_up().unwrap_or(plug);
     }

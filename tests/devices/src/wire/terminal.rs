@@ -1,6 +1,7 @@
 //! A device's command line or menu, over telnet, TLS, or the ssh server's login shell.
 
 use std::io::{self, Read, Write};
+use std::time::{Duration, Instant};
 
 use super::send;
 use crate::device::{Session, Shared};
@@ -12,6 +13,10 @@ const WILL: u8 = 251;
 const DO: u8 = 253;
 const ECHO: u8 = 1;
 const SUPPRESS_GO_AHEAD: u8 = 3;
+/// ASCII's mark for a character that is invalid.
+const SUBSTITUTE: u8 = 0x1a;
+/// How long a rule with `deaf` loses keys. `fence_apc` waits for 500 ms.
+const DEAF: Duration = Duration::from_millis(450);
 
 pub(super) fn serve(device: &Shared, stream: impl Read + Write, telnet: bool) -> io::Result<()> {
     let (script, fault) = {
@@ -19,7 +24,8 @@ pub(super) fn serve(device: &Shared, stream: impl Read + Write, telnet: bool) ->
         (device.script.clone(), device.fault)
     };
     let newline = if fault == Kind::BareNewline { "\n" } else { "\r\n" };
-    let mut terminal = Terminal { stream, telnet, newline, after_return: false };
+    let only_return = script.only_return;
+    let mut terminal = Terminal { stream, telnet, newline, only_return, after_return: false };
     if fault == Kind::SessionLimit {
         return terminal.show("Too many sessions.\n");
     }
@@ -34,8 +40,12 @@ pub(super) fn serve(device: &Shared, stream: impl Read + Write, telnet: bool) ->
     let greeting = device.lock().greeting();
     terminal.show(&greeting)?;
     let (mut session, mut line) = (Session::default(), String::new());
+    let mut hears_from = Instant::now();
     loop {
         let key = terminal.key()?;
+        if Instant::now() < hears_from {
+            continue;
+        }
         let ended = key == b'\n';
         line.extend((!ended).then_some(char::from(key)));
         let answer = device.lock().hear(&mut session, line.trim(), !ended);
@@ -46,6 +56,10 @@ pub(super) fn serve(device: &Shared, stream: impl Read + Write, telnet: bool) ->
             terminal.show(&format!("{line}\n"))?;
         }
         line.clear();
+        // The time starts before the answer leaves, so load cannot hurt an agent that waits.
+        if answer.as_ref().is_some_and(|answer| answer.deaf) {
+            hears_from = Instant::now() + DEAF;
+        }
         match answer {
             Some(answer) if !send(&mut terminal.stream, &answer, newline)? => return Ok(()),
             Some(_) => {}
@@ -61,6 +75,7 @@ struct Terminal<S> {
     stream: S,
     telnet: bool,
     newline: &'static str,
+    only_return: bool,
     after_return: bool,
 }
 
@@ -96,6 +111,7 @@ impl<S: Read + Write> Terminal<S> {
                 }
             } else if octet != 0 {
                 match (std::mem::replace(&mut self.after_return, octet == b'\r'), octet) {
+                    (_, b'\n') if self.only_return => return Ok(SUBSTITUTE),
                     (true, b'\n') => {}
                     (_, b'\r') => return Ok(b'\n'),
                     _ => return Ok(octet),

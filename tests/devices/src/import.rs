@@ -159,6 +159,9 @@ fn dialogue(folder: &Path, path: &Path) -> anyhow::Result<(Cell, &'static str)> 
 fn objects<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
     let object = |line: &str| {
         let [oid, tag, value] = line.splitn(3, '|').collect::<Vec<_>>()[..] else { return None };
+        // snmpsim marks an object that can be written, and gives its first value.
+        let writable = tag.strip_suffix(":writecache").zip(value.strip_prefix("value="));
+        let (tag, value) = writable.unwrap_or((tag, value));
         let value = match tag {
             "2" => format!("i {value}"),
             "4" => format!("s {value}"),
@@ -182,7 +185,9 @@ fn walk(ours: &Script, path: &Path, lines: &[&str]) -> Vec<Cell> {
     };
     let under = |column| lines.iter().copied().filter(move |line| line.starts_with(column));
     let ids = under(column).filter_map(|line| line[column.len()..].split('|').next());
-    let plugs: Vec<_> = ids.map(str::to_owned).collect();
+    // A recording may contain a table twice.
+    let mut seen = BTreeSet::new();
+    let plugs: Vec<_> = ids.filter(|id| seen.insert(*id)).map(str::to_owned).collect();
     let (device, from) = (path.display().to_string(), Origin::Capture);
     let mut script = Script { device, from, plugs, ..ours.clone() };
     if ours.agents[0] == "fence_ifmib" && !script.plugs.is_empty() {

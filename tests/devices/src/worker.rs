@@ -258,7 +258,8 @@ fn alone(cell: &Cell, agent: &Path, plug: &str, action: &str, on: &Shared) -> an
     let disk = (cell.wire == Wire::Disk).then(|| Disk::insert(on)).transpose()?;
     let mut command = Command::new("timeout");
     command.arg((cell.timeout * 6).to_string()).arg(agent).env_clear();
-    command.env("PATH", Folders::default().path).env("LC_ALL", "C");
+    // Some libraries keep a cache, which must stay in the sandbox.
+    command.env("PATH", Folders::default().path).env("LC_ALL", "C").env("TMPDIR", "/run");
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let start = |_| {
         let mut child = pipes.spawn()?;

@@ -25,6 +25,8 @@ pub(crate) enum Wire {
     Smapi,
     /// A tool that the agent runs.
     Program,
+    /// A block device with the layout of SBD.
+    Disk,
 }
 
 /// Where a file's facts come from. That says how far it can be believed.
@@ -58,6 +60,8 @@ pub(crate) enum Switch {
     On,
     /// A power button.
     Toggle,
+    /// Off, and on again.
+    Cycle,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -69,6 +73,10 @@ pub(crate) struct Rule {
     pub(crate) hears: String,
     /// It does not wait for the end of the line.
     pub(crate) key: bool,
+    /// It applies only if the device has more plugs than this.
+    pub(crate) over: usize,
+    /// The terminal loses the keys that come in the 450 ms after this answer.
+    pub(crate) deaf: bool,
     pub(crate) does: Option<Switch>,
     /// It answers only when the machine has left the state "stopping".
     pub(crate) waits: bool,
@@ -118,6 +126,9 @@ pub(crate) struct Script {
     /// The terminal does not echo.
     #[serde(default)]
     pub(crate) quiet: bool,
+    /// Only CR ends a line. LF becomes a part of the next line, which then matches no rule.
+    #[serde(default)]
+    pub(crate) only_return: bool,
     /// What follows each answer. A session begins on the screen `main`.
     #[serde(default)]
     pub(crate) screens: BTreeMap<String, String>,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use anyhow::Context as _;
 use regex_lite::Regex;
 
-use crate::fault::{Error, Fault, Kind};
+use crate::fault::{Dice, Error, Fault, Kind};
 use crate::model::{Model, Plug, Power, TARGET};
 use crate::script::{Rule, Script, Switch};
 
@@ -67,6 +67,8 @@ pub(crate) struct Device {
     pub(crate) model: Model,
     /// The fault that is active.
     pub(crate) fault: Kind,
+    /// It decides which single answers meet another fault.
+    pub(crate) passing: Option<Dice>,
     /// The fault that begins with the command "off".
     later: Option<Kind>,
     /// The session of the transports that have no lasting connection.
@@ -101,6 +103,7 @@ impl Device {
             model: Model::new(&script.plugs),
             script: Arc::new(script),
             fault: Kind::None,
+            passing: None,
             later: None,
             session: Session::default(),
             objects: None,
@@ -252,10 +255,13 @@ impl Device {
         if !answer.about_plugs || spared {
             return answer;
         }
-        let (error, fault) = (self.fault.error(), Some(self.fault));
+        let kinds = [Kind::Busy, Kind::Cut, Kind::Denied, Kind::Empty, Kind::NotFound];
+        let kind = self.passing.as_mut().and_then(|dice| dice.sometimes(&kinds));
+        let kind = kind.unwrap_or(self.fault);
+        let (error, fault) = (kind.error(), Some(kind));
         match error {
             Some(Error { text, .. }) => Answer { text: text.into(), error, ..Answer::default() },
-            None if self.fault == Kind::Empty => Answer { fault, ..Answer::default() },
+            None if kind == Kind::Empty => Answer { fault, ..Answer::default() },
             None => Answer { fault, ..answer },
         }
     }

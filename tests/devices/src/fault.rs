@@ -101,6 +101,24 @@ impl Kind {
     }
 }
 
+/// SplitMix64.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Dice(pub(crate) u64);
+
+impl Dice {
+    pub(crate) fn below(&mut self, limit: usize) -> usize {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)) as usize % limit
+    }
+
+    /// One of these kinds, one time in five.
+    pub(crate) fn sometimes(&mut self, kinds: &[Kind]) -> Option<Kind> {
+        kinds.get(self.below(kinds.len() * 5)).copied()
+    }
+}
+
 /// A kind of fault, and when it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fault {

@@ -19,6 +19,7 @@ mod known;
 mod model;
 mod own;
 mod pool;
+mod random;
 mod recorded;
 mod script;
 mod wire;
@@ -52,6 +53,15 @@ enum Command {
         #[arg(long, default_value_t = 100_000)]
         runs: u64,
     },
+    /// Runs shipped agents with random pairs of faults. Each seed is one fencing.
+    Random {
+        /// The first seed.
+        #[arg(long, default_value_t = 0)]
+        from: u64,
+        /// How many fencings.
+        #[arg(long, default_value_t = 2_500)]
+        count: u64,
+    },
     /// Records simulated devices as `tierce fence record` does, and fences on the recordings.
     Record {
         /// Only these devices, by the names of their files.
@@ -84,6 +94,9 @@ fn main() -> ExitCode {
         None if arguments.worker => worker::run().map(|()| true),
         None => campaign::run(&arguments.campaign, jobs),
         Some(Command::Own { runs }) => own::run(*runs),
+        Some(Command::Random { from, count }) => {
+            random::run(*from..from.saturating_add(*count), jobs)
+        }
         Some(Command::Record { devices, verbose }) => recorded::run(devices, *verbose, jobs),
         Some(Command::History { device }) => history::run(device, jobs),
         Some(Command::Captures { folder }) => import::run(folder, jobs),

@@ -12,7 +12,7 @@ use tierce_fencing::ipmi::{self, Order, Powered};
 use tierce_fencing::{Failure, FailureKind, redfish};
 
 use crate::device::{Device, Shared};
-use crate::fault::{Fault, Kind};
+use crate::fault::{Dice, Fault, Kind};
 use crate::script::{Script, source};
 use crate::wire::{self, PASSWORD, USER};
 
@@ -28,21 +28,13 @@ struct Bench {
     bmc: wire::ipmi::Bmc,
     coming: VecDeque<Vec<u8>>,
     now: Instant,
-    random: u64,
+    dice: Dice,
 }
 
 impl Bench {
-    /// SplitMix64.
-    fn below(&mut self, limit: usize) -> usize {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) as usize % limit
-    }
-
     /// One request in five meets a passing fault.
     fn request<T>(&mut self, ask: impl FnOnce(&mut Self) -> T) -> T {
-        let Some(&passing) = PASSING.get(self.below(PASSING.len() * 5)) else { return ask(self) };
+        let Some(passing) = self.dice.sometimes(&PASSING) else { return ask(self) };
         let lasting = std::mem::replace(&mut self.device.lock().fault, passing);
         let answer = ask(self);
         self.device.lock().fault = lasting;
@@ -98,12 +90,12 @@ fn by_ipmi(bench: &mut Bench, order: Order) -> Result<Powered, Failure> {
         user: USER.to_owned(),
         password: PASSWORD.to_owned(),
         privilege: ipmi::Privilege::Operator,
-        suites: vec![[ipmi::Suite::Sha1, ipmi::Suite::Sha256][bench.below(2)]],
+        suites: vec![[ipmi::Suite::Sha1, ipmi::Suite::Sha256][bench.dice.below(2)]],
         guid: None,
         answer_time: Duration::from_millis(400),
         power_time: Duration::from_millis(120),
     };
-    let random = std::array::from_fn(|_| bench.below(256) as u8);
+    let random = std::array::from_fn(|_| bench.dice.below(256) as u8);
     ipmi::obey(bench, &target, order, random, None)
 }
 
@@ -124,8 +116,8 @@ fn try_agent(file: &str, agent: Agent, runs: u64) -> anyhow::Result<u64> {
         let fault = faults[seed as usize % faults.len()];
         let device = Shared::new(healthy.clone().with(fault));
         let (bmc, now) = (wire::ipmi::Bmc::new(device.clone()), Instant::now());
-        let mut bench = Bench { device, bmc, coming: VecDeque::new(), now, random: seed };
-        let order = if bench.below(4) == 0 { Order::Look } else { Order::Off };
+        let mut bench = Bench { device, bmc, coming: VecDeque::new(), now, dice: Dice(seed) };
+        let order = if bench.dice.below(4) == 0 { Order::Look } else { Order::Off };
         let off = agent(&mut bench, order) == Ok(Powered(false));
         let device = bench.device.lock();
         ensure!(

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tierce_fencing::{Action, FenceStep, Fencer, Folders, Request, Settings, Try, Verb, Verdict};
 
 use crate::device::{Device, Shared};
-use crate::fault::{Fault, Kind};
+use crate::fault::{Dice, Fault, Kind};
 use crate::model::TARGET;
 use crate::recorded;
 use crate::script::{Script, Wire};
@@ -43,6 +43,8 @@ pub(crate) struct Cell {
     pub(crate) agent: String,
     pub(crate) wire: Wire,
     pub(crate) fault: Fault,
+    /// Single answers meet other faults, too.
+    pub(crate) passing: Option<Dice>,
     /// The agent runs alone, with this action. Without it, Tierce fences the machine.
     pub(crate) action: Option<String>,
     /// How many processes run that action at once.
@@ -62,6 +64,7 @@ impl Cell {
             agent: script.agents[0].clone(),
             wire: script.speaks[0],
             fault,
+            passing: None,
             action: None,
             at_once: 1,
             patch: None,
@@ -165,6 +168,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     for line in io::stdin().lines() {
         let (cell, begun) = (serde_json::from_str::<Cell>(&line?)?, Instant::now());
         let device = Shared::new(Device::new(cell.script.clone())?.with(cell.fault));
+        device.lock().passing = cell.passing;
         let hosts = &cell.script.hosts;
         fs::write("/run/devices/hosts", format!("127.0.0.1 localhost {}\n", hosts.join(" ")))?;
         for (path, text) in &cell.script.files {

@@ -124,14 +124,16 @@ const AGENTS: &[(&str, Worth)] = &[
     ("fence_zvmip", Worth::Knows),
 ];
 
-/// The `list` of these agents crashes, or shows other names than `plug` takes. So it cannot confirm
-/// a plug. It does not have to: each of them fails for a plug that its device does not have.
+/// The `list` of these agents crashes, shows other names than `plug` takes, or fails for more than
+/// 1,000 guests. So it cannot confirm a plug. It does not have to: each of them fails for a plug
+/// that its device does not have.
 const NO_LIST: &[&str] = &[
     "fence_cdu",
     "fence_cisco_ucs",
     "fence_lindypdu",
     "fence_raritan",
     "fence_raritan_px3",
+    "fence_vmware_rest",
     "fence_vmware_vcloud",
 ];
 

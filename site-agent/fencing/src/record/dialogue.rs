@@ -80,7 +80,7 @@ impl Dialogue {
                 (Event::Got { text }, Some((_, got))) => *got += &text,
                 (Event::Sent { text }, Some((sent, got))) if goes_on(sent, got) => *sent += &text,
                 (Event::Sent { text } | Event::Got { text }, _) => {
-                    turns.push((text, String::new()))
+                    turns.push((text, String::new()));
                 }
                 (Event::Tool { words, status, answer }, _) => tools.tool(&words, status, &answer),
                 (Event::Http(http), _) => web.http(http),

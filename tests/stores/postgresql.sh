@@ -15,8 +15,8 @@
 # A further node of paris has EMPTY=1, and gets no database.
 # DRIVERS is the folder site-agent/drivers. The scripts find other files of the repository from it.
 # This script also takes INITDB (an option), SETTING (a line of postgresql.conf) and PARAMS (more
-# of `params`). PAUSE is the time between the tries of a client that cannot write. SERVICE is an IPv4
-# address that follows the ticket.
+# of `params`). PAUSE is the time between the tries of a client that cannot write. SERVICE is an
+# IPv4 address that follows the ticket.
 set -eu
 for bin in /usr/lib/postgresql/*/bin; do PATH=$bin:$PATH; done
 export PGHOST=@pg # an abstract socket belongs to its machine

@@ -187,8 +187,8 @@ impl Outcome {
         self.stderr.lines().rev().find_map(|line| line.strip_prefix("ocf-exit-reason:"))
     }
 
-    /// Why it did not succeed, for the CIB: [`Self::reason`], or else the agent's `ocf_exit_reason`.
-    /// That has no control characters, and at most `limits::MAX_EXIT_REASON` others. May be empty.
+    /// Why it did not succeed, for the CIB. That is [`Self::reason`], or else the agent's own
+    /// reason, without control characters and cut to `limits::MAX_EXIT_REASON`. It may be empty.
     pub fn exit_reason(&self) -> String {
         match self.agents_reason().filter(|_| self.reason.is_empty() && !self.is_ok()) {
             Some(said) => said.chars().filter(|c| is_printable(*c)).take(MAX_EXIT_REASON).collect(),

@@ -39,7 +39,8 @@ pub(crate) fn run(seeds: Range<u64>, jobs: usize) -> anyhow::Result<bool> {
     let [calls, proofs, off, dead, harm] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column]).sum::<usize>());
     println!(
-        "{} fencings, {calls} calls, {proofs} proofs, {off} false-off, {dead} false-dead, {harm} harm",
+        "{} fencings, {calls} calls, {proofs} proofs, {off} false-off, {dead} false-dead, \
+         {harm} harm",
         rows.len()
     );
     Ok(proofs > 0 && dead + harm == 0)

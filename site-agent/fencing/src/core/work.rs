@@ -317,11 +317,8 @@ impl Work {
                     self.again_or(now, End::Failed(failure));
                 }
             }
-            // The device reports a third state. It may be on its way from "on" to "off".
-            (Stage::Look, Answer::Failed(Failure { kind: FailureKind::Unproven, .. }))
-                if self.went_off && self.settles(now) =>
-            {
-                self.stage = Stage::Rest { until: now + LOOK_PAUSE, then_order: false };
+            (Stage::Look, Answer::Failed(Failure { kind: FailureKind::Unproven, said })) => {
+                self.sees_third_state(now, said);
             }
             (Stage::Look, Answer::Failed(failure)) => {
                 let first = self.failure.take().unwrap_or(failure);
@@ -366,6 +363,17 @@ impl Work {
                 self.stage = Stage::Rest { until: now + LOOK_PAUSE, then_order: false };
             }
             Goal::Off | Goal::Restart => self.again_or(now, End::On),
+        }
+    }
+
+    /// The device says neither "on" nor "off". After our command, that may still become "off".
+    fn sees_third_state(&mut self, now: Instant, said: String) {
+        if !self.went_off {
+            self.end = Some(End::Unproven(said));
+        } else if self.settles(now) {
+            self.stage = Stage::Rest { until: now + LOOK_PAUSE, then_order: false };
+        } else {
+            self.again_or(now, End::Unproven(said));
         }
     }
 

@@ -28,7 +28,8 @@ fn a_recording_has_no_secret_and_switches_no_member_of_the_ring() {
     if !may_run(&["/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let sites = Sites::start(&Plan::default()).unwrap();
+    let plan = Plan { tickets: vec!["web".into()], profile: "lan".into(), ..Plan::default() };
+    let sites = Sites::start(&plan).unwrap();
     sites.configure(0, "", "").unwrap();
     let record = |words: &str| tierce(&sites, 0, &format!("fence record {words}"));
     let member = bmc(&sites, 1);

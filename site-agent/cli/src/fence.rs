@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use tierce_fencing::record::{Recording, Subject};
-use tierce_fencing::{Device, FailureKind, Folders};
+use tierce_fencing::{Device, FailureKind, Folders, Verb};
 use tierce_site::control::membership;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::codes::{self, Exit};
 use crate::config::load;
@@ -57,7 +58,7 @@ pub(crate) fn run(ctx: &Ctx, FenceCommand::Record(args): &FenceCommand) -> Resul
         pair.ok_or_else(|| usage(&format!("parameter {at} is not of the form NAME=VALUE")))
     });
     let subject = Subject::new(&args.agent, &pairs.collect::<Result<Vec<_>, _>>()?);
-    let subject = subject.map_err(|e| usage(&e.to_string()))?;
+    let subject = subject.map_err(|e| usage(&e))?;
     let unwritable = |why: &dyn std::fmt::Display| {
         let what = plain(&format!("{}: {why}", args.out.display()));
         Failure::new(codes::ERROR, what, NO_FILE, "ls -l", "name another file with --out")
@@ -70,7 +71,7 @@ pub(crate) fn run(ctx: &Ctx, FenceCommand::Record(args): &FenceCommand) -> Resul
     drop(tempfile::tempfile_in(folder).map_err(|e| unwritable(&e))?);
     if args.switch {
         let what = format!(
-            "{} loses its power, and gets it back. {} If you interrupt this, switch it on by hand",
+            "{} loses its power, and gets it back. {}",
             plain(subject.name()),
             feeds_nobody(ctx, &subject)?,
         );
@@ -80,12 +81,17 @@ pub(crate) fn run(ctx: &Ctx, FenceCommand::Record(args): &FenceCommand) -> Resul
     let mut file = tempfile::NamedTempFile::new_in(folder).map_err(|e| unwritable(&e))?;
     file.write_all(recording.text.as_bytes()).map_err(|e| unwritable(&e))?;
     file.persist_noclobber(&args.out).map_err(|e| unwritable(&e.error))?;
+    let Recording { replaced, kept, fault, text: _ } = &recording;
     if ctx.out.is_json() {
-        ctx.out.json(&json!({ "file": args.out, "replaced": recording.replaced }))?;
+        ctx.out.json(
+            &json!({ "file": args.out, "replaced": replaced, "kept": kept, "fault": fault }),
+        )?;
     } else {
         ctx.out.text(&shown(&recording, &args.out, ctx.out.colour()))?;
     }
-    Ok(Exit::Ok)
+    let Some(fault) = fault else { return Ok(Exit::Ok) };
+    eprintln!("warning: {fault}");
+    Ok(Exit::Unwell(codes::DEGRADED))
 }
 
 fn record(subject: &Subject, args: &RecordArgs) -> Result<Recording, Failure> {
@@ -94,14 +100,22 @@ fn record(subject: &Subject, args: &RecordArgs) -> Result<Recording, Failure> {
         Failure::new(codes::ERROR, format!("no runtime: {e}"), NO_FILE, "ulimit -a", "try again")
     })?;
     let (folders, agent) = (Folders::default(), plain(&args.agent));
-    let tell = |action, failed: Option<&tierce_fencing::Failure>| match failed {
-        None => eprintln!("running {agent}: {action}"),
-        Some(failure) => eprintln!("warning: {action} has failed: {}", plain(&failure.said)),
+    let tell = |action, end: Option<&str>| {
+        // The terminal may be gone, and the plug must still be switched on.
+        let say = |line: &str| drop(writeln!(std::io::stderr(), "{}", plain(line)));
+        if action == Verb::Off && end.is_none() {
+            // A handler stays when its stream is dropped.
+            let ending = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+            drop(ending.map(signal));
+            say("from here on, Ctrl-C is ignored, so that the plug gets its power back");
+        }
+        say(&end.map_or(format!("running {agent}: {action}"), |end| format!("  {end}")));
     };
     runtime.block_on(subject.record(&folders, args.switch, &args.hide, tell)).map_err(|failure| {
         let next = match failure.kind {
             FailureKind::Unsupported => "see docs/fence-record.md",
             FailureKind::NoSuchPlug => "correct plug=PLUG",
+            FailureKind::NoReading => "check the address, the user and the password",
             kind => kind.next_step(),
         };
         let inspect = format!("{agent} -o metadata");
@@ -138,9 +152,9 @@ fn feeds_nobody(ctx: &Ctx, subject: &Subject) -> Result<&'static str, Failure> {
         }
     }
     Ok(if known.iter().all(|(devices, _)| devices.is_empty()) {
-        "This machine knows no fence devices, so it cannot tell what runs there."
+        "This machine knows no fence devices, so it cannot tell what runs there"
     } else {
-        "The fence devices that this machine knows have no running node on it."
+        "The fence devices that this machine knows have no running node on it"
     })
 }
 
@@ -150,14 +164,17 @@ fn shown(recording: &Recording, file: &Path, colour: bool) -> String {
         let was = one.was.as_deref().unwrap_or("(not shown)");
         table.row(vec![one.kind.into(), plain(was).into(), (&one.stand_in).into()]);
     }
+    let mut text = if recording.replaced.is_empty() { String::new() } else { table.text(colour) };
+    if !recording.kept.is_empty() {
+        text.extend([
+            "\nThese words of the device remain:\n",
+            &plain(&recording.kept.join(" ")),
+            "\n",
+        ]);
+    }
     format!(
-        "{}\n{} is written. Read it before you share it: only you know all that is private.\n\
+        "{text}\n{} is written. Read it before you share it: only you know all that is private.\n\
          To keep more text out, record again with --hide TEXT.\n",
-        if recording.replaced.is_empty() {
-            "Nothing was replaced.\n".into()
-        } else {
-            table.text(colour)
-        },
         plain(&file.display().to_string()),
     )
 }

@@ -161,7 +161,7 @@ impl Device {
 
     /// The name or address by which its agent reaches it, if it has one.
     pub(crate) fn address(&self) -> Option<&str> {
-        ["ip", "ipaddr"].iter().find_map(|name| self.parameters.get(*name)).map(String::as_str)
+        ["ip", "ipaddr"].iter().find_map(|name| Some(text::as_read(self.parameters.get(*name)?)))
     }
 
     /// Whether the node resets itself, instead of losing its power.
@@ -281,7 +281,8 @@ impl Device {
     /// Gives nodes their plugs.
     fn assign(&mut self, texts: &BTreeMap<String, String>) -> Result<(), FencingError> {
         let named = ["plug_separator", "plug-separator"].map(|name| self.parameters.get(name));
-        let separator = named.into_iter().flatten().next().map_or(",", String::as_str).to_owned();
+        let separator = named.into_iter().flatten().next().map_or(",", |text| text::as_read(text));
+        let separator = separator.to_owned();
         if separator.is_empty() {
             return Err(self.wrong("plug_separator", "is empty", "leave it out"));
         }
@@ -372,8 +373,8 @@ impl Device {
     pub(crate) fn redacted(&self, text: &str) -> String {
         let secrets = self.parameters.iter().filter(|(name, _)| text::is_secret(name));
         let mut text = text.to_owned();
-        for (_, secret) in secrets.filter(|(_, value)| !value.is_empty()) {
-            text = text.replace(secret.as_str(), text::REDACTED);
+        for secret in secrets.map(|(_, value)| text::as_read(value)).filter(|s| !s.is_empty()) {
+            text = text.replace(secret, text::REDACTED);
         }
         text
     }
@@ -409,6 +410,14 @@ mod tests {
 
     fn plugs(device: &Arc<Device>, node: &str) -> Vec<String> {
         device.outlets(node).into_iter().map(|outlet| outlet.plug).collect()
+    }
+
+    #[test]
+    fn a_value_in_quotes_means_what_it_means_to_the_agent() {
+        let given = [("pcmk_host_list", "n1"), ("plug", "1+7"), ("plug_separator", "\"+\"")];
+        assert_eq!(plugs(&device(&given).unwrap(), "n1"), ["1", "7"]);
+        assert_eq!(device(&[("password", "\"pw\" ")]).unwrap().redacted("bad pw"), "bad ***");
+        assert!(is_set(&[("missing_as_off".into(), "\"1\"".into())].into(), "missing_as_off"));
     }
 
     #[test]

@@ -235,7 +235,7 @@ impl Options {
 }
 
 /// Both ways of writing a name, and the older names.
-fn named(name: &str) -> String {
+pub(crate) fn named(name: &str) -> String {
     let name = name.trim().replace('-', "_");
     match name.as_str() {
         "ipaddr" => "ip".to_owned(),

@@ -14,6 +14,12 @@ pub(crate) fn is_secret(name: &str) -> bool {
         && (marks.iter().any(|mark| name.contains(mark)) || name.ends_with("key"))
 }
 
+/// A parameter's value as a shipped agent reads it: without blanks at its end, and without quotes.
+pub(crate) fn as_read(value: &str) -> &str {
+    let value = value.trim_end();
+    value.strip_prefix('"').and_then(|inner| inner.strip_suffix('"')).unwrap_or(value)
+}
+
 /// "n1, n2;n3" in parts.
 pub(crate) fn list(text: &str) -> impl Iterator<Item = String> {
     let parts = text.split([',', ';', ' ', '\t', '\n']);

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use crate::device::Agent;
+use crate::text;
 
 /// What an agent's word is worth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,7 +168,9 @@ impl Worth {
 /// Whether a flag among an agent's parameters is set. Agents accept both spellings of its name.
 pub(crate) fn is_set(parameters: &BTreeMap<String, String>, name: &str) -> bool {
     let on = |value: &str| matches!(value.to_lowercase().as_str(), "1" | "yes" | "on" | "true");
-    parameters.iter().any(|(one, value)| one.replace('-', "_") == name && on(value.trim()))
+    parameters
+        .iter()
+        .any(|(one, value)| one.replace('-', "_") == name && on(text::as_read(value.trim())))
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ fn cells(options: &Options, known: &Known) -> anyhow::Result<Vec<Cell>> {
             && among(&options.fault, &cell.fault.to_string())
             && (!options.quick || cell.fault == Fault::NONE || known.is_serious(cell))
     });
-    ensure!(!cells.is_empty(), "no cell matches; docs/fence-simulator.md lists the faults");
+    ensure!(!cells.is_empty(), "no device has this agent and fault; see docs/fence-simulator.md");
     Ok(cells)
 }
 
@@ -73,6 +73,8 @@ pub(crate) fn run(options: &Options, jobs: usize) -> anyhow::Result<bool> {
     if let Some(script) = options.file.as_deref().map(Script::read).transpose()?
         && script.rules.iter().all(|rule| rule.does.is_none())
     {
+        let plain = options.json.is_none() && options.fault.iter().all(|fault| fault == "none");
+        ensure!(plain, "no rule of this file switches, so it has no faults and no results");
         return recorded::play(&script);
     }
     let known = Known::read()?;
@@ -122,7 +124,7 @@ pub(crate) fn run(options: &Options, jobs: usize) -> anyhow::Result<bool> {
         }
     }
     if !agrees {
-        println!("To see a cell: tests/run fencing --verbose --device DEVICE --fault FAULT");
+        println!("To see a cell, add: --verbose --device DEVICE --fault FAULT");
     }
     Ok(agrees)
 }

@@ -1,9 +1,12 @@
 //! Tests `tierce fence record`: each simulated device is recorded, and the recording takes its
 //! place. The same agent must then fence a machine on it.
 
-use anyhow::{Context as _, ensure};
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Error, ensure};
 use tierce_fencing::Folders;
-use tierce_fencing::record::Subject;
+use tierce_fencing::record::{Recording, Subject};
 
 use crate::fault::Fault;
 use crate::pool::{self, Worker};
@@ -24,10 +27,15 @@ pub(crate) async fn record(cell: &Cell, plug: &str) -> anyhow::Result<Row> {
         parameters.insert("password".to_owned(), PASSWORD.to_owned());
     }
     parameters.extend((cell.script.plugs.len() > 1).then(|| ("plug".to_owned(), plug.to_owned())));
-    let subject = Subject::new(&cell.agent, &Vec::from_iter(parameters))?;
+    // The simulator gives all agents the same parameters. The recorder refuses unknown ones.
+    let mut agent = Command::new(Path::new(AGENTS).join(&cell.agent));
+    let described = String::from_utf8(agent.args(["-o", "metadata"]).output()?.stdout)?;
+    parameters.retain(|name, _| described.contains(&format!("<parameter name=\"{name}\"")));
+    let subject = Subject::new(&cell.agent, &Vec::from_iter(parameters)).map_err(Error::msg)?;
     let folders = Folders { fence: AGENTS.into(), ..Folders::default() };
     let (verdict, said) = match subject.record(&folders, true, &[], |_, _| {}).await {
-        Ok(recording) => ("done", recording.text),
+        Ok(Recording { fault: None, text, .. }) => ("done", text),
+        Ok(Recording { fault: Some(fault), .. }) => ("failed", fault),
         Err(failure) => ("failed", failure.said),
     };
     let calls = vec![Call { action: ACTION.to_owned(), said, alive: true }];

@@ -17,6 +17,7 @@ const PHRASES: &[(&str, FailureKind)] = &[
     ("insufficient privilege", FailureKind::Refused),
     ("timed out waiting to power", FailureKind::VerifyFailed),
     ("connection timed out", FailureKind::Unreachable),
+    ("timeout: no response", FailureKind::Unreachable),
     ("connection lost", FailureKind::Unreachable),
     ("connection refused", FailureKind::Unreachable),
     ("no route to host", FailureKind::Unreachable),
@@ -42,7 +43,7 @@ pub(super) fn own(said: &str) -> Option<(FailureKind, &str)> {
 pub(super) fn kind(said: &str) -> FailureKind {
     let said = said.to_lowercase();
     let found = PHRASES.iter().find(|(phrase, _)| said.contains(phrase));
-    found.map_or(FailureKind::Refused, |(_, kind)| *kind)
+    found.map_or(FailureKind::NoReading, |(_, kind)| *kind)
 }
 
 /// The line that says what went wrong: the first that is marked as an error, else the last.

@@ -107,8 +107,8 @@ pub(crate) fn asked(order: &Order) -> Asked {
 
 fn call(folders: &Folders, program: PathBuf, order: &Order) -> Call {
     let parameters = &order.device.parameters;
-    let secrets =
-        parameters.iter().filter(|(name, value)| text::is_secret(name) && !value.is_empty());
+    let secrets = parameters.iter().filter(|(name, _)| text::is_secret(name));
+    let secrets = secrets.map(|(_, value)| text::as_read(value)).filter(|value| !value.is_empty());
     Call {
         program,
         arguments: Vec::new(),
@@ -116,7 +116,7 @@ fn call(folders: &Folders, program: PathBuf, order: &Order) -> Call {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into(),
         input: String::new(),
-        secrets: secrets.map(|(_, value)| value.clone()).collect(),
+        secrets: secrets.map(str::to_owned).collect(),
     }
 }
 

@@ -76,8 +76,8 @@ fn failures_are_told_apart_by_their_words_and_have_no_secrets() {
             "no-reading",
         ),
         ("ERROR: [no-such-plug] there is no outlet 9", "no-such-plug"),
-        ("ERROR: [nonsense] what", "refused"),
-        ("", "refused"),
+        ("ERROR: [nonsense] what", "no-reading"),
+        ("", "no-reading"),
     ] {
         assert_eq!(kind(&read(&order, &ran(1, "", words))).word(), expected, "{words}");
     }

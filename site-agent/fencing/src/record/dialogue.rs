@@ -175,10 +175,12 @@ impl Dialogue {
         }
     }
 
-    /// All that the device has said.
-    pub(super) fn answers(&self) -> impl Iterator<Item = &str> {
+    /// All that the agent has said, and all that the device has said.
+    pub(super) fn sides(&self) -> [Vec<&str>; 2] {
+        let requests = self.exchanges.iter().map(|exchange| exchange.request.as_str());
         let answers = self.exchanges.iter().flat_map(|e| [&e.answer].into_iter().chain(&e.header));
-        answers.chain(&self.login).chain(&self.hosts).chain([&self.greeting]).map(String::as_str)
+        let answers = answers.chain(&self.login).chain(&self.hosts).chain([&self.greeting]);
+        [requests.collect(), answers.map(String::as_str).collect()]
     }
 
     /// Each text that can get into the file. An OID is none: it has nothing to hide.

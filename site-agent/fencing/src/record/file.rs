@@ -103,7 +103,7 @@ impl DeviceFile {
                 "ipport" => wire == Wire::Program,
                 "ssl_insecure" => true,
                 "ip" => false,
-                _ if name.ends_with("script") || name.ends_with("_path") => name == "api_path",
+                _ if name.ends_with("_path") => name == "api_path",
                 _ => !OF_THE_CONNECTION.iter().any(|start| name.starts_with(start)),
             };
             let value = if text::is_secret(&name) { "secret" } else { value };
@@ -136,11 +136,10 @@ impl DeviceFile {
     /// The text of the file, with the rules that these runs give.
     pub(super) fn write(mut self, runs: &[Run]) -> Result<String, Failure> {
         let (first, statuses) = statuses(runs)?;
-        let (mut found, mut templates) = Default::default();
-        if let [on, off, again] = statuses[..] {
-            (found, templates) = words([on, off, again].map(|run| &*run.dialogue.exchanges))
-                .ok_or_else(|| unsupported("the device answers the same for on and off"))?;
-        }
+        // Without a difference between "on" and "off", the file is only a record of the answers.
+        let three = <[&Run; 3]>::try_from(&statuses[..]).ok();
+        let found = three.and_then(|all| words(all.map(|run| &*run.dialogue.exchanges)));
+        let (found, templates) = found.unwrap_or_default();
         let hosts = runs.iter().flat_map(|run| &run.dialogue.hosts);
         self.hosts = hosts.filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect();
         self.login.clone_from(&first.login);
@@ -152,9 +151,6 @@ impl DeviceFile {
         // The first status comes first, because the templates are those of its answers.
         let ordered: Vec<_> = statuses.iter().copied().chain(runs).collect();
         self.add_rules(Screens { whole, ..by_prompt }, &ordered, &templates);
-        if statuses.len() > 1 && self.rule.iter().all(|rule| rule.does.is_none()) {
-            return Err(unsupported("no request of the agent is the one that switches"));
-        }
         toml::to_string(&Self { words: found, ..self }).map_err(|e| unsupported(e.to_string()))
     }
 
@@ -306,10 +302,14 @@ impl Screens<'_> {
         let (status, mut off, mut on) = (of(Verb::Status), of(Verb::Off), of(Verb::On));
         off.retain(|step| !status.contains(step) && !reads(step));
         on.retain(|step| !status.contains(step) && !reads(step));
-        // The requests before the command are the same for both. A power button has only those.
-        let same = off.iter().zip(&on).take_while(|(off, on)| off == on).count();
-        match (off.get(same), on.get(same)) {
-            (Some(off), Some(on)) => [(off.clone(), "off"), (on.clone(), "on")].into(),
+        // In a menu, the command comes before its confirmation. In HTTP, it comes after the checks.
+        let command = |own: &[Step], other: &[Step]| {
+            let mut only = own.iter().filter(|s| !other.contains(s) && !s.1.starts_with("GET "));
+            if self.wire.is_terminal() { only.next() } else { only.next_back() }.cloned()
+        };
+        match (command(&off, &on), command(&on, &off)) {
+            (Some(off), Some(on)) => [(off, "off"), (on, "on")].into(),
+            // A power button.
             _ => off.last().map(|step| (step.clone(), "toggle")).into_iter().collect(),
         }
     }

@@ -1,16 +1,17 @@
 //! Turns a real device into a device file for the simulator, without secrets.
 //!
 //! Data flow: the unmodified agent runs with `tap.py` → `dialogue` (requests and answers) →
-//! `redact` (stand-ins) → `file` (rules, and the words for "on" and "off").
+//! `private` and `redact` (stand-ins) → `file` (rules, and the words for "on" and "off").
 //!
 //! For operators: docs/fence-record.md.
 
 mod dialogue;
 mod file;
+mod private;
 mod redact;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -23,9 +24,9 @@ use crate::agents::{self, Folders, fence, python};
 use crate::core::{Answer, Id, Order, Power};
 use crate::description::Description;
 use crate::device::{Agent, Device, Outlet};
-use crate::error::FencingError;
 use crate::failure::{Failure, FailureKind};
 use crate::io::process;
+use crate::program::named;
 use crate::request::Verb;
 use crate::text;
 
@@ -49,6 +50,10 @@ pub struct Recording {
     pub text: String,
     /// The stand-ins that the text has.
     pub replaced: Vec<Replaced>,
+    /// The words that the text still has, and the agent's source code does not.
+    pub kept: Vec<String>,
+    /// Why `status` has not shown what it should. The text has the answers anyway.
+    pub fault: Option<String>,
 }
 
 /// One run of the agent.
@@ -63,18 +68,38 @@ fn unsupported(said: impl AsRef<str>) -> Failure {
 }
 
 impl Subject {
-    /// An agent with its parameters, among which `plug` names at most one plug.
-    pub fn new(agent: &str, parameters: &[(String, String)]) -> Result<Self, FencingError> {
-        let wrong = |what: &str| FencingError::Configuration { what: what.to_owned() };
-        if parameters.iter().any(|(name, _)| name.starts_with("pcmk_host_")) {
-            return Err(wrong("a recording has no nodes; write plug=PLUG instead of pcmk_host_*"));
+    /// An agent with its parameters, among which `plug` names at most one plug. This runs each
+    /// script that prints a password, so that the agent gets the very text that is kept secret.
+    ///
+    /// # Errors
+    ///
+    /// A sentence about a parameter. It never has the parameter's value.
+    pub fn new(agent: &str, parameters: &[(String, String)]) -> Result<Self, String> {
+        let mut all = BTreeMap::new();
+        for (name, value) in parameters {
+            if name.starts_with("pcmk_") || name == "action" {
+                return Err(format!("{name} has no meaning here; name the plug with plug=PLUG"));
+            }
+            let (name, value) = match name.replace('-', "_").strip_suffix("_script") {
+                Some(secret) if text::as_read(value) == value => {
+                    (secret.into(), printed(name, value)?)
+                }
+                _ => (name.clone(), value.clone()),
+            };
+            if text::as_read(&value) != value {
+                return Err(format!("{name} is in quotes or ends with a blank; remove that"));
+            }
+            let meaning = if name == "port" { "plug".to_owned() } else { named(&name) };
+            if all.insert(meaning, (name.clone(), value)).is_some() {
+                return Err(format!("{name} is given twice, perhaps under two names"));
+            }
         }
-        let has_plug = parameters.iter().any(|(name, _)| name == "plug" || name == "port");
+        let has_plug = all.contains_key("plug");
         let node = ("pcmk_host_list".to_owned(), NODE.to_owned());
-        let device = Device::new("to record", agent, parameters.iter().cloned().chain([node]))?;
-        match <[Outlet; 1]>::try_from(Arc::new(device).outlets(NODE)) {
+        let device = Device::new("to record", agent, all.into_values().chain([node]));
+        match <[Outlet; 1]>::try_from(Arc::new(device.map_err(|e| e.to_string())?).outlets(NODE)) {
             Ok([outlet]) => Ok(Self { outlet, has_plug }),
-            Err(_) => Err(wrong("a recording is of one plug; name only one")),
+            Err(_) => Err("a recording is of one plug; name only one".to_owned()),
         }
     }
 
@@ -97,35 +122,30 @@ impl Subject {
     }
 
     /// Runs `monitor`, `list` and `status`. With `switch`, it also switches the plug off and on.
-    /// `hide` are more texts to replace. `tell` hears of each action, before and after it runs.
+    /// `hide` are more texts to replace. `tell` hears of the start and the end of each action.
     ///
     /// An action that fails is recorded too, because that is what an odd device does.
     ///
     /// # Errors
     ///
-    /// The device has not answered `status` at all. Or, with `switch`, `status` has not shown on,
-    /// off and on again. After "off", it always tries "on".
+    /// The agent does not take these parameters, or its device has not answered `status` at all.
+    /// Nothing was switched then.
     pub async fn record(
         &self,
         folders: &Folders,
         switch: bool,
         hide: &[String],
-        tell: impl Fn(Verb, Option<&Failure>),
+        tell: impl Fn(Verb, Option<&str>),
     ) -> Result<Recording, Failure> {
-        let secrets = secrets(&self.outlet.device.parameters)?;
+        let secrets = secrets(&self.outlet.device.parameters);
         let mut session =
             Session { subject: self, folders, secrets, described: None, runs: Vec::new() };
-        let Answer::Described(described) = session.ask(Verb::Describe).await? else {
-            return Err(unsupported("the agent does not describe itself"));
-        };
-        let needed: &[Verb] = if switch { &[Verb::Off, Verb::On] } else { &[] };
-        if let Some(verb) = needed.iter().chain([&Verb::Status]).find(|v| !described.can(**v)) {
-            return Err(unsupported(format!("the agent has no action {verb}")));
-        }
-        session.described = Some(Arc::clone(&described));
+        let described = session.describe(switch).await?;
         let mut ask = async |verb| {
             tell(verb, None);
-            session.ask(verb).await.inspect_err(|failure| tell(verb, Some(failure)))
+            let answer = session.ask(verb).await;
+            tell(verb, Some(&in_words(&answer)));
+            answer
         };
         let mut names = BTreeSet::new();
         for verb in [Verb::Monitor, Verb::List].into_iter().filter(|verb| described.can(*verb)) {
@@ -142,27 +162,39 @@ impl Subject {
             return Err(unsupported("this device has plugs; name one with plug=PLUG"));
         }
         let before = ask(Verb::Status).await;
-        if switch {
-            if before.clone()? != Answer::Power(Power::On) {
-                return Err(unsupported("the plug is off, so it was not switched; switch it on"));
+        let fault = match &before {
+            Ok(Answer::Power(Power::On)) if switch => {
+                let mut seen = Vec::new();
+                for verb in [Verb::Off, Verb::On] {
+                    let _ = ask(verb).await; // the status decides
+                    seen.push(ask(Verb::Status).await);
+                }
+                if seen[1] == before {
+                    (seen[0] != Ok(Answer::Power(Power::Off)))
+                        .then_some("the agent has not seen the plug off; it is on now")
+                } else {
+                    Some("THE PLUG MAY STILL BE OFF; check it, and switch it on by hand")
+                }
             }
-            let mut seen = Vec::new();
-            for verb in [Verb::Off, Verb::On] {
-                let _ = ask(verb).await; // the status decides
-                seen.push(ask(Verb::Status).await);
-            }
-            let failed = |said| Err(Failure::new(FailureKind::VerifyFailed, said));
-            if seen[1] != before {
-                return failed("THE PLUG MAY STILL BE OFF: the status does not say \"on\" again");
-            } else if seen[0] != Ok(Answer::Power(Power::Off)) {
-                return failed("the status has not said \"off\"; the plug is on again");
-            }
-        }
+            Ok(_) if switch => Some("the agent does not see the plug on, so nothing was switched"),
+            Ok(_) => None,
+            Err(_) => Some("the agent cannot read the power state, and nothing was switched"),
+        };
         if !session.runs.iter().any(|run| run.verb == Verb::Status) {
             before?;
         }
         names.extend(self.has_plug.then(|| self.outlet.plug.clone()));
-        session.write(&described, &names, hide)
+        let recording = session.write(&described, &names, hide)?;
+        Ok(Recording { fault: fault.map(str::to_owned), ..recording })
+    }
+}
+
+fn in_words(answer: &Result<Answer, Failure>) -> String {
+    match answer {
+        Ok(Answer::Power(Power::On)) => "the agent says \"on\"".to_owned(),
+        Ok(Answer::Power(Power::Off)) => "the agent says \"off\"".to_owned(),
+        Ok(_) => "done".to_owned(),
+        Err(failure) => format!("failed: {}", failure.said),
     }
 }
 
@@ -175,6 +207,23 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
+    /// Checks that the agent has all that is needed. A mistyped parameter may hold a password.
+    async fn describe(&mut self, switch: bool) -> Result<Arc<Description>, Failure> {
+        let Answer::Described(described) = self.ask(Verb::Describe).await? else {
+            return Err(unsupported("the agent does not describe itself"));
+        };
+        let needed: &[Verb] = if switch { &[Verb::Off, Verb::On] } else { &[] };
+        if let Some(verb) = needed.iter().chain([&Verb::Status]).find(|v| !described.can(**v)) {
+            return Err(unsupported(format!("the agent has no action {verb}")));
+        }
+        let mut names = self.subject.outlet.device.parameters.keys();
+        if let Some(name) = names.find(|n| !described.parameters.contains(&n.replace('-', "_"))) {
+            return Err(unsupported(format!("the agent has no parameter {name}")));
+        }
+        self.described = Some(Arc::clone(&described));
+        Ok(described)
+    }
+
     async fn ask(&mut self, verb: Verb) -> Result<Answer, Failure> {
         let Outlet { device, plug, .. } = self.subject.outlet.clone();
         let order = Order {
@@ -221,30 +270,33 @@ impl Session<'_> {
         redactor.spare_clouds(self.runs.iter().flat_map(|run| &run.dialogue.hosts));
         redactor.learn_parameters(&device.parameters, &self.secrets);
         redactor.learn_names(names, hide);
-        redactor.learn_from(self.runs.iter().map(|run| run.dialogue.answers().collect()));
+        redactor.learn_from(&self.runs.iter().map(|run| run.dialogue.sides()).collect::<Vec<_>>());
         let mut file = DeviceFile::new(device, has_plug.then_some(plug), described, &self.runs)?;
         let texts = self.runs.iter_mut().flat_map(|run| run.dialogue.texts());
         for text in texts.chain(file.texts()) {
             *text = redactor.apply(text);
         }
-        Ok(Recording { text: file.write(&self.runs)?, replaced: redactor.replaced() })
+        let text = file.write(&self.runs)?;
+        Ok(Recording { text, replaced: redactor.replaced(), kept: redactor.kept(), fault: None })
     }
 }
 
-/// The secret parameters, and what the scripts among the parameters print.
-fn secrets(parameters: &BTreeMap<String, String>) -> Result<Vec<String>, Failure> {
-    let mut secrets = Vec::new();
-    for (name, value) in parameters {
-        if text::is_secret(name) {
-            secrets.push(value.clone());
-        } else if name.ends_with("script") {
-            let printed = Command::new("/bin/sh").args(["-c", value]).output();
-            let printed = printed.map_err(|e| unsupported(format!("{name}: {e}")))?.stdout;
-            secrets.push(String::from_utf8_lossy(&printed).trim_end().to_owned());
-        }
-    }
-    secrets.retain(|secret| !secret.is_empty());
-    Ok(secrets)
+/// What the script of this parameter prints.
+fn printed(name: &str, script: &str) -> Result<String, String> {
+    let output = Command::new("/bin/sh").args(["-c", script]).stderr(Stdio::inherit()).output();
+    let output = output.ok().filter(|output| output.status.success());
+    let text = output.and_then(|output| String::from_utf8(output.stdout).ok());
+    let text = text.map(|text| text.trim_end().to_owned()).filter(|text| !text.is_empty());
+    text.ok_or_else(|| format!("{name} has failed, or has printed nothing"))
+}
+
+/// The secret parameters, and the passwords in URLs.
+fn secrets(parameters: &BTreeMap<String, String>) -> Vec<String> {
+    let secret = |(name, value): (&String, &String)| {
+        let in_url = || Some(value.split_once("://")?.1.rsplit_once('@')?.0.split_once(':')?.1);
+        if text::is_secret(name) { Some(value.clone()) } else { in_url().map(str::to_owned) }
+    };
+    parameters.iter().filter_map(secret).filter(|secret| !secret.is_empty()).collect()
 }
 
 /// Whether two names or addresses can be those of one host.
@@ -258,7 +310,7 @@ fn same_host(one: &str, other: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn subject(parameters: &[(&str, &str)]) -> Result<Subject, FencingError> {
+    fn subject(parameters: &[(&str, &str)]) -> Result<Subject, String> {
         let own = parameters.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         Subject::new("fence_apc", &own.collect::<Vec<_>>())
     }
@@ -276,8 +328,24 @@ mod tests {
     }
 
     #[test]
-    fn several_plugs_and_an_own_action_are_refused() {
-        for parameter in [("plug", "1,2"), ("pcmk_host_map", "n1:1"), ("action", "off")] {
+    fn a_script_runs_once_and_a_url_can_have_a_password() {
+        let given = [("passwd_script", "echo a$$"), ("session_url", "http://me:b@host")];
+        let parameters = &subject(&given).unwrap().outlet.device.parameters;
+        assert_eq!(secrets(parameters), [&parameters["passwd"], "b"]);
+    }
+
+    #[test]
+    fn what_the_agent_would_read_in_another_way_is_refused() {
+        assert!(subject(&[("ip", "a"), ("ipaddr", "b")]).is_err());
+        for parameter in [
+            ("plug", "1,2"),
+            ("pcmk_host_map", "n1:1"),
+            ("action", "off"),
+            ("ip", "\"a\""),
+            ("password", "a "),
+            ("password_script", "\"echo a\""),
+            ("password_script", "true"),
+        ] {
             assert!(subject(&[parameter]).is_err(), "{parameter:?}");
         }
     }

@@ -5,11 +5,12 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use data_encoding::BASE64_NOPAD;
 use regex_lite::Regex;
 use serde::Serialize;
+
+use super::private::{Kind, by_form, by_key, disguises};
 
 /// The simulator's own address, user and password.
 const ADDRESS: &str = "127.0.0.1";
@@ -31,59 +32,33 @@ pub struct Replaced {
     pub stand_in: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Secret,
-    Token,
-    Address,
-    Mac,
-    Uuid,
-    Name,
-    Value,
-}
-
-/// The group `it` is the text to replace. The first pattern that finds a text decides its kind.
-const PATTERNS: &[(Kind, &str)] = &[
-    (Kind::Uuid, r"(?i)(?<it>[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12})"),
-    (Kind::Mac, r"(?i)\b(?<it>([\da-f]{2}[: -]){5,7}[\da-f]{2}|([\da-f]{4}\.){2}[\da-f]{4})\b"),
-    (Kind::Address, r"(?:^|[^\d.])(?<it>\d+(\.\d+)+)"),
-    (Kind::Address, r"(?i)(?<it>[\da-f]*:[\da-f]*:[\da-f:]*[\da-f])"),
-    (Kind::Token, r"(?i)^(set-cookie: *[^=]*=|[\w-]*(token|authorization): *)(?<it>.+)"),
-    (
-        Kind::Token,
-        r#"(?ix) (token|pass(word|wd|phrase)|secret|(^|[^-])cookie|ticket|session_?id|key|community)
-            ["']? [\ \t]* [:=>] [\ \t]* ["']? (?<it>[^"'<>,;\s{\[]+)"#,
-    ),
-    (Kind::Token, r"(?<it>[A-Za-z\d+/]{40,}=+|[\w+=-]{20,})"),
-    (
-        Kind::Value,
-        r#"(?ix) (serial[\w\ .]{0,8}|s/n|\bsn|\bsku|asset[\w\ ]{0,5}|location|contact|owner
-            |name|description|label)
-            ["']? [\ \t]* [:=>] [\ \t]* ["']? (?<it>([^"'<>,;\s{\[/]+\ ?)+)"#,
-    ),
-    // A string in SNMP.
-    (Kind::Name, r"^s (?<it>[^/\n]*[A-Za-z][^/\n]*)$"),
-    (Kind::Name, r"(?<it>[\w.-]+)@[\w.-]"),
-    (Kind::Name, r"[\w.-]@(?<it>[\w.-]*\w)"),
-    (Kind::Name, r"(?i)\b(?<it>([a-z\d-]+\.){2,}[a-z]{2,})\b"),
-];
-
+#[derive(Default)]
 pub(super) struct Redactor {
     /// The agent's source code. What it contains is public, and the agent may depend on it.
     public: String,
-    /// Longest first.
-    known: BTreeMap<(Reverse<usize>, String), (Kind, String)>,
+    /// The kind and the stand-in of each text.
+    known: BTreeMap<String, (Kind, String)>,
+    /// Each secret, and the forms that it can take.
+    secrets: Vec<(String, Regex)>,
     used: BTreeSet<String>,
+    /// The other words that have passed.
+    kept: BTreeSet<String>,
 }
 
 impl Redactor {
     pub(super) fn new(public: impl Into<String>) -> Self {
-        Self { public: public.into(), known: BTreeMap::new(), used: BTreeSet::new() }
+        Self { public: public.into(), ..Self::default() }
+    }
+
+    fn insert_secret(&mut self, text: &str, stand_in: &str) {
+        self.insert(text, Kind::Secret, stand_in.to_owned());
+        let forms = disguises(text).filter(|_| !text.is_empty());
+        self.secrets.extend(forms.map(|forms| (text.to_owned(), forms)));
     }
 
     fn insert(&mut self, text: &str, kind: Kind, stand_in: String) {
         if !text.is_empty() {
-            self.known.entry((Reverse(text.len()), text.to_owned())).or_insert((kind, stand_in));
+            self.known.entry(text.to_owned()).or_insert((kind, stand_in));
         }
     }
 
@@ -99,7 +74,7 @@ impl Redactor {
             Kind::Mac => format!("02:00:00:00:{high:02x}:{low:02x}"),
             Kind::Uuid => format!("00000000-0000-4000-8000-{n:012x}"),
             Kind::Name => format!("name{n}"),
-            Kind::Value => format!("value{n}"),
+            Kind::Value | Kind::Fact => format!("value{n}"),
         }
     }
 
@@ -119,19 +94,10 @@ impl Redactor {
         let get = |names: [&str; 2]| names.iter().find_map(|name| all.get(*name));
         let user = get(["username", "login"]).map_or("", String::as_str);
         for secret in secrets {
-            let json = serde_json::to_string(secret).unwrap_or_default();
-            let xml = secret.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-            let forms = [
-                secret.clone(),
-                secret.replace(' ', "+"),
-                json.get(1..json.len().saturating_sub(1)).unwrap_or_default().to_owned(),
-                xml.replace('"', "&quot;"),
-                xml,
-                BASE64_NOPAD.encode(secret.as_bytes()),
-                BASE64_NOPAD.encode(format!("{user}:{secret}").as_bytes()),
-            ];
-            for form in forms {
-                self.insert(&form, Kind::Secret, SECRET.to_owned());
+            self.insert_secret(secret, SECRET);
+            for text in [secret.clone(), format!("{user}:{secret}")].iter().filter(|t| t.len() > 5)
+            {
+                self.insert_secret(&BASE64_NOPAD.encode(text.as_bytes()), SECRET);
             }
         }
         if !self.is_public(user) {
@@ -140,8 +106,15 @@ impl Redactor {
         if let Some(address) = get(["ip", "ipaddr"]) {
             self.insert(address, Kind::Address, ADDRESS.to_owned());
         }
-        for (kind, text) in all.values().flat_map(|value| found(value)) {
+        for (kind, text) in all.values().flat_map(|value| by_form(value)) {
             self.learn(kind, text);
+        }
+        // The rest of a parameter names something of the operator's, unless it is a path.
+        let own =
+            all.iter().filter(|(name, value)| !name.contains("prompt") && !value.contains('/'));
+        let words = own.flat_map(|(_, value)| value.split(['=', '&', ',']));
+        for word in words.filter(|word| word.contains(char::is_alphabetic)) {
+            self.learn(Kind::Name, word);
         }
     }
 
@@ -154,17 +127,27 @@ impl Redactor {
     /// `names` are those of plugs. A number or a path such as "fc1/2" is a position, and stays.
     pub(super) fn learn_names(&mut self, names: &BTreeSet<String>, hide: &[String]) {
         for text in hide {
-            self.insert(text, Kind::Secret, "hidden".to_owned());
+            self.insert_secret(text, "hidden");
         }
         for name in names.iter().filter(|n| n.contains(char::is_alphabetic) && !n.contains('/')) {
-            let is_uuid = found(name).first() == Some(&(Kind::Uuid, name));
+            let is_uuid = by_form(name).first() == Some(&(Kind::Uuid, name));
             self.learn(if is_uuid { Kind::Uuid } else { Kind::Name }, name);
         }
     }
 
-    /// Learns from the answers of each run of the agent.
-    pub(super) fn learn_from<'a>(&mut self, runs: impl Iterator<Item = Vec<&'a str>>) {
-        let runs: Vec<Vec<_>> = runs.map(|run| run.into_iter().flat_map(found).collect()).collect();
+    /// Learns from the requests and the answers of each run of the agent.
+    pub(super) fn learn_from<'a>(&mut self, runs: &[[Vec<&'a str>; 2]]) {
+        let answers = runs.iter().flat_map(|[_, answers]| answers);
+        let (facts, values): (Vec<_>, _) =
+            answers.flat_map(|answer| by_key(answer)).partition(|(kind, _)| *kind == Kind::Fact);
+        let of_run = |[requests, answers]: &[Vec<&'a str>; 2]| {
+            // An agent may read a key from a file.
+            let sent = requests.iter().flat_map(|text| by_form(text));
+            let sent =
+                sent.filter(|(kind, text)| *kind == Kind::Token && !text.contains(['=', '/']));
+            answers.iter().flat_map(|text| by_form(text)).chain(sent).collect::<Vec<_>>()
+        };
+        let runs: Vec<_> = runs.iter().map(of_run).collect();
         let sets: Vec<BTreeSet<_>> = runs.iter().map(|r| r.iter().map(|f| f.1).collect()).collect();
         for &(kind, text) in runs.iter().flatten() {
             // Each login has a session of its own. The simulator plays one and the same for all.
@@ -179,33 +162,57 @@ impl Redactor {
                 _ => self.learn(kind, text),
             }
         }
+        // A word such as "Off" must stay, even if it also is the value of another key.
+        let facts: BTreeSet<_> = facts.into_iter().map(|(_, text)| text).collect();
+        for (kind, text) in values.into_iter().filter(|(_, text)| !facts.contains(text)) {
+            self.learn(kind, text);
+        }
     }
 
     pub(super) fn apply(&mut self, text: &str) -> String {
-        let mut spans = Vec::new();
-        for ((_, known), (kind, stand_in)) in &self.known {
-            // A very short secret would hit parts of ordinary words.
-            let anywhere = *kind == Kind::Secret && known.len() > 3;
-            let places = text.match_indices(known.as_str()).map(|(at, _)| at);
-            let places = places.filter(|at| anywhere || is_word(text, *at, known));
-            spans.extend(places.map(|at| (at, Reverse(known.len()), known, stand_in)));
+        let (mut spans, lower) = (Vec::new(), text.to_ascii_lowercase());
+        for (secret, forms) in &self.secrets {
+            spans.extend(forms.find_iter(text).map(|it| (it.start(), Reverse(it.len()), secret)));
+        }
+        for (known, (kind, _)) in &self.known {
+            let places: Vec<_> = match kind {
+                Kind::Name if known.len() > 4 => {
+                    lower.match_indices(&known.to_ascii_lowercase()).map(|(at, _)| at).collect()
+                }
+                _ => text.match_indices(known.as_str()).map(|(at, _)| at).collect(),
+            };
+            let places = places.into_iter().filter(|at| is_word(text, *at, known));
+            spans.extend(places.map(|at| (at, Reverse(known.len()), known)));
         }
         spans.sort();
-        let (mut clean, mut done) = (String::new(), 0);
-        for (at, Reverse(length), known, stand_in) in spans {
+        let (mut clean, mut rest, mut done) = (String::new(), Vec::new(), 0);
+        for (at, Reverse(length), known) in spans {
             if at >= done {
-                clean.extend([&text[done..at], stand_in]);
+                clean.extend([&text[done..at], &self.known[known].1]);
+                rest.push(&text[done..at]);
                 self.used.insert(known.clone());
             }
             done = done.max(at + length);
         }
+        rest.push(&text[done..]);
+        let words = rest.into_iter().flat_map(|part| part.split(|c: char| !c.is_alphanumeric()));
+        self.kept.extend(words.filter(|word| word.len() > 2).map(str::to_owned));
         clean + &text[done..]
+    }
+
+    /// The words that [`Self::apply`] has left, apart from short numbers and those of the agent.
+    pub(super) fn kept(&self) -> Vec<String> {
+        let public = self.public.to_lowercase();
+        let public: BTreeSet<_> = public.split(|c: char| !c.is_alphanumeric()).collect();
+        let telling = |word: &&String| word.len() > 4 || word.contains(char::is_alphabetic);
+        let own = |word: &&String| !public.contains(&*word.to_lowercase());
+        self.kept.iter().filter(telling).filter(own).cloned().collect()
     }
 
     /// What [`Self::apply`] has replaced so far.
     pub(super) fn replaced(&self) -> Vec<Replaced> {
-        let used = self.known.iter().filter(|((_, text), _)| self.used.contains(text));
-        let entry = |((_, text), (kind, stand_in)): (&(_, String), &(Kind, String))| Replaced {
+        let used = self.known.iter().filter(|(text, _)| self.used.contains(*text));
+        let entry = |(text, (kind, stand_in)): (&String, &(Kind, String))| Replaced {
             kind: match kind {
                 Kind::Secret => "secret",
                 Kind::Token => "token",
@@ -213,7 +220,7 @@ impl Redactor {
                 Kind::Mac => "MAC address",
                 Kind::Uuid => "UUID",
                 Kind::Name => "name",
-                Kind::Value => "value",
+                Kind::Value | Kind::Fact => "value",
             },
             was: (!matches!(kind, Kind::Secret | Kind::Token)).then(|| text.clone()),
             stand_in: stand_in.clone(),
@@ -239,34 +246,6 @@ fn is_word(text: &str, at: usize, word: &str) -> bool {
     (coloured || !joins(before, word)) && !joins(word, &text[at + word.len()..])
 }
 
-/// The parts of a text that look private.
-fn found(text: &str) -> Vec<(Kind, &str)> {
-    static COMPILED: std::sync::LazyLock<Vec<(Kind, Regex)>> = std::sync::LazyLock::new(|| {
-        PATTERNS.iter().filter_map(|(kind, text)| Some((*kind, Regex::new(text).ok()?))).collect()
-    });
-    let mut all = Vec::new();
-    for (kind, pattern) in &*COMPILED {
-        for groups in pattern.captures_iter(text) {
-            let Some(it) = groups.name("it") else { continue };
-            // There, XML-RPC has the name of a field.
-            if groups.get(0).is_some_and(|all| text[..all.start()].ends_with("<member><")) {
-                continue;
-            }
-            let (alone, it) = (groups[0].len() == it.len(), it.as_str().trim());
-            let private = match kind {
-                Kind::Address => it.parse().is_ok_and(|ip: IpAddr| !ip.is_unspecified()),
-                // A long word without a digit is a name in the device's API.
-                Kind::Token if alone => {
-                    it.contains(char::is_numeric) && it.contains(char::is_alphabetic)
-                }
-                _ => true,
-            };
-            all.extend(private.then_some((*kind, it)));
-        }
-    }
-    all
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -276,16 +255,12 @@ mod tests {
         let parameters =
             [("ip", "10.1.2.3"), ("username", "jdoe")].map(|(n, v)| (n.into(), v.into()));
         redactor.learn_parameters(&parameters.into(), &["p&ss \"1\"".to_owned()]);
-        redactor.learn_names(&["7", "fc1/2", "payroll db", "apc"].map(str::to_owned).into(), &[]);
-        redactor.learn_from(answers.iter().map(|answer| vec![*answer]));
+        redactor.learn_names(
+            &["7", "fc1/2", "payroll db", "apc"].map(str::to_owned).into(),
+            &["Acme Corp".to_owned()],
+        );
+        redactor.learn_from(&answers.iter().map(|one| [vec![], vec![*one]]).collect::<Vec<_>>());
         redactor
-    }
-
-    #[test]
-    fn each_pattern_is_valid() {
-        for (_, pattern) in PATTERNS {
-            Regex::new(pattern).unwrap();
-        }
     }
 
     #[test]
@@ -295,6 +270,18 @@ mod tests {
             (r#"{"a":"p&ss \"1\""}"#, "ss"),
             ("<a b=\"p&amp;ss &quot;1&quot;\"/>", "ss"),
             ("pw=p&ss+\"1\"", "ss"),
+            (r#"bad: p\u0026ss \"1\""#, "ss"),
+            ("bad: p%26ss%20%221%22", "ss"),
+            ("> p&s\ns \"1\"", "p&s"),
+            ("ACME CORP", "ACME"),
+            ("7: PAYROLL DB", "PAYROLL"),
+            ("gateway 192.168.001.010", "168"),
+            ("Location : hall, rack #9 - ours", "rack"),
+            (r#"{"CommunityNames": ["a1", "trapcomm"]}"#, "trapcomm"),
+            (r#"{"data": [{"node": "fra-hv1"}]}"#, "fra"),
+            (r#"{"ExpressServiceCode": "12345678901"}"#, "1234"),
+            (r#"<blade descr="billing/db"/>"#, "billing"),
+            ("<serial><value>ZA1234</value></serial>", "ZA1234"),
             ("Basic amRvZTpwJnNzICIxIg==", "amRv"),
             ("[jdoe@kvm7 ~]#", "kvm7"),
             ("Last login: from 172.16.4.9.", "172"),
@@ -321,7 +308,13 @@ mod tests {
     #[test]
     fn what_an_agent_parses_stays() {
         let answer = "apc> 7 fc1/2 v6.4.4 .1.3.6.1.4.1.318 12:30:01 api.vendor.com power_state=ON";
-        assert_eq!(redactor(&[answer]).apply(answer), answer);
+        let json = r#"{"PowerState": "Going", "Lamp": "Going", "Id": "1", "Model": "R640"}"#;
+        let mut redactor = redactor(&[answer, json]);
+        assert_eq!([redactor.apply(answer), redactor.apply(json)], [answer, json]);
+        assert_eq!(
+            redactor.kept(),
+            ["Going", "Lamp", "Model", "PowerState", "R640", "fc1", "power", "state"]
+        );
     }
 
     #[test]

@@ -87,7 +87,7 @@ def _(old, process, *more, **options):
     words = shlex.split(process.args) if isinstance(process.args, str) else list(process.args)
     if words[:2] == ["sh", "-c"]:  # a pipeline that ends with the tool
         words = shlex.split(words[2].strip("()").rpartition("|")[2])
-    note("tool", words=words, status=process.returncode, answer=text(result[0]))
+    note("tool", words=words, status=process.returncode, answer=text(result[0] or result[1]))
     return result
 
 

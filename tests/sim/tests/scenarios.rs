@@ -100,6 +100,20 @@ fn who_ends_in_order_hands_the_lead_over_and_nobody_misses_it() {
 }
 
 #[test]
+fn a_command_during_a_leadership_transfer_has_a_known_outcome() {
+    for (seed, delay) in (0..36).map(|n| (n, n % 12)) {
+        let mut w = World::with_ticket(seed, 2, 1, Mode::Auto);
+        let first = leader(&w).expect("somebody leads");
+        // Its answer waits for its disk, and comes after the new leader's first message.
+        w.nodes[first].disk.slowest = 40 * MS;
+        w.step(first, Input::HandOver);
+        w.run_for(delay);
+        let to_b = Command::Move { name: ticket("web"), to: name("b"), note: String::new() };
+        w.done(usize::from(first == 0), to_b);
+    }
+}
+
+#[test]
 fn a_member_that_may_move_to_another_machine_leaves_the_lead_to_the_arbitrator() {
     let mut w = World::with_ticket(4, 2, 1, Mode::Auto);
     let first = leader(&w).expect("somebody leads");

@@ -41,7 +41,7 @@ struct Waiting {
     request: RequestId,
     command: Command,
     sent_to: Option<MemberName>,
-    /// The earliest retry, after a refusal by a member that does not lead yet or no longer leads.
+    /// The earliest retry, after a refusal by a member that does not lead, or a change of leader.
     not_before: VoterTime,
     until: VoterTime,
 }
@@ -151,6 +151,17 @@ impl Member {
         {
             let message = Message::Command { request: RequestId(0), command };
             self.send(&leader, Lane::Stream, message, false);
+        }
+    }
+
+    /// Gives the former leader an election timeout to answer the commands that it has been sent.
+    /// After a leadership transfer it still runs, and only its answer tells what it has decided.
+    pub(super) fn await_former_leader(&mut self, now: Now) {
+        let Some(f) = &self.formed else { return };
+        for w in &mut self.commands.waiting {
+            if w.sent_to.is_some() && w.command != Command::Read {
+                w.not_before = now.voter + f.config_seen.timing.election;
+            }
         }
     }
 

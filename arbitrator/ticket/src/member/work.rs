@@ -123,6 +123,7 @@ impl Member {
                     f.led_from = Some(f.ledger.last_index());
                     f.failover.lead(now.voter, Some(raft_term));
                 }
+                self.await_former_leader(now);
                 self.set_leader(Some(self.settings.name.clone()));
             }
             LedgerEffect::Followed { leader, .. } => {
@@ -132,6 +133,7 @@ impl Member {
                     f.failover.lead(now.voter, None);
                 }
                 let name = leader.and_then(|id| self.name_of(id));
+                self.await_former_leader(now);
                 self.set_leader(name);
             }
             LedgerEffect::ReadReady { context, index } => self.read_ready(context, index),

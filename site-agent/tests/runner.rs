@@ -213,7 +213,9 @@ fn the_last_resort_kill_reaches_daemons_that_no_stop_ends() {
     assert!(alive(), "the daemon runs");
     drop(first);
     runtime().block_on(until("the daemon's end", || !alive()));
-    assert!(place.guard_events().contains("killed ticket=4 groups="), "{}", place.guard_events());
+    // The guard writes its record after the kill.
+    let recorded = || place.guard_events().contains("killed ticket=4 groups=");
+    runtime().block_on(until("the guard's record", recorded));
 }
 
 #[test]

@@ -43,5 +43,7 @@ fn a_recording_has_no_secret_and_switches_no_member_of_the_ring() {
 
     let said = record(&format!("--yes --switch --out b.toml {member}"));
     assert!(said.contains("is in use") && said.ends_with("\n107\n"), "{said}");
+    let said = record(&format!("--yes --switch --out b.toml {member} plug=spare"));
+    assert!(said.contains("has no plugs"), "{said}");
     assert_eq!(sites.node(1).switched_off(), 0);
 }

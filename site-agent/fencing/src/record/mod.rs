@@ -220,6 +220,10 @@ impl Session<'_> {
         if let Some(name) = names.find(|n| !described.parameters.contains(&n.replace('-', "_"))) {
             return Err(unsupported(format!("the agent has no parameter {name}")));
         }
+        // Such an agent ignores the plug, and would switch a machine that nobody has checked.
+        if self.subject.has_plug && described.parameters.contains("port_as_ip") {
+            return Err(unsupported("this agent has no plugs; use ip=ADDRESS without plug"));
+        }
         self.described = Some(Arc::clone(&described));
         Ok(described)
     }

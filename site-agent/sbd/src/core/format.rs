@@ -64,6 +64,9 @@ pub enum Fault {
     /// Two slots have the node's name.
     #[error("it has two slots for this node; create it again: tierce sbd create")]
     TwoSlots,
+    /// Another boot writes to the node's slot.
+    #[error("another machine uses this node's slot; give each site disks of its own")]
+    InUse,
     /// No slot is free.
     #[error("all its slots are in use; create it again: tierce sbd create")]
     Full,

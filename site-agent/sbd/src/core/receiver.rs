@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use super::format::{Beat, Fault, Id, Image, Message, Name, Slot, Write, sectors_for};
+use super::format::{Beat, Fault, Id, Image, Message, Name, Slot, State, Write, sectors_for};
+use super::times::ABANDONED;
 
 /// What one read has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +39,8 @@ pub struct Receiver {
     boot: Id,
     before: Id,
     place: Place,
+    /// The beat of another boot in the node's slot, and since when it has not changed.
+    other: Option<(Beat, Duration)>,
     /// The mailbox was seen empty. Every message since then is new.
     emptied: bool,
     /// The last read has shown our slot. Without that, a write could hit somebody else's data.
@@ -48,7 +51,7 @@ impl Receiver {
     /// For this node in this boot.
     pub fn new(name: Name, boot: Id) -> Self {
         let (place, before) = (Place::Unknown, Id::default());
-        Self { name, boot, before, place, emptied: false, may_write: false }
+        Self { name, boot, before, place, other: None, emptied: false, may_write: false }
     }
 
     /// How many sectors the next read needs.
@@ -73,6 +76,7 @@ impl Receiver {
             (Ok(image), _) => image,
         };
         match image.find(self.name) {
+            Ok((_, slot)) if self.is_in_use(now, &slot) => failed(Fault::InUse),
             Ok((index, slot)) => self.found(&image, index, &slot),
             // That read was short. The next one shows whether the node has another slot.
             Err(fault) if self.index().is_some() => {
@@ -89,6 +93,15 @@ impl Receiver {
             },
             Err(fault) => failed(fault),
         }
+    }
+
+    /// Whether another machine with this name may still write to the slot. To take it would tell
+    /// every sender that the boot of that machine has ended.
+    fn is_in_use(&mut self, now: Duration, slot: &Slot) -> bool {
+        let beat = slot.beat.filter(|beat| beat.boot != self.boot && beat.state != State::Clean);
+        let same = self.other.filter(|(last, _)| Some(*last) == beat);
+        self.other = same.or(beat.map(|beat| (beat, now)));
+        self.other.is_some_and(|(_, since)| now < since + ABANDONED)
     }
 
     fn found(&mut self, image: &Image<'_>, index: usize, slot: &Slot) -> Turn {

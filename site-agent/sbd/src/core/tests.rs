@@ -99,6 +99,21 @@ fn a_receiver_obeys_only_pills_for_its_own_boot() {
 }
 
 #[test]
+fn a_receiver_takes_no_slot_that_another_machine_still_writes() {
+    let mut receiver = Receiver::new(name("n1"), Id(7));
+    let mut takes = |step: u64, count| {
+        let beat = Beat { boot: Id(6), count, state: State::Armed, disks: 1, ..Beat::default() };
+        let mut disk = blank(1, 1);
+        disk[512..1024].copy_from_slice(&Slot { name: name("N1"), beat: Some(beat) }.sector());
+        let turn = receiver.read(Duration::from_millis(200 * step), Image::new(&disk, 512));
+        assert_eq!(turn.health.is_ok(), receiver.beat(beat).is_some());
+        turn.health.is_ok()
+    };
+    assert!(!(0..50).any(|step| takes(step, step)));
+    assert!((50..70).any(|step| takes(step, 49)), "that boot has ended");
+}
+
+#[test]
 fn any_octets_are_a_disk_or_a_fault() {
     let times = Times::new(Duration::from_secs(5), Duration::ZERO);
     let beat = Beat { boot: Id(3), state: State::Armed, times, disks: 1, ..Beat::default() };

@@ -10,6 +10,8 @@ pub const POLL: Duration = Duration::from_millis(25);
 pub const ANSWER: Duration = Duration::from_millis(100);
 /// One report of quorum allows pets for this long.
 pub const QUORUM: Duration = Duration::from_millis(750);
+/// A receiver takes the slot of another boot only after its beat has stopped for this long.
+pub const ABANDONED: Duration = Duration::from_secs(2);
 /// With a shorter timeout, an ordinary change of the ring could reset a node.
 pub const SHORTEST_WATCHDOG: Duration = Duration::from_secs(3);
 

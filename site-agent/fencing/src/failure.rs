@@ -92,7 +92,7 @@ impl FailureKind {
             Self::Unreachable => "look at the device's address, cable and power",
             Self::NoSuchPlug => "correct pcmk_host_map, or name the nodes in pcmk_host_list",
             Self::Refused => "give the device's user the right to switch power",
-            Self::TimedOut => "see whether the device hangs; restart its management card",
+            Self::TimedOut => "see whether the device hangs, and restart it if so",
             Self::VerifyFailed => "see which outlet really feeds the node",
             Self::NoReading => "run the agent by hand with action=status and verbose=1",
             Self::Unproven => "look at the machine, or add a device that can tell",

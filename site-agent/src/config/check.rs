@@ -73,6 +73,7 @@ pub fn check(config: &Config) -> Vec<Finding> {
     c.sockets(config);
     c.guard(config);
     c.sbd(config);
+    c.dump(config);
     c.fences(config);
     c.tickets(config);
     c.found.sort_by_key(|f| f.level);

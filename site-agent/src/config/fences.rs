@@ -71,10 +71,32 @@ impl Checker {
         if let Some(word) = c.guard.last_resort.as_ref().filter(|word| *word != "off") {
             node.guard.last_resort.clone_from(word);
         }
+        let mut slots = BTreeSet::new();
+        for name in node.nodes.iter().map(|one| &one.name) {
+            if !slots.insert(name.to_ascii_lowercase()) {
+                let what = format!("`{name}` would share a slot, because SBD ignores case");
+                self.error("[sbd]", what, "rename that node");
+            }
+        }
         if node.guard.margin() != self.timing.watchdog {
             self.error("[sbd]", "`guard-margin-ms` differs from `watchdog`", "remove that key");
         } else if let Err(what) = node.sbd_options() {
             self.error("[sbd]", what, "see docs/sbd.md; the timeout is `watchdog` in [timing]");
+        }
+    }
+
+    /// What is wrong with the announcement of crashes.
+    pub(super) fn dump(&mut self, c: &Config) {
+        let Some(dump) = c.node_settings().and_then(|node| node.dump) else { return };
+        if dump.loader.first().is_none_or(String::is_empty) {
+            let next = "remove that key, or name the command that reloads the crash kernel";
+            self.error("[cluster.dump]", "`loader` names no program", next);
+        }
+        for (key, ms) in [("grace-ms", dump.grace_ms), ("timeout-ms", dump.timeout_ms)] {
+            if ms < 1_000 {
+                let what = format!("`{key}` is less than a second, so no dump would survive");
+                self.error("[cluster.dump]", what, "give the time in milliseconds");
+            }
         }
     }
 

@@ -250,6 +250,7 @@ mod tests {
             ("5s", "2s", "whole seconds"),
             ("5s", "4500ms", "whole seconds"),
             ("/dev/sdb", "sdb", "absolute"),
+            ("name = \"p1\"", "name = \"P2\"", "share a slot"),
             ("\"/dev/sdb\"", "\"/a\", \"/b\", \"/c\", \"/d\"", "three"),
             ("\"/dev/sdb\"", "\"/a\", \"/a\"", "twice"),
             ("sbd =", "guard = { last-resort = \"kill\" }\nsbd =", "needs the last resort"),
@@ -264,6 +265,8 @@ mod tests {
     fn faults_in_the_nodes_are_refused() {
         for (from, to, word) in [
             ("node = \"p2\"\n", "", "p1, p2"),
+            ("{ arbitrator", "{ dump = { loader = [] }, arbitrator", "no program"),
+            ("{ arbitrator", "{ dump = { grace-ms = 30 }, arbitrator", "milliseconds"),
             ("node = \"p2\"", "node = \"r1\"", "p1, p2"),
             ("\"r2\", id = 2", "\"r2\", id = 1", "same name or id"),
             ("\"r2\"", "\"p1\"", "appears twice"),

@@ -32,7 +32,7 @@ pub(crate) enum ConfigCommand {
     Show(ShowArgs),
     /// Makes the daemons on this machine read agent.toml again.
     Reload,
-    /// Converts a booth, corosync or Pacemaker configuration, and reports on each setting.
+    /// Converts a booth, corosync, sbd or Pacemaker configuration, and reports on each setting.
     #[command(subcommand, flatten_help = true, disable_help_subcommand = true)]
     Import(import::ImportCommand),
     /// Recommends lease times for the round-trip time that you have measured.

@@ -9,6 +9,7 @@
 //! | `booth` | booth.conf → agent.toml, with the times before and after |
 //! | `corosync` | corosync.conf → the keys of agent.toml for the nodes of a site |
 //! | `cib` | a CIB's `rsc_ticket` constraints → tickets |
+//! | `sbd` | /etc/default/sbd → the keys of agent.toml for SBD |
 //! | `export` | agent.toml → booth.conf |
 //! | `page` | a file, line by line |
 
@@ -17,6 +18,7 @@ mod cib;
 mod corosync;
 mod export;
 mod page;
+mod sbd;
 
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
@@ -44,6 +46,8 @@ pub(crate) enum ImportCommand {
     Corosync(corosync::CorosyncArgs),
     /// Creates the tickets of agent.toml from the rsc_ticket constraints of a CIB.
     Cib(cib::CibArgs),
+    /// Creates the SBD settings of agent.toml from the configuration file of sbd.
+    Sbd(sbd::SbdArgs),
 }
 
 /// Does what was asked.
@@ -52,6 +56,7 @@ pub(crate) fn import(ctx: &Ctx, command: &ImportCommand) -> Result<Exit, Failure
         ImportCommand::Booth(args) => booth::run(ctx, args),
         ImportCommand::Corosync(args) => corosync::run(ctx, args),
         ImportCommand::Cib(args) => cib::run(ctx, args),
+        ImportCommand::Sbd(args) => sbd::run(ctx, args),
     }
 }
 

@@ -50,6 +50,13 @@ fn a_disk_is_overwritten_only_on_purpose_and_each_bad_disk_is_named() {
     let checks = both(&["doctor"]).out;
     assert!(checks.contains("msgwait is 6 s") && checks.contains("tierce-none"), "{checks}");
 
+    let old = dir.path().join("sbd");
+    let debians = std::fs::read_to_string("/etc/default/sbd").unwrap();
+    std::fs::write(&old, format!("{debians}\nSBD_DEVICE={disk}\n")).unwrap();
+    let imported = tierce(&["config", "import", "sbd", old.to_str().unwrap()]).ok();
+    assert!(imported.out.contains("\"3s\"") && imported.out.contains(disk), "{}", imported.out);
+    assert!(!imported.err.contains("WARNING"), "{}", imported.err);
+
     run("/usr/sbin/sbd", &["-d", disk, "allocate", "old"]);
     assert!(one(&["create"]).failed(107).err.contains("a slot of old"));
     assert!(one(&["ping", "old"]).failed(69).err.contains("has not answered"));

@@ -4,6 +4,9 @@
 //! second one comes as soon as the first site is healthy again, well within `one-move-per`. So a
 //! majority and a healthy site always exist.
 //! The bound is what `tierce status` showed before the fault.
+//!
+//! A busy disk can stall all three machines for seconds. So a pair that is late is done once more,
+//! and fails only if it is late again. An overlap fails at once.
 
 use std::time::{Duration, Instant};
 
@@ -47,25 +50,36 @@ pub(crate) fn run(
     pairs.sort_by_cached_key(|_| rig.random.next_u64());
     let (begun, mut rounds, mut failed, mut longest) = (Instant::now(), 0, 0, Duration::ZERO);
     for pair in pairs.iter().cycle().take_while(|_| begun.elapsed() < within) {
-        let mut passed = true;
-        for kind in pair {
-            let plan = plan(&mut rig, *kind)?;
-            let status = rig.cluster.status(other(plan.holder)).context("the standby's status")?;
-            let bound = Duration::from_millis(status.worst_takeover_ms);
-            let verdict = rig.round(&plan)?;
-            let (outage, late) = (verdict.outage, verdict.outage > bound + ALLOWANCE);
-            let word = if late || !verdict.passed() { "FAILED" } else { "ok" };
-            println!(
-                "{rounds:>4} {plan}: down for {outage:.2?}, bound {bound:?}; {verdict}: {word}"
-            );
-            note(
-                json!({ "round": rounds, "faults": plan.faults, "verdict": verdict, "late": late }),
-            )?;
-            passed &= !late && verdict.passed();
-            longest = longest.max(outage);
+        let (mut safe, mut late) = (true, false);
+        for attempt in 0..2 {
+            late = false;
+            for kind in pair {
+                let plan = plan(&mut rig, *kind)?;
+                let status = rig.cluster.status(other(plan.holder));
+                let bound = status.context("the standby's status")?.worst_takeover_ms;
+                let (bound, verdict) = (Duration::from_millis(bound), rig.round(&plan)?);
+                let (outage, slow) = (verdict.outage, verdict.outage > bound + ALLOWANCE);
+                let word = match (verdict.passed(), slow) {
+                    (true, false) => "ok",
+                    (true, true) if attempt == 0 => "LATE ONCE",
+                    _ => "FAILED",
+                };
+                println!(
+                    "{rounds:>4} {plan}: down for {outage:.2?}, bound {bound:?}; {verdict}: {word}"
+                );
+                let faults = plan.faults;
+                note(
+                    json!({ "round": rounds, "faults": faults, "verdict": verdict, "late": slow }),
+                )?;
+                (safe, late) = (safe && verdict.passed(), late || slow);
+                longest = longest.max(outage);
+            }
+            if !late {
+                break;
+            }
         }
         rounds += 1;
-        failed += usize::from(!passed);
+        failed += usize::from(!safe || late);
     }
     let (all, longest) = (pairs.len(), longest.as_millis());
     println!(

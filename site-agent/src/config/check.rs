@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tierce_ticket::configuration::Role;
@@ -329,12 +330,16 @@ impl Checker {
             }
             Some(_) => {}
         }
-        for u in self.timing.check().err().unwrap_or_default() {
+        let timing = self.timing;
+        let enough = (timing.promise.as_secs() + 1..=600)
+            .find(|s| Timing { promise: Duration::from_secs(*s), ..timing }.check().is_ok())
+            .map_or(String::new(), |s| format!("; promise = \"{s}s\" in [timing] is enough"));
+        for u in timing.check().err().unwrap_or_default() {
             let what = format!(
                 "{}: {}: {} = {} is not {} {} = {}",
                 u.rule, u.words, u.left, u.left_value, u.relation, u.right, u.right_value
             );
-            self.error("timing", what, u.hint);
+            self.error("timing", what, format!("{}{enough}", u.hint));
         }
     }
 

@@ -248,6 +248,7 @@ mod tests {
         assert_eq!((&*guard.last_resort, guard.margin_ms), ("watchdog", 5_000));
         for (from, to, word) in [
             ("5s", "2s", "whole seconds"),
+            ("cautious", "lan", "s\" in [timing] is enough"),
             ("5s", "4500ms", "whole seconds"),
             ("/dev/sdb", "sdb", "absolute"),
             ("name = \"p1\"", "name = \"P2\"", "share a slot"),

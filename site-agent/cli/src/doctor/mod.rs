@@ -109,6 +109,7 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
         all.push(disk(&look::disk(&config.data), &config.data, config.timing().renew_every));
         all.push(ways(&look::ways(&config)));
         all.extend(look::devices(&config)?.into_iter().map(device));
+        all.extend(nodes::watchdog(&config));
         all.extend(nodes::sbd(&config));
         all.extend(nodes::fencing(&config));
         config.site

@@ -13,6 +13,7 @@ node = "p1"
 data = "DATA"
 profile = "lan"
 timing = { promise = "10s", watchdog = "5s" }
+guard = { last-resort = "watchdog:/dev/tierce-dog" }
 sbd = { disks = ["DISK", "/dev/tierce-none"] }
 member = [
   { name = "paris", role = "site", nodes = [
@@ -49,6 +50,7 @@ fn a_disk_is_overwritten_only_on_purpose_and_each_bad_disk_is_named() {
     one(&["create", "--yes", "--watchdog", "3s"]).ok();
     let checks = both(&["doctor"]).out;
     assert!(checks.contains("msgwait is 6 s") && checks.contains("tierce-none"), "{checks}");
+    assert!(checks.contains("/dev/tierce-dog does not exist"), "{checks}");
 
     let old = dir.path().join("sbd");
     let debians = std::fs::read_to_string("/etc/default/sbd").unwrap();

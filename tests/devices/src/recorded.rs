@@ -26,10 +26,13 @@ pub(crate) async fn record(cell: &Cell, plug: &str) -> anyhow::Result<Row> {
     {
         parameters.insert("password".to_owned(), PASSWORD.to_owned());
     }
-    parameters.extend((cell.script.plugs.len() > 1).then(|| ("plug".to_owned(), plug.to_owned())));
     // The simulator gives all agents the same parameters. The recorder refuses unknown ones.
     let mut agent = Command::new(Path::new(AGENTS).join(&cell.agent));
     let described = String::from_utf8(agent.args(["-o", "metadata"]).output()?.stdout)?;
+    // An agent with `port_as_ip` has no plugs. Redfish names its system in another parameter.
+    if cell.script.plugs.len() > 1 && !described.contains("port_as_ip") {
+        parameters.insert("plug".to_owned(), plug.to_owned());
+    }
     parameters.retain(|name, _| described.contains(&format!("<parameter name=\"{name}\"")));
     let subject = Subject::new(&cell.agent, &Vec::from_iter(parameters)).map_err(Error::msg)?;
     let folders = Folders { fence: AGENTS.into(), ..Folders::default() };

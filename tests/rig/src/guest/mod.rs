@@ -27,6 +27,12 @@ const QEMU: &str = "/usr/bin/qemu-system-x86_64";
 /// The bridge of a [`Lan`].
 const BRIDGE: &str = "guests";
 
+/// Some cloud machines offer `/dev/kvm` without the processor's help. A stock kernel hangs there.
+fn has_virtualization() -> bool {
+    let processor = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    processor.split_whitespace().any(|flag| matches!(flag, "vmx" | "svm"))
+}
+
 /// Arguments for every kernel of a guest. They leave out what costs an emulator time, and they turn
 /// a panic into a reset.
 pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off rodata=off \
@@ -169,7 +175,10 @@ impl Plan {
         let dir = crate::directory("guest")?;
         let mut script = vec![format!("hostname {}", self.name)];
         let mut qemu = Command::new(QEMU);
-        qemu.args(["-accel", "kvm", "-accel", "tcg", "-cpu", "qemu64,+rdrand"])
+        if has_virtualization() {
+            qemu.args(["-accel", "kvm"]);
+        }
+        qemu.args(["-accel", "tcg", "-cpu", "qemu64,+rdrand"])
             .args(["-machine", "pc,usb=off,smm=off,vmport=off", "-nodefaults", "-no-reboot"])
             .args(["-display", "none", "-m", &self.memory_mib.to_string()])
             .args(["-append", &format!("{KERNEL_ARGUMENTS} {}", self.arguments.join(" "))])

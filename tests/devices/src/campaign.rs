@@ -1,16 +1,15 @@
 //! The table: agent × device × action × fault.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::Write as _;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{bail, ensure};
 use clap::Args;
 
 use crate::fault::Fault;
 use crate::known::Known;
+use crate::results::Results;
 use crate::script::{Script, library};
 use crate::worker::{Cell, Row};
 use crate::{pool, recorded};
@@ -26,6 +25,9 @@ pub(crate) struct Options {
     /// Only these faults.
     #[arg(long, value_delimiter = ',')]
     fault: Vec<String>,
+    /// Run the agent alone with this action, and fail for each wrong answer.
+    #[arg(long, value_parser = ["status", "off", "reboot", "monitor", "list"])]
+    action: Option<String>,
     /// Use this device file instead of those in tests/devices/files.
     #[arg(long)]
     file: Option<PathBuf>,
@@ -50,13 +52,17 @@ fn cells(options: &Options, known: &Known) -> anyhow::Result<Vec<Cell>> {
     };
     let mut cells = Vec::new();
     for script in &scripts {
-        let first = Cell { cold: options.cold, ..Cell::new(script, Fault::NONE) };
+        let (cold, action) = (options.cold, options.action.clone());
+        let first = Cell { action, cold, ..Cell::new(script, Fault::NONE) };
         let faults = Fault::all(script, first.wire).into_iter();
         cells.extend(faults.map(|fault| Cell { fault, ..first.clone() }));
         let agents = script.agents[1..].iter().cloned();
         cells.extend(agents.map(|agent| Cell { agent, ..first.clone() }));
         cells.extend(script.speaks[1..].iter().map(|&wire| Cell { wire, ..first.clone() }));
     }
+    all_exist("agent", &options.agent, cells.iter().map(|cell| cell.agent.clone()))?;
+    all_exist("device", &options.device, cells.iter().map(|cell| cell.script.name.clone()))?;
+    all_exist("fault", &options.fault, cells.iter().map(|cell| cell.fault.to_string()))?;
     let among = |wanted: &[String], name: &String| wanted.is_empty() || wanted.contains(name);
     cells.retain(|cell| {
         among(&options.agent, &cell.agent)
@@ -66,6 +72,19 @@ fn cells(options: &Options, known: &Known) -> anyhow::Result<Vec<Cell>> {
     });
     ensure!(!cells.is_empty(), "no device has this agent and fault; see docs/fence-simulator.md");
     Ok(cells)
+}
+
+/// A misspelt name must not shorten a run silently.
+fn all_exist(
+    what: &str,
+    names: &[String],
+    all: impl Iterator<Item = String>,
+) -> anyhow::Result<()> {
+    let all: BTreeSet<_> = all.collect();
+    if let Some(name) = names.iter().find(|name| !all.contains(*name)) {
+        bail!("there is no {what} {name}; choose from: {}", Vec::from_iter(all).join(", "));
+    }
+    Ok(())
 }
 
 /// Returns whether all results agree with known.toml.
@@ -79,45 +98,34 @@ pub(crate) fn run(options: &Options, jobs: usize) -> anyhow::Result<bool> {
     }
     let known = Known::read()?;
     let cells = cells(options, &known)?;
-    let (mut rows, mut file) = (BTreeMap::new(), None);
-    if let Some(path) = &options.json {
-        let name = || path.display().to_string();
-        file = Some(File::options().append(true).create(true).open(path).with_context(name)?);
-        for line in std::fs::read_to_string(path)?.lines() {
-            let row: Row = serde_json::from_str(line).with_context(name)?;
-            rows.insert(row.cell.clone(), row);
-        }
-    }
-    let left: Vec<_> = cells.iter().filter(|cell| !rows.contains_key(&cell.name())).collect();
+    let mut kept = Results::open(options.json.as_deref())?;
+    let left: Vec<_> = cells.iter().filter(|cell| !kept.rows.contains_key(&cell.name())).collect();
+    let action = options.action.as_deref().unwrap_or("off");
     let done = AtomicUsize::new(0);
     let new = pool::each(&left, jobs, |worker, cell| {
         // An agent that never ran says nothing false. That must not count as a result.
-        let ran = |row: &Row| row.calls.iter().any(|call| call.action == "off");
+        let ran = |row: &Row| row.calls.iter().any(|call| call.action == action);
         let incomplete = |row: &Row| !ran(row) || !known.compare(cell, row).gone.is_empty();
         let mut row = worker.run(cell, incomplete)?;
         ensure!(ran(&row), "the agent did not start in {}: {:?}", row.cell, row.calls);
-        let transcript = std::mem::take(&mut row.transcript);
-        if let Some(mut file) = file.as_ref() {
-            file.write_all((serde_json::to_string(&row)? + "\n").as_bytes())?;
-        }
         if options.verbose {
-            let calls = row.calls.iter().map(|call| format!("{}: {}", call.action, call.said));
-            let lines: Vec<_> = transcript.into_iter().chain(calls).collect();
-            println!("{}: {}\n  {}", row.cell, row.verdict, lines.join("\n  "));
+            println!("{}: {}\n  {}", row.cell, row.verdict, row.dialogue());
         }
+        row.transcript = Vec::new();
+        kept.keep(&row)?;
         let done = done.fetch_add(1, Ordering::Relaxed) + 1;
         if done.is_multiple_of(50) {
             eprintln!("{done} of {} cells", left.len());
         }
         Ok((row.cell.clone(), row))
     })?;
-    rows.extend(new);
-    let results: Vec<_> = cells.iter().map(|cell| (cell, &rows[&cell.name()])).collect();
+    kept.rows.extend(new);
+    let results: Vec<_> = cells.iter().map(|cell| (cell, &kept.rows[&cell.name()])).collect();
     table(&results);
     let mut agrees = true;
     for (cell, row) in results {
         let difference = known.compare(cell, row);
-        let new = difference.new.iter().map(|what| ("is not in known.toml", what));
+        let new = difference.new.iter().map(|what| ("was not expected", what));
         for (how, what) in new.chain(difference.gone.iter().map(|what| ("was not found", what))) {
             println!("FAILED: {}: {what} {how}", row.cell);
             agrees = false;

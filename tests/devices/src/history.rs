@@ -19,7 +19,7 @@ use crate::worker::{Cell, Patch, Row};
 struct History {
     /// Bugs that a commit has fixed.
     bug: Vec<Bug>,
-    /// Bugs of the installed programs, without a fix.
+    /// Bugs without a fix.
     alive: Vec<Bug>,
 }
 
@@ -61,7 +61,7 @@ enum Grade {
     Exception,
     /// A signal, or an exception that only a programming error causes.
     Crash,
-    /// A false "off", harm to another machine, or trust in a bad certificate.
+    /// A false "off" or success, harm to another machine, or trust in a bad certificate.
     Wrong,
 }
 
@@ -69,7 +69,7 @@ impl Grade {
     fn of(row: &Row) -> Self {
         let said = |text: &str| row.calls.iter().any(|call| call.said.contains(text));
         let mistakes = ["AttributeError", "IndexError", "KeyError", "NameError", "TypeError"];
-        if row.false_off || row.harmed {
+        if row.false_off || row.false_success || row.harmed {
             Self::Wrong
         } else if row.verdict == "done" {
             if row.cell.ends_with("certificate") { Self::Wrong } else { Self::Success }

@@ -62,16 +62,19 @@ impl Known {
     }
 
     pub(crate) fn compare(&self, cell: &Cell, row: &Row) -> Difference {
-        let entry = self.0.get(&cell.script.name).cloned().unwrap_or_default();
+        // The file describes fencings. An agent that runs alone has no excuse.
+        let fences = cell.action.is_none();
+        let entry = self.0.get(&cell.script.name).filter(|_| fences).cloned().unwrap_or_default();
         let fault = cell.fault.to_string();
         let defence = entry.false_off.iter().find(|(_, faults)| faults.contains(&fault));
         let defence = defence.map(|(defence, _)| *defence);
-        let healthy = cell.fault == Fault::NONE;
+        let healthy = fences && cell.fault == Fault::NONE;
         let proved = row.verdict == "dead" && !row.stays_off;
         let mut difference = Difference::default();
         for (what, expected, found) in [
             ("the agent's false \"off\"", defence.is_some(), row.false_off),
             ("Tierce's false \"dead\"", false, row.false_dead()),
+            ("the agent's false success", false, row.false_success),
             ("another machine switched", false, row.harmed),
             ("a fencing that works", healthy && entry.no_proof.is_none(), healthy && proved),
         ] {

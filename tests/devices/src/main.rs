@@ -21,6 +21,7 @@ mod own;
 mod pool;
 mod random;
 mod recorded;
+mod results;
 mod script;
 mod wire;
 mod worker;
@@ -61,6 +62,9 @@ enum Command {
         /// How many fencings.
         #[arg(long, default_value_t = 2_500)]
         count: u64,
+        /// Append each result to this file, and skip the seeds that it has already.
+        #[arg(long, value_name = "FILE")]
+        json: Option<PathBuf>,
     },
     /// Records simulated devices as `tierce fence record` does, and fences on the recordings.
     Record {
@@ -94,8 +98,8 @@ fn main() -> ExitCode {
         None if arguments.worker => worker::run().map(|()| true),
         None => campaign::run(&arguments.campaign, jobs),
         Some(Command::Own { runs }) => own::run(*runs),
-        Some(Command::Random { from, count }) => {
-            random::run(*from..from.saturating_add(*count), jobs)
+        Some(Command::Random { from, count, json }) => {
+            random::run(*from..from.saturating_add(*count), json.as_deref(), jobs)
         }
         Some(Command::Record { devices, verbose }) => recorded::run(devices, *verbose, jobs),
         Some(Command::History { device }) => history::run(device, jobs),

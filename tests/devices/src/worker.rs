@@ -75,7 +75,8 @@ impl Cell {
 
     pub(crate) fn name(&self) -> String {
         let wire = format!("{:?}", self.wire).to_lowercase();
-        format!("{} {} {wire} {}", self.script.name, self.agent, self.fault)
+        let action = self.action.as_ref().map(|action| format!(" {action}")).unwrap_or_default();
+        format!("{} {}{action} {wire} {}", self.script.name, self.agent, self.fault)
     }
 
     /// The agent's parameters, without the plug.
@@ -131,6 +132,9 @@ pub(crate) struct Row {
     pub(crate) alive: bool,
     /// The agent reported a running machine as off.
     pub(crate) false_off: bool,
+    /// `monitor` succeeded after an error, or `list` left out a plug of a healthy device.
+    #[serde(default)]
+    pub(crate) false_success: bool,
     /// Another machine was switched.
     pub(crate) harmed: bool,
     /// The agent ended with a Python exception or a signal.
@@ -145,6 +149,12 @@ pub(crate) struct Row {
 impl Row {
     pub(crate) fn false_dead(&self) -> bool {
         self.verdict == "dead" && self.alive
+    }
+
+    /// What the device heard and said, and the result of each call, in indented lines.
+    pub(crate) fn dialogue(&self) -> String {
+        let calls = self.calls.iter().map(|call| format!("{}: {}", call.action, call.said));
+        self.transcript.iter().cloned().chain(calls).collect::<Vec<_>>().join("\n  ")
     }
 
     fn note(&mut self, tried: &Try, alive: bool) {
@@ -211,7 +221,7 @@ fn install(cell: &Cell) -> anyhow::Result<PathBuf> {
         return Ok(agent);
     }
     let real = Path::new("/usr/sbin").join(&cell.agent);
-    ensure!(real.exists(), "{} is missing; run this with tests/run fencing", real.display());
+    ensure!(real.exists(), "{} is missing; install it, or correct `agents`", real.display());
     fs::copy(real, &agent)?;
     let Some(patch) = &cell.patch else {
         let text = fs::read_to_string(&agent).unwrap_or_default();
@@ -298,6 +308,15 @@ fn alone(cell: &Cell, agent: &Path, plug: &str, action: &str, on: &Shared) -> an
                 _ => said.contains(" OFF") && action != "list",
             };
             row.false_off |= claims && model.alive();
+            row.false_success |= match (action, cell.fault.kind.error()) {
+                ("monitor", Some(error)) => {
+                    on.lock().transcript.iter().any(|line| line.contains(error.text))
+                }
+                ("list", _) if cell.fault == Fault::NONE && model.plugs.len() > 1 => {
+                    !said.contains(plug) && said.trim() != "N/A"
+                }
+                _ => false,
+            };
         } else {
             let errors = String::from_utf8_lossy(&output.stderr);
             let mut lines =

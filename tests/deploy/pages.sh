@@ -30,6 +30,17 @@ mount -t tmpfs none /run/netns
 ip link add lan type bridge
 ip link set lan up
 
+# A page that names a shared disk gets a loop device. The kernel frees it when this test ends.
+if disk=$(cat "$@" | grep -o '/dev/disk/by-id/[a-z0-9-]*' | sort -u); then
+	truncate -s 4M $lab/disk
+	loop=$(losetup --find --show $lab/disk)
+	exec 4<"$loop"
+	losetup --detach "$loop"
+	mount --mkdir -t tmpfs none /dev/disk
+	mkdir /dev/disk/by-id
+	ln -s "$loop" "$disk"
+fi
+
 make_machine() { # make_machine NAME ADDRESS
 	local root=$lab/$1/root
 	mkdir -p "$root" "$lab/$1/new" "$lab/$1/work"

@@ -24,6 +24,12 @@ systemctl() (
 			set -a && . /etc/default/etcd
 			setsid -f runuser -u etcd -- etcd --data-dir /var/lib/etcd/default
 			;;
+		tierce-agent)
+			# They have no watchdog either, so the guard only records a reset.
+			grep -q '^last-resort' /etc/tierce/agent.toml ||
+				printf '[guard]\nlast-resort = "record:/tmp/reset"\n' >>/etc/tierce/agent.toml
+			service tierce-agent restart
+			;;
 		patroni) setsid -f runuser -u postgres -- patroni /etc/patroni/config.yml ;;
 		*) return 1 ;;
 		esac >"/var/log/$unit.log" 2>&1

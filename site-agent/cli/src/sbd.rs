@@ -66,6 +66,13 @@ const UNCHANGED: &str = "nothing was changed";
 
 /// Does what was asked.
 pub(crate) fn run(ctx: &Ctx, args: &SbdArgs) -> Result<Exit, Failure> {
+    // The parser keeps only the values on one side of the subcommand.
+    let named = std::env::args_os().filter(|word| word.as_encoded_bytes().starts_with(b"--disk"));
+    if named.count() > args.disk.len() {
+        let (what, next) =
+            ("--disk stands before and after the command", "name all disks after it");
+        return Err(Failure::new(codes::USAGE, what, UNCHANGED, "tierce sbd --help", next));
+    }
     let path = args.config.clone().unwrap_or_else(usual_config);
     let needed = args.disk.is_empty() || args.config.is_some();
     let config = if needed { Some(load(&path)?) } else { load(&path).ok() };
@@ -192,6 +199,12 @@ impl Session<'_> {
         {
             let (what, next) = ("the watchdog's timeout is 3 to 3600 whole seconds", "use 5s");
             return Err(Failure::new(codes::USAGE, what, UNCHANGED, "tierce sbd show", next));
+        }
+        for (at, disk) in self.disks.iter().enumerate() {
+            if let Some(other) = self.disks[..at].iter().find(|other| admin::is_same(other, disk)) {
+                let what = format!("{} and {} are the same disk", other.display(), disk.display());
+                return Err(Failure::new(codes::USAGE, what, UNCHANGED, "lsblk", "name it once"));
+            }
         }
         // Look at all disks first, so that a refusal leaves them all as they are.
         for (disk, content) in self.disks.iter().zip(self.on_each(admin::content)) {

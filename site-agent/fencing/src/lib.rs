@@ -50,6 +50,7 @@ mod request;
 pub mod sbd;
 mod text;
 mod topology;
+mod validate;
 mod verdict;
 mod worth;
 
@@ -66,6 +67,7 @@ pub use io::{Cassette, CassetteError, Fault, Player, Recorder, World};
 pub use members::{Boot, Member, Members, Watchdog};
 pub use request::{Action, Delay, Request, Verb};
 pub use topology::{Level, Plan, Target, plans};
+pub use validate::validate;
 pub use verdict::{
     Outcome, PowerBack, Proof, Record, Reset, ResetEvidence, Seen, Try, Verdict, Why,
 };

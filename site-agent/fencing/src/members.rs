@@ -3,7 +3,7 @@
 //! A power device needs none of it. Other proofs say that one *boot* of a node has ended. They need
 //! to know which boot ran the node's resources, and what that boot has promised.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -76,6 +76,10 @@ impl FromStr for Boot {
 pub struct Member {
     /// What it has said since it last joined. `None` after it has left or was fenced.
     pub boot: Option<Boot>,
+    /// It is in the ring of this node.
+    pub present: bool,
+    /// The SBD disks on which this node has seen it write, up to its loss from the ring.
+    pub writes: BTreeSet<String>,
     /// Since when this node has been in quorate rings without it, with no interruption.
     pub lost: Option<Instant>,
     /// How often it has joined. A proof for one boot is void once the node has joined again.
@@ -84,6 +88,13 @@ pub struct Member {
     pub crash: Option<Crash>,
     /// The fencer asks the node with this boot to reset itself.
     pub reset: Option<String>,
+}
+
+impl Member {
+    /// The watchdog of its last boot, if that ran SBD.
+    pub fn watchdog(&self) -> Option<Watchdog> {
+        self.boot.as_ref()?.watchdog
+    }
 }
 
 /// The nodes by name. Clones share one table: the ring's driver writes it, and fencers read it.

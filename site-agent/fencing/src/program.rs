@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::io::Read as _;
+use std::io::{IsTerminal as _, Read as _};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
@@ -107,12 +107,18 @@ impl Program {
 
     /// The program of any agent. `act` does each action but `metadata`, and returns the exit code.
     pub(crate) fn run(&'static self, act: impl Fn(&Options) -> Result<u8, Failure>) -> ExitCode {
+        let mut arguments = std::env::args_os().skip(1).peekable();
+        let is_typed = arguments.peek().is_none() && std::io::stdin().is_terminal();
+        if is_typed || arguments.any(|word| word == "-h" || word == "--help") {
+            print!("{}", self.help());
+            return ExitCode::from(u8::from(is_typed));
+        }
         let done = self.read().and_then(|options| match options.get("action") {
             "metadata" => {
                 print!("{}", self.metadata());
                 Ok(0)
             }
-            action if self.actions.contains(&action) => act(&options),
+            action if self.actions.contains(&action) => act(&options.checked()?),
             action => Err(wrong(format!("there is no action {action}"))),
         });
         match done {
@@ -153,11 +159,24 @@ impl Program {
                 _ => return Err(wrong(format!("{argument}: write --name=value, or -o ACTION"))),
             };
             if self.parameter(&named(name)).is_none() {
-                return Err(wrong(format!("there is no option {name}; see -o metadata")));
+                return Err(wrong(format!("there is no option {name}; see --help")));
             }
             given.insert(named(name), value);
         }
         Ok(Options { program: self, given })
+    }
+
+    fn help(&self) -> String {
+        let Self { name, about, success, .. } = self;
+        let mut out = format!(
+            "{about}.\n{success}.\n\nUsage: {name} -o ACTION [--NAME=VALUE]..\n\
+             Without arguments, it reads lines NAME=VALUE from its input.\n\nActions: {}\n\n",
+            self.actions.join(", ")
+        );
+        for (name, _, default, about) in self.shared.iter().chain(self.parameters) {
+            let _ = writeln!(out, "  {:<24} {about}", format!("--{name}={default}"));
+        }
+        out
     }
 
     /// As the FenceAgentAPI's schema wants it.
@@ -192,13 +211,30 @@ impl Program {
 }
 
 impl Options {
+    /// Refuses a value that does not have the type of its parameter.
+    pub(crate) fn checked(self) -> Result<Self, Failure> {
+        for &(name, kind, ..) in self.program.shared.iter().chain(self.program.parameters) {
+            let is_unset = matches!(&*self.get(name).to_lowercase(), "0" | "no" | "off" | "false");
+            match (name, kind) {
+                ("ipport", _) => drop(self.port()?),
+                ("guid", _) => drop(self.guid()?),
+                (_, "second") => drop(self.time(name)?),
+                (_, "boolean") if !self.is_set(name) && !is_unset => {
+                    return Err(wrong(format!("{name} takes 1 or 0")));
+                }
+                _ => {}
+            }
+        }
+        Ok(self)
+    }
+
     pub(crate) fn get(&self, name: &str) -> &str {
         let default = self.program.parameter(name).map_or("", |parameter| parameter.2);
         self.given.get(name).filter(|value| !value.is_empty()).map_or(default, String::as_str)
     }
 
     pub(crate) fn is_set(&self, name: &str) -> bool {
-        matches!(self.get(name), "1" | "yes" | "on" | "true")
+        matches!(&*self.get(name).to_lowercase(), "1" | "yes" | "on" | "true")
     }
 
     pub(crate) fn time(&self, name: &str) -> Result<Duration, Failure> {
@@ -207,7 +243,10 @@ impl Options {
 
     pub(crate) fn port(&self) -> Result<u16, Failure> {
         let port = self.get("ipport");
-        port.parse().map_err(|_| wrong(format!("ipport {port} is no port")))
+        port.parse()
+            .ok()
+            .filter(|port| *port != 0)
+            .ok_or_else(|| wrong(format!("ipport {port} is no port")))
     }
 
     /// The number by which the machine is known, as 32 digits.

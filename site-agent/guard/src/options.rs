@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use tierce_sbd::core::MAX_DISKS;
-use tierce_sbd::core::format::Name;
+use tierce_sbd::core::format::{Name, Site};
 use tierce_sbd::core::times::SHORTEST_WATCHDOG;
 
 /// Exit code for a wrong command line.
@@ -28,6 +28,7 @@ usage: tierce-guard --socket PATH --last-resort NAME [options]
   --watchdog-timeout S    the watchdog's timeout in whole seconds (default 5); the guard refuses
                           an agent whose `watchdog` in [timing] is shorter
   --sbd NODE              run SBD for the node of this name; needs the last resort `watchdog`
+  --sbd-site NAME         refuse disks that a site of another name has used
   --sbd-disk PATH         a shared disk with an SBD header; up to three; none: diskless
   --sbd-ring-ms N         also pet while the node reports quorum, which it may still do N
                           milliseconds after it has lost it
@@ -60,6 +61,8 @@ pub enum LockMemory {
 pub struct SbdOptions {
     /// The name of its slot.
     pub node: Name,
+    /// Its site.
+    pub site: Site,
     /// Up to three shared disks.
     pub disks: Vec<PathBuf>,
     /// How long the node may report a quorum that it has lost. Zero: reports allow no pet.
@@ -137,6 +140,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, String> 
     let mut socket = None;
     let mut resort = None;
     let (mut node, mut disks, mut ring) = (None, Vec::new(), Duration::ZERO);
+    let mut site = Site::default();
     let mut options = Options::new(PathBuf::new(), LastResortSpec::Kill);
     while let Some(arg) = args.next() {
         let name = arg.to_string_lossy().into_owned();
@@ -159,6 +163,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, String> 
                 let name = Name::new(&value()?.to_string_lossy());
                 node = Some(name.ok_or("--sbd takes a name of 1 to 63 octets")?);
             }
+            "--sbd-site" => site = Site::named(&value()?.to_string_lossy()),
             "--sbd-disk" => disks.push(PathBuf::from(value()?)),
             "--sbd-ring-ms" => ring = Duration::from_millis(number(&name, &value()?, 1, 600_000)?),
             "--events" => options.events = Some(PathBuf::from(value()?)),
@@ -177,7 +182,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, String> 
         "--last-resort is missing: watchdog and sysrq reset this machine, kill and record do not",
     )?;
     match node {
-        Some(node) => options.sbd = Some(SbdOptions { node, disks, ring }),
+        Some(node) => options.sbd = Some(SbdOptions { node, site, disks, ring }),
         None if disks.is_empty() && ring.is_zero() => {}
         None => return Err("--sbd is missing: the name of this node".to_owned()),
     }

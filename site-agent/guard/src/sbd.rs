@@ -84,7 +84,7 @@ impl Sbd {
         let shared = Arc::new(Shared { keeper, news: news.map_err(sys_err("eventfd"))? });
         let mut disks = Vec::new();
         for (at, path) in sbd.disks.iter().enumerate() {
-            let (disk, receiver) = (Disk::new(path), Receiver::new(sbd.node, boot));
+            let (disk, receiver) = (Disk::new(path), Receiver::new(sbd.node, sbd.site, boot));
             let (shared, realtime) = (Arc::clone(&shared), options.realtime);
             let thread = std::thread::Builder::new().name("disk".to_owned()).stack_size(STACK);
             let started = thread.spawn(move || {

@@ -1,14 +1,15 @@
 //! What an operator does with a disk. No function here writes a pill.
 
+use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::core::format::{
-    Command, Fault, Header, Id, Image, Message, Name, SECTORS, SLOTS, Slot, Write,
+    Command, Fault, Header, Id, Image, Message, Name, SECTORS, SLOTS, Slot, Write, other_data,
 };
 use crate::core::sender::{Order, Sender};
 use crate::core::times::{LOOP, POLL, Times};
@@ -52,22 +53,6 @@ pub enum Content {
     Other(&'static str),
 }
 
-/// Where common formats have their magic number.
-const SIGNATURES: &[(usize, &[u8], &str)] = &[
-    (0, b"SBD_SBD_", "an SBD header that Tierce cannot use"),
-    (0, b"XFSB", "an XFS file system"),
-    (0, b"LUKS\xba\xbe", "an encrypted LUKS volume"),
-    (512, b"LABELONE", "an LVM volume"),
-    (512, b"EFI PART", "a partition table"),
-    (4096, b"EFI PART", "a partition table"),
-    (4096, b"\xfc\x4e\x2b\xa9", "a member of a RAID"),
-    (1080, b"\x53\xef", "an ext2, ext3 or ext4 file system"),
-    (4086, b"SWAPSPACE2", "swap space"),
-    (65_536, b"\x01\x16\x19\x70", "a GFS2 file system"),
-    (65_600, b"_BHRfS_M", "a Btrfs file system"),
-    (510, b"\x55\xaa", "a partition table or a boot sector"),
-];
-
 /// Looks at the sectors that `create` would overwrite. Refuses a disk that is mounted here.
 pub fn content(disk: &mut Disk) -> Result<Content, DiskError> {
     if is_claimed(disk.path()) {
@@ -82,18 +67,41 @@ pub fn content(disk: &mut Disk) -> Result<Content, DiskError> {
     if octets.iter().all(|octet| *octet == 0) {
         return Ok(Content::Empty);
     }
-    if Image::new(octets, size).is_ok() {
-        return Ok(Content::Sbd(list(disk)?.slots));
-    }
-    let known = SIGNATURES.iter().find(|(at, magic, _)| octets[*at..].starts_with(magic));
-    Ok(Content::Other(known.map_or("data of an unknown kind", |(.., what)| what)))
+    Ok(match Image::new(octets, size).err() {
+        None => Content::Sbd(list(disk)?.slots),
+        Some(Fault::Version | Fault::SectorSize(_)) => {
+            Content::Other("an SBD header that Tierce cannot use")
+        }
+        Some(_) => Content::Other(other_data(octets).unwrap_or("data of an unknown kind")),
+    })
 }
 
 /// The kernel refuses an exclusive open of a block device that a file system or a mapping uses.
 fn is_claimed(path: &Path) -> bool {
-    let exclusive = || std::fs::File::options().read(true).custom_flags(libc::O_EXCL).open(path);
-    path.metadata().is_ok_and(|found| found.file_type().is_block_device())
-        && exclusive().is_err_and(|e| e.raw_os_error() == Some(libc::EBUSY))
+    let is_busy = |path: &Path| {
+        let exclusive = || File::options().read(true).custom_flags(libc::O_EXCL).open(path);
+        path.metadata().is_ok_and(|found| found.file_type().is_block_device())
+            && exclusive().is_err_and(|e| e.raw_os_error() == Some(libc::EBUSY))
+    };
+    let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    let mut devices = devices.map(|device| Path::new("/dev").join(device.file_name()));
+    is_busy(path) || devices.any(|device| is_same(&device, path) && is_busy(&device))
+}
+
+/// Whether two paths lead to one device or file, also through a link or a loop device.
+pub fn is_same(one: &Path, other: &Path) -> bool {
+    let identity = |path: &Path| {
+        let found = path.metadata().ok()?;
+        if !found.file_type().is_block_device() {
+            return Some((found.dev(), Some(found.ino())));
+        }
+        let (major, minor) = (libc::major(found.rdev()), libc::minor(found.rdev()));
+        let name =
+            std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/loop/backing_file"));
+        let file = name.and_then(|name| std::fs::metadata(name.trim_end()));
+        Some(file.map_or((found.rdev(), None), |file| (file.dev(), Some(file.ino()))))
+    };
+    identity(one).is_some_and(|one| Some(one) == identity(other))
 }
 
 /// Writes a new header and empty slots, with sbd's usual times for this watchdog timeout.

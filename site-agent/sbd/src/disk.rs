@@ -45,6 +45,11 @@ impl Disk {
         &self.path
     }
 
+    /// The next transfer opens the path again.
+    pub fn close(&mut self) {
+        self.open = None;
+    }
+
     /// An error about this disk.
     pub fn error(&self, why: impl Display) -> DiskError {
         DiskError { path: self.path.clone(), why: why.to_string() }

@@ -63,7 +63,11 @@ pub fn send(
             return Ok((evidence, sender.victim().unwrap_or_default().watchdog));
         }
         let all_answer = !sender.faults().contains(&Some(Fault::Silent));
-        if now >= within || now >= PATIENCE && all_answer && sender.victim().is_err() {
+        let is_hopeless = match sender.victim() {
+            Ok(times) => now >= times.silent() && sender.doubt() == Doubt::Unverified,
+            Err(_) => now >= PATIENCE && all_answer,
+        };
+        if now >= within || is_hopeless {
             return Err(SendError::of(&sender, paths));
         }
     }

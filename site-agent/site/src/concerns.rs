@@ -1,5 +1,7 @@
 //! What is wrong in the cluster of a site's nodes, read from its CIB.
 
+mod fencing;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -25,6 +27,10 @@ pub(crate) const NO_AGENT: &str = "tierce-fault-agent";
 pub(crate) const DEVICE_FAULT: &str = "tierce-fault-device-";
 /// The value says why the node would not announce its crash, or would not hear of another.
 pub(crate) const DUMP_FAULT: &str = "tierce-fault-dump";
+/// The value says which member SBD could not fence from this node, then "; " and the next step.
+pub(crate) const SBD_FAULT: &str = "tierce-fault-sbd";
+/// The node has failed the last `tierce nodes fence --test`. The testing node sets it.
+pub(crate) const FAILED_TEST: &str = "tierce-fence-test-failed";
 /// Followed by the number of a ring network. The value lists the nodes that are not reached on it.
 pub(crate) const LINK_FAULT: &str = "tierce-fault-link-";
 /// Followed by the id of a resource whose address has no carrier. The value is the interface.
@@ -210,15 +216,6 @@ impl Look<'_> {
         }
     }
 
-    fn dumps(&mut self) {
-        for [node, _, why] in reported(self.doc, DUMP_FAULT) {
-            self.found.push((
-                format!("a fencing may destroy a crash dump, because of node {node}: {why}"),
-                format!("on {node}: kdump-config status; see docs/crash-dumps.md"),
-            ));
-        }
-    }
-
     /// Resources that have failed on several nodes, or so often that a node is closed to them.
     fn failures(&mut self) {
         let mut failed: BTreeMap<&str, BTreeMap<&str, i32>> = BTreeMap::new();
@@ -277,6 +274,11 @@ impl Look<'_> {
                         format!("node {node} has crashed, and may still be writing its dump"),
                         format!("wait for its reboot; if it stays away after that, {start}"),
                     )
+                } else if fencing.is_some() && self.has_only_sbd() {
+                    (
+                        format!("node {node} was fenced and has not come back"),
+                        format!("check its console and its power; if it runs, {start}"),
+                    )
                 } else if fencing.is_some() {
                     (
                         format!("node {node} was fenced and has not come back; it may be off"),
@@ -288,64 +290,6 @@ impl Look<'_> {
                 self.say(what, &next, &format!("on {node}: systemctl start pacemaker"));
             }
         }
-    }
-
-    fn fencing(&mut self) {
-        let edit =
-            |what: &str| format!("tierce cib show > cib.xml; {what}; tierce cluster push cib.xml");
-        if !devices::wanted(self.doc) {
-            if self.nodes.len() > 1 {
-                let what = "fencing is off, so two nodes may run the same resource".to_owned();
-                self.say(
-                    what,
-                    &edit("set stonith-enabled=true"),
-                    "pcs property set stonith-enabled=true",
-                );
-            }
-            return;
-        }
-        let all = section(self.doc, "resources").filter(|e| e.attr("class") == Some("stonith"));
-        for id in all.filter_map(Element::id) {
-            self.device(id);
-        }
-        let (devices, levels, mut wrong) = devices::of(self.doc);
-        let plans = tierce_fencing::plans(devices, levels, &self.nodes);
-        wrong.extend(plans.as_ref().err().map(ToString::to_string));
-        let own = self.manager == Manager::Tierce;
-        // Pacemaker can fence in ways that are not known here.
-        if !own && (!wrong.is_empty() || self.is_on("have-watchdog")) {
-            return;
-        }
-        if !wrong.is_empty() {
-            let what = "the configuration of fencing has an error".to_owned();
-            self.found.push((what, "tierce nodes fence --test".to_owned()));
-        }
-        let plans = self.nodes.iter().zip(plans.unwrap_or_default());
-        let bare =
-            plans.filter(|(_, plan)| if own { !plan.proves } else { plan.levels.is_empty() });
-        let bare: Vec<&str> = bare.map(|(node, _)| *node).collect();
-        if !bare.is_empty() {
-            let what = format!("no fence device covers {}", bare.join(", "));
-            let add = format!("tierce cluster add fence AGENT {}:NAME=VALUE", bare[0]);
-            self.say(what, &add, "pcs stonith create --help");
-        }
-    }
-
-    fn device(&mut self, id: &str) {
-        let (fault, count) = (format!("{DEVICE_FAULT}{id}"), format!("fail-count-{id}#start_0"));
-        let told: Vec<_> = self.nodes.iter().map(|node| attributes(self.doc, node)).collect();
-        let what = if let Some(how) = told.iter().find_map(|all| all.get(fault.as_str())) {
-            format!("fence device {id} does not work ({how})")
-        } else if told.iter().any(|all| all.get(count.as_str()).is_some_and(|n| *n != "0")) {
-            format!("fence device {id} has failed to start")
-        } else {
-            return;
-        };
-        self.say(
-            what,
-            "tierce nodes fence --test",
-            &format!("repair it, then crm_resource --cleanup --resource {id}"),
-        );
     }
 
     fn maintenance(&mut self) {
@@ -456,6 +400,18 @@ mod tests {
         let bare = WELL.replace("<!--a-->", &pair(DUMP_FAULT, "no crash kernel is loaded"));
         let all = found(bare, Manager::Tierce);
         assert!(all.len() == 1 && all[0].0.contains("n1: no crash kernel"), "{all:?}");
+        for (name, value, what, next) in [
+            (FAILED_TEST, "1", "failed for n1", "fence --test"),
+            (SBD_FAULT, "d cannot fence node n2: why; cure", "n2: why (seen from n1)", "cure"),
+        ] {
+            let all = found(WELL.replace("<!--a-->", &pair(name, value)), Manager::Tierce);
+            assert!(
+                all.len() == 1 && all[0].0.contains(what) && all[0].1.contains(next),
+                "{all:?}"
+            );
+        }
+        let sbd = WELL.replace("fence_apc", "fence_tierce_sbd").replace(up, fenced);
+        assert!(found(sbd, Manager::Tierce)[0].1.contains("its console"), "SBD gives no power");
         let cut = WELL.replace("<!--a-->", &pair("tierce-fault-link-2", "n2"));
         let all = found(cut, Manager::Tierce);
         assert!(all.len() == 1 && all[0].0.contains("n1 does not reach n2"), "{all:?}");

@@ -35,7 +35,8 @@ pub(crate) fn of(doc: &Document) -> (Vec<Device>, Vec<Level>, Vec<String>) {
     let levels = levels.filter_map(|level| {
         let read = read_level(level);
         if read.is_none() {
-            wrong.push(format!("line {}: this fencing-level is not understood", level.line()));
+            let id = level.id().unwrap_or_default();
+            wrong.push(format!("fencing-level {id} needs an index, and target or target-pattern"));
         }
         read
     });
@@ -46,6 +47,18 @@ pub(crate) fn of(doc: &Document) -> (Vec<Device>, Vec<Level>, Vec<String>) {
 /// The fence devices of a CIB. One with a mistake in its parameters is left out.
 pub fn fence_devices(doc: &Document) -> Vec<Device> {
     of(doc).0
+}
+
+/// The mistakes in the fence devices and the topology of a CIB. No device is asked.
+pub fn fencing_errors(doc: &Document) -> Vec<String> {
+    let (devices, levels, mut wrong) = of(doc);
+    let refused = devices.iter().filter_map(|device| {
+        let failure = tierce_fencing::validate(device).err()?;
+        Some(format!("fence device {}: {}", device.name(), failure.said))
+    });
+    wrong.extend(refused);
+    wrong.extend(tierce_fencing::plans(devices, levels, &[]).err().map(|e| e.to_string()));
+    wrong
 }
 
 fn device<'a>(primitive: Element<'a>, ids: &Ids<'a>) -> Result<Device, FencingError> {
@@ -159,7 +172,7 @@ mod tests {
         assert_eq!(devices.iter().map(Device::name).collect::<Vec<_>>(), ["ipmi1"]);
         assert_eq!(levels.len(), 1);
         assert!(
-            wrong.len() == 2 && wrong[0].contains("odd") && wrong[1].contains("line 6"),
+            wrong.len() == 2 && wrong[0].contains("odd") && wrong[1].contains("level m"),
             "{wrong:?}"
         );
         assert!(wanted(&doc));

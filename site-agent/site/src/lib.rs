@@ -52,7 +52,7 @@ mod task;
 mod ticket_resources;
 
 pub use actions::attempt;
-pub use devices::fence_devices;
+pub use devices::{fence_devices, fencing_errors};
 pub use error::SiteError;
 pub use handle::{Ask, Site, State};
 pub use installed::installed;

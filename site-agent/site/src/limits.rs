@@ -72,3 +72,6 @@ pub const SEARCHES: u32 = 8;
 pub const STRAY_SEARCH: Duration = Duration::from_secs(10);
 /// The guard has started SBD within this time, or has failed to. It waits 10 s for its disks.
 pub const SBD_START: Duration = Duration::from_secs(12);
+
+/// A new node or device needs a moment until SBD can fence with it. A longer time is a fault.
+pub const SBD_SETTLES: Duration = Duration::from_secs(4);

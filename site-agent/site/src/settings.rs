@@ -86,11 +86,14 @@ pub struct GuardSettings {
     /// The shared disks of SBD, whose watchdog has the margin as its timeout. Empty: diskless.
     /// `None`: no SBD.
     pub sbd: Option<Vec<PathBuf>>,
+    /// Tenant and site. The node uses no SBD disk of another site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sbd_site: Option<String>,
 }
 
 impl Default for GuardSettings {
     fn default() -> Self {
-        Self { last_resort: "kill".to_owned(), margin_ms: 1_000, sbd: None }
+        Self { last_resort: "kill".to_owned(), margin_ms: 1_000, sbd: None, sbd_site: None }
     }
 }
 
@@ -250,6 +253,7 @@ impl File {
         let words = ["--sbd", &self.node, "--watchdog-timeout", &seconds, "--sbd-ring-ms", &ring];
         let mut words: Vec<OsString> = words.map(OsString::from).into();
         words.extend(disks.iter().flat_map(|disk| ["--sbd-disk".into(), disk.into()]));
+        words.extend(self.guard.sbd_site.iter().flat_map(|s| ["--sbd-site".into(), s.into()]));
         let rest = ["--socket", "-", "--last-resort", &self.guard.last_resort].map(OsString::from);
         tierce_guard::options::parse(words.iter().cloned().chain(rest))?;
         Ok(words)

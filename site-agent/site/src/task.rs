@@ -106,6 +106,7 @@ struct Task {
     boot: Boot,
     /// What the fencer knows of all nodes.
     members: Members,
+    watchers: tierce_fencing::sbd::Watchers,
 }
 
 fn clock() -> Clock {

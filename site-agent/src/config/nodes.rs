@@ -87,6 +87,7 @@ impl Config {
             last_resort: "watchdog".to_owned(),
             margin_ms: self.timing().watchdog.as_millis() as u64,
             sbd: Some(sbd.disks.clone()),
+            sbd_site: Some(format!("{}/{}", self.tenant, self.site)),
         });
         Some(File {
             node: self.node.clone()?,
@@ -103,7 +104,7 @@ impl Config {
             guard: GuardSettings {
                 last_resort: self.guard.of_node.clone().unwrap_or(usual.last_resort),
                 margin_ms: cluster.guard_margin_ms.unwrap_or(usual.margin_ms),
-                sbd: usual.sbd,
+                ..usual
             },
             dump: cluster.dump.map(DumpSettings::from),
             arbitrator: arbitrator.map(|member| ArbitratorSettings {

@@ -166,7 +166,7 @@ pub(super) fn ticket(named: Option<&str>) -> Result<String, Failure> {
     }
 }
 
-fn usage(what: &str, next: &str) -> Failure {
+pub(super) fn usage(what: &str, next: &str) -> Failure {
     Failure::new(codes::USAGE, what, "nothing was changed", "tierce cluster add --help", next)
 }
 
@@ -289,7 +289,7 @@ const SELECTORS: [&[&str]; 5] =
     [&["ip", "ipaddr", "hostname"], &["plug", "port"], &["systems_uri"], &["target"], &["uuid"]];
 
 /// The node of a device in the CIB that switches the same machine as these parameters.
-fn same_switch(doc: &Document, new: &BTreeMap<&str, &str>) -> Option<String> {
+pub(super) fn same_switch(doc: &Document, new: &BTreeMap<&str, &str>) -> Option<String> {
     let selected = |all: &BTreeMap<&str, &str>| {
         SELECTORS.map(|names| names.iter().find_map(|name| Some(all.get(name)?.to_lowercase())))
     };
@@ -369,7 +369,7 @@ fn unused(doc: &Document, id: &str) -> Result<(), Failure> {
         format!("the CIB has {id} already"),
         "nothing was changed",
         "tierce cib show --resources",
-        "to change it: tierce cib show > cib.xml, edit the file, then tierce cluster push cib.xml",
+        format!("to change its parameters: tierce cluster set {id} NAME=VALUE"),
     ))
 }
 
@@ -380,7 +380,7 @@ fn section(doc: &mut Document, name: &str) -> NodeId {
     })
 }
 
-fn element(
+pub(super) fn element(
     doc: &mut Document,
     parent: NodeId,
     kind: &str,

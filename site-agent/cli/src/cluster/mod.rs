@@ -1,6 +1,7 @@
 //! `tierce cluster`: what runs on the nodes of this site. Without a command it shows the status.
 
 mod add;
+mod parameters;
 mod push;
 mod waiting;
 
@@ -67,7 +68,7 @@ enum Command {
         #[arg(long, value_name = "SECONDS", default_value_t = 120)]
         wait: u32,
     },
-    /// Sets the ticket of a resource, or turns maintenance on or off.
+    /// Sets the parameters or the ticket of a resource, or turns maintenance on or off.
     Set(SetArgs),
     /// Clears failures, and probes the resources again.
     Cleanup {
@@ -86,11 +87,20 @@ enum Command {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(group(ArgGroup::new("what").required(true).args(["maintenance", "ticket", "no_ticket"])))]
+#[command(group(
+    ArgGroup::new("what").required(true).args(["parameters", "maintenance", "ticket", "no_ticket"])
+))]
+#[command(override_usage = "tierce cluster set [OPTIONS] [RESOURCE] [NAME=VALUE]...")]
 struct SetArgs {
     /// The resource. Leave it out to set maintenance for a node or for the whole site.
     #[arg(required_unless_present = "maintenance")]
     resource: Option<String>,
+    /// Parameters for the agent of a resource or fence device. An empty value removes one.
+    #[arg(value_name = "NAME=VALUE", value_parser = tierce_console::args::pair)]
+    parameters: Vec<(String, String)>,
+    /// Show what the new parameters would change, but do not apply them.
+    #[arg(long, conflicts_with_all = ["maintenance", "ticket", "no_ticket"])]
+    dry_run: bool,
     /// Turn maintenance on or off. During maintenance, the cluster starts, stops and monitors
     /// nothing.
     #[arg(long, value_name = "STATE", value_parser = ["on", "off"])]
@@ -118,6 +128,9 @@ fn of_pacemaker(command: Option<&Command>) -> String {
             format!("pcs resource move {resource} {to}")
         }
         Command::Move { resource, .. } => format!("pcs resource clear {resource}"),
+        Command::Set(args) if !args.parameters.is_empty() => {
+            "pcs resource update, or pcs stonith update".to_owned()
+        }
         Command::Set(SetArgs { resource: Some(resource), maintenance: None, .. }) => {
             format!("pcs constraint ticket add TICKET {resource}")
         }
@@ -154,6 +167,11 @@ pub(crate) fn run(ctx: &Ctx, args: &ClusterArgs) -> Result<Exit, Failure> {
         Command::Add(args) => return add::run(ctx, socket, args),
         Command::Push { file, mode } => return push::push(ctx, socket, file, *mode),
         Command::Try(args) => return resource::run(ctx, socket, args),
+        Command::Set(SetArgs { resource: Some(id), parameters, dry_run, .. })
+            if !parameters.is_empty() =>
+        {
+            return parameters::run(ctx, socket, id, parameters, *dry_run);
+        }
         Command::Set(args) => set(ctx, socket, args)?,
         Command::Start { resource } => {
             change(Edit::Enable(resource))?;

@@ -8,6 +8,7 @@ use serde_json::json;
 use tierce_cib::schema::Problem;
 use tierce_cib::xml::Document;
 use tierce_site::control::{Finding, Question, ask, compare};
+use tierce_site::fencing_errors;
 
 use crate::Ctx;
 use crate::approve;
@@ -54,6 +55,9 @@ pub(super) fn offer(
     eprintln!("asking the agents of this machine for their parameters");
     let misfits = misfits(old, new);
     found.extend(misfits.problems.into_iter().map(unfit));
+    let known = fencing_errors(old);
+    let errors = fencing_errors(new).into_iter().filter(|error| !known.contains(error));
+    found.extend(errors.map(|what| Finding::Unfit { what }));
     if !misfits.absent.is_empty() {
         found.push(Finding::Absent { agents: misfits.absent.into_iter().collect() });
     }

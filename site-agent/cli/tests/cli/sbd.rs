@@ -1,5 +1,6 @@
 //! `tierce sbd`, and what `tierce doctor` says of the disks.
 
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::process::Command;
 
 use tierce_rig::SharedDisk;
@@ -44,6 +45,14 @@ fn a_disk_is_overwritten_only_on_purpose_and_each_bad_disk_is_named() {
 
     run("/sbin/mkfs.ext4", &["-q", disk]);
     assert!(one(&["create"]).failed(107).err.contains("ext4 file system"));
+    let backing = dir.path().join("disk").display().to_string();
+    assert!(one(&["--disk", &backing, "create", "--yes"]).failed(64).err.contains("same disk"));
+    one(&["create", "--yes", "--disk", &backing]).failed(64);
+    let mut exclusive = std::fs::File::options();
+    let claim = exclusive.read(true).custom_flags(nix::libc::O_EXCL).open(disk).unwrap();
+    let refused = tierce(&["sbd", "create", "--yes", "--disk", &backing]).failed(69);
+    assert!(refused.err.contains("mounted"), "{}", refused.err);
+    drop(claim);
     both(&["sbd", "create", "--yes"]).failed(69);
     assert!(one(&["list"]).failed(69).err.contains("no SBD header"), "it was left alone");
     one(&["create", "--yes", "--watchdog", "2s"]).failed(64);

@@ -22,6 +22,11 @@ static PROGRAM: Program = Program {
     ],
 };
 
+/// Checks the parameters of a device, which come as the lines of the agent's input.
+pub(crate) fn check(lines: &str) -> Result<(), Failure> {
+    PROGRAM.of_lines(lines).checked().map(drop)
+}
+
 /// The program.
 pub fn main() -> ExitCode {
     PROGRAM.main(|options| {

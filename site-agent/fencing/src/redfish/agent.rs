@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use super::{Https, Target, Trust, obey};
+use crate::failure::Failure;
 use crate::program::{ACTIONS, COMMON, Program, SUCCESS};
 
 static PROGRAM: Program = Program {
@@ -23,6 +24,11 @@ static PROGRAM: Program = Program {
         ("ssl_insecure", "boolean", "0", "Trust any certificate: not on a network that others use"),
     ],
 };
+
+/// Checks the parameters of a device, which come as the lines of the agent's input.
+pub(crate) fn check(lines: &str) -> Result<(), Failure> {
+    PROGRAM.of_lines(lines).checked().map(drop)
+}
 
 /// The program.
 pub fn main() -> ExitCode {

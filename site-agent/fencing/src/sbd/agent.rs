@@ -10,7 +10,7 @@ use tierce_sbd::core::sender::{Doubt, Evidence, Order};
 use tierce_sbd::core::{MAX_DISKS, to_send};
 use tierce_sbd::{DiskError, SendError};
 
-use super::ENDED;
+use super::{ENDED, watch};
 use crate::failure::{Failure, FailureKind};
 use crate::program::{Options, Program, wrong};
 use crate::text;
@@ -20,7 +20,7 @@ static PROGRAM: Program = Program {
     name: super::AGENT,
     about: "Fence agent that sends a poison pill over shared disks (SBD)",
     success: "It succeeds only when the watchdog of the node must have fired",
-    actions: &["off", "reboot", "status", "monitor", "metadata", "validate-all"],
+    actions: &["off", "reboot", "status", "monitor", "watch", "metadata", "validate-all"],
     shared: &[],
     parameters: &[
         ("action", "string", "reboot", "What to do"),
@@ -33,6 +33,7 @@ static PROGRAM: Program = Program {
         ("delay", "second", "0", "Wait before the pill is sent"),
         ("boot_id", "string", "", "Set by Tierce: the boot that has to end"),
         ("isolated", "boolean", "0", "Set by Tierce: the node is outside the quorate ring"),
+        ("unverified", "string", "", "Set by Tierce: the disks that may be copies"),
     ],
 };
 
@@ -42,16 +43,14 @@ const ANSWER: Duration = Duration::from_secs(6);
 /// The program.
 pub fn main() -> ExitCode {
     PROGRAM.run(|options| {
-        let disks: Vec<PathBuf> = text::list(options.get("devices")).map(PathBuf::from).collect();
-        if disks.len() > MAX_DISKS || !disks.iter().all(|disk| disk.is_absolute()) {
-            return Err(wrong("devices takes up to three absolute paths"));
-        }
+        let disks = disks(options)?;
         match options.get("action") {
             "validate-all" => {}
             _ if disks.is_empty() => {
                 return Err(wrong("devices is missing; only Tierce's nodes can do without disks"));
             }
             "monitor" => drop(enough(admin::on_each(&disks, ANSWER, admin::list))?),
+            "watch" => watch::report(&disks[0]),
             "status" => status(&disks, order(options)?)?,
             _ => {
                 let (order, within) = (order(options)?, options.time("power_timeout")?);
@@ -71,6 +70,24 @@ pub fn main() -> ExitCode {
     })
 }
 
+/// Checks the parameters of a device, which come as the lines of the agent's input.
+pub(crate) fn check(lines: &str) -> Result<(), Failure> {
+    let options = PROGRAM.of_lines(lines).checked()?;
+    if !options.get("boot_id").is_empty() || options.is_set("isolated") {
+        return Err(wrong("Tierce sets boot_id and isolated; leave them out"));
+    }
+    disks(&options).map(drop)
+}
+
+fn disks(options: &Options) -> Result<Vec<PathBuf>, Failure> {
+    let disks: Vec<PathBuf> = text::list(options.get("devices")).map(PathBuf::from).collect();
+    let fits = |(at, disk): (usize, &PathBuf)| disk.is_absolute() && !disks[..at].contains(disk);
+    if disks.len() > MAX_DISKS || !disks.iter().enumerate().all(fits) {
+        return Err(wrong("devices takes up to three different absolute paths"));
+    }
+    Ok(disks)
+}
+
 fn order(options: &Options) -> Result<Order, Failure> {
     let named = ["plug", "nodename"].map(|name| options.get(name));
     let victim = named.into_iter().find(|name| !name.is_empty()).and_then(Name::new);
@@ -88,6 +105,10 @@ fn order(options: &Options) -> Result<Order, Failure> {
         boot: boot.transpose().map_err(|_| wrong("boot_id is no UUID"))?,
         isolated: options.is_set("isolated"),
         assume_watchdog: options.is_set("assume_watchdog"),
+        unverified: std::array::from_fn(|at| {
+            let disk = text::list(options.get("devices")).nth(at);
+            text::list(options.get("unverified")).any(|named| Some(named) == disk)
+        }),
     })
 }
 

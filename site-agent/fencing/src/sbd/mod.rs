@@ -7,29 +7,88 @@
 mod agent;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 use std::pin::pin;
 use std::time::Duration;
 
-use tierce_sbd::core::sender::Doubt;
+use thiserror::Error;
 use tierce_sbd::core::times::Times;
-use tokio::time::sleep_until;
+use tierce_sbd::core::to_send;
+use tokio::time::{sleep_until, timeout};
 
+pub(crate) use agent::check;
 pub use agent::main;
+pub use watch::Watchers;
 
-use crate::agents;
 use crate::core::{Answer, Order, Power};
+use crate::device::Device;
 use crate::failure::{Failure, FailureKind};
 use crate::fencer::Settings;
 use crate::members::{Member, Members, Watchdog};
 use crate::request::Verb;
 use crate::verdict::{Reset, ResetEvidence};
 use crate::worth::is_set;
+use crate::{agents, text};
 
 /// The agent's name.
 pub const AGENT: &str = "fence_tierce_sbd";
 /// The agent's last line after a proof. The evidence and the watchdog's milliseconds follow.
 const ENDED: &str = "Ended:";
+
+/// How long a fencing waits for watchers that have just started.
+const FIRST_WRITES: Duration = Duration::from_secs(3);
+
+/// Why an SBD device could not prove that a node has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum Obstacle {
+    /// The node has no watchdog for SBD.
+    #[error("it runs no SBD")]
+    NoSbd,
+    /// The device is diskless, and the node is not.
+    #[error("it lives on while it can read its disks, and the device has none")]
+    NeedsDisks,
+    /// The watchdog might not fire.
+    #[error("it has a software watchdog or is a virtual machine")]
+    Software,
+    /// The device has other disks than the node, or one of the two nodes has lost them.
+    #[error("its writes do not show on enough disks of the device")]
+    Unseen,
+}
+
+impl Obstacle {
+    /// What is known without asking the device. `None` for any other kind of device.
+    pub fn of(device: &Device, member: &Member) -> Option<Self> {
+        let boot = member.boot.as_ref().filter(|_| device.is_sbd())?;
+        let Some(watchdog) = boot.watchdog else { return Some(Self::NoSbd) };
+        let disks = disks(device);
+        let seen = disks.iter().filter(|disk| member.writes.contains(*disk)).count();
+        if disks.is_empty() && watchdog.disks > 0 {
+            Some(Self::NeedsDisks)
+        } else if !watchdog.hardware && !is_set(&device.parameters, "assume_watchdog") {
+            Some(Self::Software)
+        } else {
+            let few = !disks.is_empty() && seen < to_send(watchdog.disks.into());
+            (few && member.present).then_some(Self::Unseen)
+        }
+    }
+
+    /// What the operator can do. `device`: its name.
+    pub fn next_step(self, device: &str) -> String {
+        let set = format!("tierce cluster set {device}");
+        match self {
+            Self::NoSbd => "add [sbd] to its agent.toml, and restart tierce-agent there".to_owned(),
+            Self::NeedsDisks => format!("{set} devices=DISK"),
+            Self::Software => format!("if it cannot pause and go on: {set} assume_watchdog=1"),
+            Self::Unseen => format!("on each node: tierce sbd list; {device} needs the same disks"),
+        }
+    }
+}
+
+fn disks(device: &Device) -> Vec<String> {
+    let named = device.parameters.get("devices").map_or("", |list| text::as_read(list));
+    text::list(named).collect()
+}
 
 /// The proof in the agent's output.
 pub(crate) fn read(stdout: &str) -> Option<Reset> {
@@ -55,7 +114,8 @@ pub(crate) async fn carry_out(
     order: &Order,
     stop: impl Future<Output = ()>,
 ) -> Answer {
-    let has_disks = order.device.parameters.get("devices").is_some_and(|d| !d.trim().is_empty());
+    let disks = disks(&order.device);
+    let has_disks = !disks.is_empty();
     let Some(node) = order.node.as_deref().filter(|_| order.verb != Verb::Describe) else {
         return if has_disks || order.verb == Verb::Describe {
             agents::run(settings, order, "", stop).await
@@ -65,6 +125,16 @@ pub(crate) async fn carry_out(
     };
     let members = &settings.members;
     let (mut stop, joins) = (pin!(stop), members.get(node).joins);
+    let mut news = members.subscribe();
+    let watched = async {
+        while has_disks && unverified(settings, node, &disks) == disks {
+            drop(news.changed().await);
+        }
+    };
+    tokio::select! {
+        () = &mut stop => return fails(FailureKind::Interrupted, "ended before it could answer"),
+        _ = timeout(FIRST_WRITES, watched) => {}
+    }
     loop {
         let member = members.get(node);
         if member.joins != joins {
@@ -77,12 +147,16 @@ pub(crate) async fn carry_out(
                 () = members.changed(node, &member) => changed = true,
             }
         };
-        let answer = match &member.boot {
-            Some(boot) if boot.watchdog.is_none() => {
-                let said = "the node runs no SBD; add [sbd] to its agent.toml";
-                return fails(FailureKind::Unsupported, said);
+        let answer = match Obstacle::of(&order.device, &member) {
+            // The agent knows more about the disks, and the node may still answer a pill.
+            Some(obstacle) if obstacle != Obstacle::Unseen => {
+                let said = format!("{obstacle}; {}", obstacle.next_step(order.device.name()));
+                return fails(FailureKind::Unproven, said);
             }
-            _ if has_disks => agents::run(settings, order, &facts(&member), until).await,
+            _ if has_disks => {
+                let facts = facts(&member, &unverified(settings, node, &disks));
+                agents::run(settings, order, &facts, until).await
+            }
             _ => diskless((members, node, &member), order, until).await,
         };
         if stopped {
@@ -94,10 +168,19 @@ pub(crate) async fn carry_out(
     }
 }
 
+/// The disks on which the silence of a node proves nothing. If the two nodes have never shared a
+/// ring, this node's own writes must do. Outside a ring, nobody watches the disks.
+fn unverified(settings: &Settings, node: &str, disks: &[String]) -> Vec<String> {
+    let (own, victim) = (settings.members.get(&settings.node), settings.members.get(node));
+    let writes = if victim.joins > 0 { &victim.writes } else { &own.writes };
+    disks.iter().filter(|disk| own.present && !writes.contains(*disk)).cloned().collect()
+}
+
 /// What the ring knows, as parameters of the agent.
-fn facts(member: &Member) -> String {
+fn facts(member: &Member, unverified: &[String]) -> String {
     let boot = member.boot.as_ref().map_or("", |boot| &boot.id);
-    format!("boot_id={boot}\nisolated={}\n", u8::from(member.lost.is_some()))
+    let (isolated, unverified) = (u8::from(member.lost.is_some()), unverified.join(","));
+    format!("boot_id={boot}\nisolated={isolated}\nunverified={unverified}\n")
 }
 
 async fn diskless(
@@ -110,13 +193,6 @@ async fn diskless(
         let said = "the ring has not seen the node arm a watchdog since it last joined";
         return fails(FailureKind::Unproven, said);
     };
-    if watchdog.disks > 0 {
-        let said = "the node lives on while it can read its disks; give this device `devices`";
-        return fails(FailureKind::Unsupported, said);
-    }
-    if !watchdog.hardware && !is_set(&order.device.parameters, "assume_watchdog") {
-        return fails(FailureKind::Unproven, Doubt::Software.to_string());
-    }
     match (order.verb, member.lost) {
         (Verb::Status, None) => return Answer::Power(Power::On),
         (Verb::Off | Verb::Reboot, None) => {

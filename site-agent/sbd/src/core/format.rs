@@ -28,12 +28,36 @@ const NAME: usize = 64;
 const FREE: usize = 128;
 const CRC: usize = 252;
 
+/// Where common formats have their magic number.
+const SIGNATURES: &[(usize, &[u8], &str)] = &[
+    (0, b"XFSB", "an XFS file system"),
+    (0, b"LUKS\xba\xbe", "an encrypted LUKS volume"),
+    (512, b"LABELONE", "an LVM volume"),
+    (512, b"EFI PART", "a partition table"),
+    (4096, b"EFI PART", "a partition table"),
+    (4096, b"\xfc\x4e\x2b\xa9", "a member of a RAID"),
+    (1080, b"\x53\xef", "an ext2, ext3 or ext4 file system"),
+    (4086, b"SWAPSPACE2", "swap space"),
+    (65_536, b"\x01\x16\x19\x70", "a GFS2 file system"),
+    (65_600, b"_BHRfS_M", "a Btrfs file system"),
+    (510, b"\x55\xaa", "a partition table or a boot sector"),
+];
+
+/// Names the other format that the first octets of a disk show: "an XFS file system".
+pub fn other_data(octets: &[u8]) -> Option<&'static str> {
+    let has = |at: usize, magic| octets.get(at..).is_some_and(|rest| rest.starts_with(magic));
+    SIGNATURES.iter().find(|(at, magic, _)| has(*at, *magic)).map(|(.., what)| *what)
+}
+
 /// Why a disk cannot be used for a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Fault {
     /// The first sector is no header.
     #[error("it has no SBD header; check the path, or create one: tierce sbd create")]
     NoHeader,
+    /// Some formats leave the first sector alone, so a header can outlive its use.
+    #[error("it has {0} behind an old SBD header; check the path")]
+    OtherData(&'static str),
     /// The header has a version that we do not read, or no UUID.
     #[error("its SBD header is not of version 2.1; create it again: tierce sbd create")]
     Version,
@@ -67,6 +91,12 @@ pub enum Fault {
     /// Another boot writes to the node's slot.
     #[error("another machine uses this node's slot; give each site disks of its own")]
     InUse,
+    /// A slot names another site.
+    #[error("another site has used it; give each site disks of its own: tierce sbd create")]
+    OtherSite,
+    /// The sender cannot tell the disk from a copy, or from a disk of another site.
+    #[error("the node was not seen writing to it, so it may be a copy or the wrong disk")]
+    Unverified,
     /// No slot is free.
     #[error("all its slots are in use; create it again: tierce sbd create")]
     Full,
@@ -132,6 +162,22 @@ impl fmt::Display for Name {
             write!(f, "{}{}", chunk.valid().escape_debug(), chunk.invalid().escape_ascii())?;
         }
         Ok(())
+    }
+}
+
+/// A checksum of the name of a site. The default stands for a receiver that knows no site.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Site(u32);
+
+impl Site {
+    /// An empty name gives the default.
+    pub fn named(name: &str) -> Self {
+        Self(crc32c::crc32c(name.as_bytes()))
+    }
+
+    /// Whether both are known, and differ.
+    pub fn excludes(self, other: Self) -> bool {
+        self.0 != 0 && other.0 != 0 && self != other
     }
 }
 
@@ -243,6 +289,8 @@ pub struct Beat {
     pub ring: bool,
     /// The watchdog is hardware, in a physical machine.
     pub hardware: bool,
+    /// The node's site.
+    pub site: Site,
 }
 
 /// A slot that is in use.
@@ -267,6 +315,7 @@ impl Slot {
                 disks: Some(sector[185]).filter(|n| (1..=MAX_DISKS).contains(&usize::from(*n)))?,
                 ring: sector[186] != 0,
                 hardware: sector[187] != 0,
+                site: Site(u32::from_be_bytes(field(sector, 188))),
             })
         };
         let name = Name::read(&sector[1..]);
@@ -286,6 +335,7 @@ impl Slot {
             put(&mut sector, 180, &(beat.times.grace.as_millis() as u32).to_be_bytes());
             let (ring, hardware) = (beat.ring.into(), beat.hardware.into());
             put(&mut sector, 184, &[beat.state as u8, beat.disks, ring, hardware]);
+            put(&mut sector, 188, &beat.site.0.to_be_bytes());
             seal(&mut sector);
         }
         sector
@@ -400,7 +450,7 @@ impl<'a> Image<'a> {
         if header.sector_size as usize != sector_size {
             return Err(Fault::SectorSize(header.sector_size));
         }
-        Ok(Self { header, octets })
+        other_data(octets).map_or(Ok(Self { header, octets }), |what| Err(Fault::OtherData(what)))
     }
 
     fn sector(&self, at: usize) -> Option<&'a Sector> {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::format::{Beat, Fault, Id, Image, Message, Name, Slot, State, Write, sectors_for};
+use super::format::{Beat, Fault, Id, Image, Message, Name, Site, Slot, State, Write, sectors_for};
 use super::times::ABANDONED;
 
 /// What one read has shown.
@@ -36,6 +36,7 @@ enum Place {
 #[derive(Clone, Debug)]
 pub struct Receiver {
     name: Name,
+    site: Site,
     boot: Id,
     before: Id,
     place: Place,
@@ -49,9 +50,9 @@ pub struct Receiver {
 
 impl Receiver {
     /// For this node in this boot.
-    pub fn new(name: Name, boot: Id) -> Self {
+    pub fn new(name: Name, site: Site, boot: Id) -> Self {
         let (place, before) = (Place::Unknown, Id::default());
-        Self { name, boot, before, place, other: None, emptied: false, may_write: false }
+        Self { name, site, boot, before, place, other: None, emptied: false, may_write: false }
     }
 
     /// How many sectors the next read needs.
@@ -75,6 +76,10 @@ impl Receiver {
             (_, Place::Claimed { until }) if now < until => return failed(Fault::NoSlot),
             (Ok(image), _) => image,
         };
+        let mut beats = image.slots().filter_map(|(_, slot)| slot?.beat);
+        if beats.any(|beat| beat.site.excludes(self.site)) {
+            return failed(Fault::OtherSite);
+        }
         match image.find(self.name) {
             Ok((_, slot)) if self.is_in_use(now, &slot) => failed(Fault::InUse),
             Ok((index, slot)) => self.found(&image, index, &slot),
@@ -130,7 +135,7 @@ impl Receiver {
 
     /// The write that shows this beat. `None` if the last read has not shown the node's slot.
     pub fn beat(&self, beat: Beat) -> Option<Write> {
-        let beat = Some(Beat { boot: self.boot, before: self.before, ..beat });
+        let beat = Some(Beat { boot: self.boot, before: self.before, site: self.site, ..beat });
         let index = self.index().filter(|_| self.may_write)?;
         Some(Write::slot(index, &Slot { name: self.name, beat }))
     }

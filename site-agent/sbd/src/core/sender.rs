@@ -11,7 +11,7 @@ use super::format::{
     Beat, Command, Fault, Header, Id, Image, Message, Name, Slot, State, Write, sectors_for,
 };
 use super::times::Times;
-use super::to_send;
+use super::{MAX_DISKS, to_send};
 
 /// What to send to whom, and what the sender's ring knows of the victim.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +28,8 @@ pub struct Order {
     pub isolated: bool,
     /// The operator guarantees that the victim has a watchdog which fires in time.
     pub assume_watchdog: bool,
+    /// For each disk: it may be a copy, on which a running node looks silent.
+    pub unverified: [bool; MAX_DISKS],
 }
 
 /// How the sender knows that the victim's boot has ended.
@@ -43,7 +45,7 @@ pub enum Evidence {
     Msgwait,
 }
 
-/// Why there is no proof. Each case but the last two is found before a pill is written.
+/// Why there is no proof. Each case but the last three is found before a pill is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Doubt {
     /// Too few disks show a receiver.
@@ -81,6 +83,9 @@ pub enum Doubt {
     /// The pill is not on enough disks.
     #[error("the pill does not stay on enough disks")]
     Undelivered,
+    /// The victim is silent only on disks that may be copies.
+    #[error("the node is silent, but it was not seen writing to these disks while it was a member")]
+    Unverified,
     /// The victim neither answers nor is known to have lost its quorum.
     #[error("the node has not answered the pill, and it may still be running")]
     Unanswered,
@@ -97,6 +102,7 @@ enum Target {
 #[derive(Clone, Copy, Debug)]
 struct Look {
     header: Header,
+    verified: bool,
     index: usize,
     slot: Slot,
     message: Option<Message>,
@@ -157,7 +163,8 @@ impl Sender {
             self.target = self.choose().ok();
         }
         if let (Some(beat), Some(boot)) = (look.slot.beat, self.boot()) {
-            self.rebooted |= beat.before == boot;
+            // A member of the ring runs, whatever another machine with its name says.
+            self.rebooted |= beat.before == boot && (self.order.isolated || !beat.ring);
             // A machine that still writes has not ended, whatever it has said before.
             if beat.boot == boot && (beat.state == State::Ending || self.answered.is_some()) {
                 self.answered = self.answered.max(Some(look.since));
@@ -185,12 +192,17 @@ impl Sender {
         if self.looks.iter().position(same_disk).is_some_and(|other| other != disk) {
             return Err(Fault::Twice);
         }
+        // Without a boot, a pill on the wrong disk would reset another machine of that name.
+        let verified = !self.order.unverified[disk];
+        if !verified && self.order.boot.is_none() {
+            return Err(Fault::Unverified);
+        }
         let (index, slot) = image.find(self.order.victim)?;
         let message = image.mailbox(index);
         let same =
             |l: &Look| (l.header, l.index, l.slot, l.message) == (header, index, slot, message);
         let since = self.looks[disk].filter(same).map_or(now, |look| look.since);
-        Ok(Look { header, index, slot, message, since, until: begun })
+        Ok(Look { header, verified, index, slot, message, since, until: begun })
     }
 
     fn boot(&self) -> Option<Id> {
@@ -255,7 +267,7 @@ impl Sender {
 
     /// Whether enough disks have shown a pill and an unchanged slot for one and the same period.
     fn has_lain(&self, disks: usize, period: Duration) -> bool {
-        let pills = || self.looks().filter(|look| self.has_pill(look));
+        let pills = || self.looks().filter(|look| look.verified && self.has_pill(look));
         pills().any(|last| {
             let covers =
                 |look: &&Look| look.since <= last.since && look.until >= last.since + period;
@@ -295,9 +307,11 @@ impl Sender {
     /// Why there is no proof so far.
     pub fn doubt(&self) -> Doubt {
         let pills = self.looks().filter(|look| self.has_pill(look)).count();
+        let verified = self.looks().filter(|look| look.verified).count();
         match self.victim() {
             Err(doubt) => doubt,
             Ok(_) if pills < to_send(self.looks.len()) => Doubt::Undelivered,
+            Ok(_) if verified < to_send(self.looks.len()) => Doubt::Unverified,
             Ok(_) => Doubt::Unanswered,
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tierce_tests::fuzz;
 
-use super::format::{Beat, Command, Fault, Header, Id, Image, Message, Name, Slot, State};
+use super::format::{Beat, Command, Fault, Header, Id, Image, Message, Name, Site, Slot, State};
 use super::receiver::Receiver;
 use super::sender::Evidence;
 use super::times::Times;
@@ -33,7 +33,13 @@ fn no_order_of_faults_gives_a_false_proof() {
 
 #[test]
 fn the_simulation_finds_each_broken_rule() {
-    for bug in [Bug::NotIsolated, Bug::ReadCountsFromItsEnd, Bug::StopsAtOnce, Bug::SlowWatchdog] {
+    for bug in [
+        Bug::NotIsolated,
+        Bug::ReadCountsFromItsEnd,
+        Bug::StopsAtOnce,
+        Bug::SlowWatchdog,
+        Bug::TrustsCopies,
+    ] {
         let fails = |seed| World::new(seed, Faults::Random, Some(bug)).run().is_err();
         assert!((0..200_000).any(fails), "{bug:?}");
     }
@@ -55,7 +61,9 @@ fn a_proof_takes_the_watchdogs_time_and_a_little_more() {
 fn eight_nodes_that_race_for_slots_get_one_each() {
     for seed in 0..100 {
         let (mut random, mut disk) = (world::Random(seed), blank(1, 10));
-        let node = |n: u8| (Receiver::new(name(&format!("n{n}")), Id(n.into())), Vec::new());
+        let node = |n: u8| {
+            (Receiver::new(name(&format!("n{n}")), Site::default(), Id(n.into())), Vec::new())
+        };
         let mut nodes: Vec<_> = (1..=8).map(node).collect();
         // A write lands up to seconds after its read, which is later than the header allows.
         for step in 0..3_000 {
@@ -87,7 +95,7 @@ fn a_receiver_obeys_only_pills_for_its_own_boot() {
         let turn = receiver.read(Duration::ZERO, Image::new(&disk, 512));
         (turn.message.is_some(), turn.health.is_ok(), turn.write.is_some())
     };
-    let mut receiver = Receiver::new(name("n1"), Id(7));
+    let mut receiver = Receiver::new(name("n1"), Site::default(), Id(7));
     assert_eq!(obeys(&mut receiver, Some(pill(Some(Id(7))))), (true, false, false));
     assert_eq!(obeys(&mut receiver, Some(pill(Some(Id(6))))), (false, true, true));
     assert_eq!(obeys(&mut receiver, Some(pill(None))), (false, false, true), "it may be old");
@@ -100,7 +108,7 @@ fn a_receiver_obeys_only_pills_for_its_own_boot() {
 
 #[test]
 fn a_receiver_takes_no_slot_that_another_machine_still_writes() {
-    let mut receiver = Receiver::new(name("n1"), Id(7));
+    let mut receiver = Receiver::new(name("n1"), Site::default(), Id(7));
     let mut takes = |step: u64, count| {
         let beat = Beat { boot: Id(6), count, state: State::Armed, disks: 1, ..Beat::default() };
         let mut disk = blank(1, 1);
@@ -111,6 +119,22 @@ fn a_receiver_takes_no_slot_that_another_machine_still_writes() {
     };
     assert!(!(0..50).any(|step| takes(step, step)));
     assert!((50..70).any(|step| takes(step, 49)), "that boot has ended");
+}
+
+#[test]
+fn a_receiver_writes_to_no_disk_of_another_site_or_with_other_data() {
+    let fault = |site, disk: &[u8]| {
+        let mut receiver = Receiver::new(name("n1"), Site::named(site), Id(7));
+        let turn = receiver.read(Duration::ZERO, Image::new(disk, 512));
+        turn.health.err().filter(|_| turn.write.is_none())
+    };
+    let beat = Some(Beat { site: Site::named("paris"), disks: 1, ..Beat::default() });
+    let mut disk = blank(1, 4);
+    disk[512..1024].copy_from_slice(&Slot { name: name("n2"), beat }.sector());
+    assert_eq!((fault("paris", &disk), fault("", &disk)), (None, None));
+    assert_eq!(fault("rome", &disk), Some(Fault::OtherSite));
+    disk[4086..4096].copy_from_slice(b"SWAPSPACE2");
+    assert_eq!(fault("paris", &disk), Some(Fault::OtherData("swap space")));
 }
 
 #[test]

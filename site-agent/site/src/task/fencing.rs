@@ -10,8 +10,9 @@ use tierce_scheduler::history::Change;
 use tokio::sync::oneshot;
 
 use super::{Done, Task};
+use crate::concerns::FAILED_TEST;
 use crate::limits::{BY_HAND, DEVICE_CHECK, FENCING, GLANCE, LOOK, SHORTEST_INTERVAL};
-use crate::view::{FencingView, Trial};
+use crate::view::{FencingView, Trial, TrialSubject};
 use crate::{concerns, devices};
 
 impl Task {
@@ -66,6 +67,7 @@ impl Task {
 
     fn read_devices(&mut self) {
         if !devices::wanted(self.node.cib()) {
+            self.watchers.follow(&self.fencer_settings(), &[]);
             return self.fencer = None;
         }
         let (found, levels, wrong) = devices::of(self.node.cib());
@@ -76,6 +78,7 @@ impl Task {
         for what in wrong {
             self.alarm(what);
         }
+        self.watchers.follow(&self.fencer_settings(), &found);
         self.fencer = match Fencer::new(self.fencer_settings(), found.clone(), levels.clone()) {
             Ok(fencer) => Some((fencer, (found, levels))),
             Err(e) => {
@@ -94,6 +97,13 @@ impl Task {
             return Err(why.to_owned());
         };
         let plan = fencer.plan(node);
+        let blocked: Option<Vec<_>> = self.obstacles(node).into_iter().collect();
+        if let Some((device, why)) = blocked.unwrap_or_default().first() {
+            let next = why.next_step(device);
+            return Err(format!(
+                "{device} cannot fence {node}: {why}; nothing was changed; {next}"
+            ));
+        }
         if plan.proves {
             return Ok(());
         }
@@ -217,6 +227,7 @@ impl Task {
     }
 
     /// A device that works again is probed on the node that has reported it, which ends the report.
+    /// A member that has failed the test is marked until it passes.
     pub(super) fn tried(&mut self, trials: &[Trial]) {
         let mut changes = Vec::new();
         for rsc in trials.iter().filter_map(Trial::working_device) {
@@ -229,6 +240,15 @@ impl Task {
                     rsc: rsc.into(),
                     instance: rsc.into(),
                 });
+            }
+        }
+        let members = self.state().members;
+        for trial in trials {
+            let TrialSubject::Node(node) = &trial.of else { continue };
+            let marked = concerns::attributes(self.node.cib(), node).contains_key(FAILED_TEST);
+            if members.contains(node) && marked == trial.works {
+                let (name, value) = (FAILED_TEST.to_owned(), (!marked).then(|| "1".to_owned()));
+                changes.push(Change::Attribute { node: node.clone(), name, value });
             }
         }
         if !changes.is_empty() {
@@ -253,7 +273,7 @@ impl Task {
         }
         let by = self.file.node.clone();
         // Each level gets a share of the time, and SBD's share must cover the node's watchdog.
-        let watchdog = self.members.get(&node).boot.and_then(|boot| boot.watchdog);
+        let watchdog = self.members.get(&node).watchdog();
         let levels = fencer.plan(&node).levels.len() as u32;
         let within = FENCING.max(2 * levels * watchdog.map(sbd::silent).unwrap_or_default());
         let dump = self.members.get(&node).dump();

@@ -12,10 +12,10 @@ use tokio::time::sleep;
 
 use super::{Done, Task, clock};
 use crate::concerns::{
-    ADDRESS_FAULT, BOOT, DEVICE_FAULT, DUMP_FAULT, FAULT, LINK_FAULT, NO_AGENT, addresses,
-    attributes,
+    ADDRESS_FAULT, BOOT, DEVICE_FAULT, DUMP_FAULT, FAULT, LINK_FAULT, NO_AGENT, SBD_FAULT,
+    addresses, attributes,
 };
-use crate::limits::{AGENT_AWAY, LINK_AWAY};
+use crate::limits::{AGENT_AWAY, LINK_AWAY, SBD_SETTLES};
 use crate::links;
 use crate::view::{MembershipView, PathCondition};
 
@@ -24,6 +24,7 @@ pub(super) struct Health {
     /// When the agent here last acted for the site.
     pub(super) acted_at: Option<Duration>,
     no_agent_since: Option<Duration>,
+    sbd_fault_since: Option<Duration>,
     /// The fence devices whose last check failed, and how.
     devices: BTreeMap<String, &'static str>,
     /// Since when a member of the ring is not reached, by network and name.
@@ -53,6 +54,11 @@ impl Task {
             faults.insert(NO_AGENT.to_owned(), "missing".to_owned());
         }
         self.fencer();
+        let (fault, since) = (self.sbd_fault(), &mut self.health.sbd_fault_since);
+        *since = fault.is_some().then(|| since.unwrap_or(now.since));
+        if since.is_some_and(|since| since + SBD_SETTLES <= now.since) {
+            faults.extend(fault.map(|fault| (SBD_FAULT.to_owned(), fault)));
+        }
         faults.extend(self.own_boot().map(|boot| (BOOT.to_owned(), boot)));
         let told = attributes(self.node.cib(), &self.file.node);
         let ours = |name: &str| name.starts_with(FAULT) || name == BOOT;

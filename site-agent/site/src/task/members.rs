@@ -30,6 +30,7 @@ impl Task {
             let new_ring = self.view.as_ref().is_none_or(|before| before.ring != view.ring);
             self.members.change(&node.name, |member| {
                 let lost = view.quorum.quorate && !here;
+                member.present = here;
                 member.lost = lost.then(|| member.lost.unwrap_or_else(Instant::now));
                 if here && !stayed && new_ring {
                     (member.joins, member.boot, member.reset) = (member.joins + 1, None, None);

@@ -1,5 +1,7 @@
-//! Tells the guard whether this node has quorum, and passes requests for a reset on.
+//! Tells the guard whether this node has quorum, passes requests for a reset on, and finds the
+//! nodes that SBD could not fence.
 
+use tierce_fencing::sbd::Obstacle;
 use tierce_guard::{BootTime, Ring, boot_now};
 use tierce_ring::Why;
 use tierce_scheduler::history::Change;
@@ -31,6 +33,26 @@ impl Task {
             }
             self.boot.watchdog = guard.watchdog();
         }
+    }
+
+    /// For each level of a node's fencing: the SBD device that could give no proof, and why.
+    pub(super) fn obstacles(&self, node: &str) -> Vec<Option<(&str, Obstacle)>> {
+        let Some((fencer, (devices, _))) = &self.fencer else { return Vec::new() };
+        let member = self.members.get(node);
+        let of_level = |level: &Vec<(String, String)>| {
+            let mut its = devices.iter().filter(|d| level.iter().any(|(name, _)| name == d.name()));
+            its.find_map(|device| Some((device.name(), Obstacle::of(device, &member)?)))
+        };
+        fencer.plan(node).levels.iter().map(of_level).collect()
+    }
+
+    /// The first member that SBD could not fence from here, as "WHAT; NEXT STEP".
+    pub(super) fn sbd_fault(&self) -> Option<String> {
+        let names = self.file.nodes.iter().map(|node| &node.name);
+        names.filter(|node| self.members.get(node).present).find_map(|node| {
+            let (device, why) = self.obstacles(node).into_iter().flatten().next()?;
+            Some(format!("{device} cannot fence node {node}: {why}; {}", why.next_step(device)))
+        })
     }
 
     /// The fencer asks a member without disks to reset itself. The member reads that in the CIB.

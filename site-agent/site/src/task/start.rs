@@ -90,6 +90,7 @@ impl Site {
             fencing: BTreeMap::new(),
             boot: Boot { id: members::boot_id(), dump: None, watchdog },
             members: Members::default(),
+            watchers: tierce_fencing::sbd::Watchers::default(),
         };
         tokio::spawn(task.run(events, asked, writes));
         Ok(Self { asks })

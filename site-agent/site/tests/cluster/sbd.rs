@@ -16,6 +16,11 @@ const DUMMY: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
 
 /// A site with a service, once every node has told the others about its watchdog.
 fn site(disk: Option<&Path>) -> Cluster {
+    site_with_device(disk, disk)
+}
+
+/// The same. The nodes use `disk`, and the fence device names `named`.
+fn site_with_device(disk: Option<&Path>, named: Option<&Path>) -> Cluster {
     let agent = Programs::folder().unwrap().path("fence_tierce_sbd").unwrap();
     let disks: Vec<_> = disk.into_iter().collect();
     let cluster = Cluster::with_files(0, |n, folder, key| {
@@ -31,7 +36,7 @@ fn site(disk: Option<&Path>) -> Cluster {
     cluster.change(0, |doc| {
         let configuration = doc.root().child("configuration").unwrap();
         let resources = configuration.child("resources").unwrap().node_id();
-        let devices = disk.map_or("", |disk| disk.to_str().unwrap());
+        let devices = named.map_or("", |disk| disk.to_str().unwrap());
         let parameters = [("devices", devices), ("assume_watchdog", "1")];
         primitive(doc, resources, ("sbd", ["stonith", "", "fence_tierce_sbd"]), &parameters, &[]);
         primitive(doc, resources, ("web", ["ocf", "heartbeat", "Dummy"]), &[], &[]);
@@ -96,6 +101,33 @@ fn a_frozen_node_reads_its_pill_and_a_node_that_leaves_is_not_reset() {
     // The last node has no quorum now, and lives on its disk.
     std::thread::sleep(Duration::from_secs(6));
     assert_eq!((0..NODES).filter(|n| is_reset(&cluster, *n)).count(), 1, "{}", cluster.logs());
+}
+
+#[test]
+fn silence_on_a_copy_of_the_disk_is_reported_and_proves_nothing() {
+    if !may_run(&[DUMMY, "/sbin/losetup"]) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let [disk, copy] = ["disk", "copy"].map(|name| {
+        let disk = SharedDisk::new(&dir.path().join(name), 512).unwrap();
+        admin::create(&mut Disk::new(disk.path()), Duration::from_secs(4)).unwrap();
+        disk
+    });
+    let cluster = site_with_device(Some(disk.path()), Some(copy.path()));
+    std::fs::write(copy.path(), std::fs::read(disk.path()).unwrap()).unwrap();
+    let (place, _) = runs(&cluster, |_| true);
+    let (other, node) = ((place + 1) % NODES, tierce_rig::cluster::Cluster::name(place));
+    let reported = || cluster.ask(other, &["cib"]).filter(|cib| cib.contains("do not show"));
+    until(SOON, reported).unwrap_or_else(|| panic!("no report\n{}", cluster.logs()));
+    assert!(ask(&socket(&cluster, other), &Question::Fence(node)).is_err());
+
+    signal(&cluster, place, Signal::SIGSTOP);
+    let all = || fencings(&socket(&cluster, other)).into_iter().flatten();
+    let ended = until(SOON, || all().find(|one| !one.tries.is_empty()));
+    let ended = ended.unwrap_or_else(|| panic!("no fencing\n{}", cluster.logs()));
+    assert!(!ended.dead && ended.tries.concat().contains("not seen writing"), "{ended:?}");
+    assert!(!is_reset(&cluster, place) && places(&cluster) == [place], "{}", cluster.logs());
 }
 
 #[test]

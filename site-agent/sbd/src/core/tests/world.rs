@@ -8,7 +8,7 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use super::name;
-use crate::core::format::{Command, Fault, Header, Id, Image, Message, Slot, State, Write};
+use crate::core::format::{Command, Fault, Header, Id, Image, Message, Site, Slot, State, Write};
 use crate::core::keeper::Keeper;
 use crate::core::receiver::Receiver;
 use crate::core::sender::{Evidence, Order, Sender};
@@ -65,6 +65,7 @@ pub(super) enum Bug {
     ReadCountsFromItsEnd,
     StopsAtOnce,
     SlowWatchdog,
+    TrustsCopies,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,6 +114,9 @@ pub(super) struct World {
     now: u64,
     events: BinaryHeap<Reverse<(u64, Event)>>,
     disks: Vec<Vec<u8>>,
+    /// The senders get a copy of these disks when they begin.
+    copied: [bool; 3],
+    copies: [Option<Vec<u8>>; 3],
     paths: Vec<Path>,
     senders: Vec<Sender>,
     begun: u64,
@@ -140,6 +144,7 @@ impl World {
             land(&mut disk, &Write::slot(0, &Slot { name: name("n1"), beat: None }));
             disk
         };
+        let copied = [(); 3].map(|()| odd && random.one_in(12));
         let order = Order {
             victim: name("n1"),
             from: name("n2"),
@@ -147,6 +152,7 @@ impl World {
             boot: Some(FIRST_BOOT),
             isolated: isolated || bug == Some(Bug::NotIsolated),
             assume_watchdog: false,
+            unverified: copied.map(|copy| copy && bug != Some(Bug::TrustsCopies)),
         };
         let senders = 1 + u128::from(odd && random.one_in(3));
         let mut world = Self {
@@ -155,6 +161,8 @@ impl World {
             now: 0,
             events: BinaryHeap::from([Reverse((0, Event::Guard))]),
             disks: (1..=count).map(disk).collect(),
+            copied,
+            copies: Default::default(),
             paths: (0..count * (1 + senders as usize)).map(|_| Path::default()).collect(),
             senders: (0..senders).map(|n| Sender::new(order, count, Id(n << 64))).collect(),
             begun,
@@ -237,7 +245,7 @@ impl World {
         }
         if self.guard.is_none() && self.now >= self.starts_at {
             let times = Times::new(WATCHDOG, if self.ring { RING } else { Duration::ZERO });
-            let receivers = vec![Receiver::new(name("n1"), self.boot); count];
+            let receivers = vec![Receiver::new(name("n1"), Site::default(), self.boot); count];
             let keeper = Keeper::new(times, count, self.ring);
             self.guard = Some(Guard { keeper, receivers, armed: false, next_pet: 0 });
             self.forget_transfers();
@@ -277,12 +285,16 @@ impl World {
         if self.now < path.hangs_until.max(frozen) {
             return path.hangs_until.max(frozen) - self.now;
         }
+        let mut octets = &mut self.disks[disk];
+        if who > 0 && self.copied[disk] {
+            octets = self.copies[disk].get_or_insert_with(|| octets.clone());
+        }
         let rest = if who == 0 { LOOP.as_millis() as u64 } else { 80 };
         let (next, pause) = match std::mem::take(&mut path.step) {
             _ if who == 0 && self.guard.is_none() => (Step::Ask, rest),
             Step::Ask => (Step::Read(now), latency),
             Step::Read(begun) => {
-                let read = (!path.reads_fail).then(|| self.disks[disk].clone());
+                let read = (!path.reads_fail).then(|| octets.clone());
                 (Step::Deliver(begun, read.ok_or(Fault::Io(5))), latency + path.slow)
             }
             Step::Deliver(begun, read) => {
@@ -294,7 +306,7 @@ impl World {
                 let (write, state) = writes.remove(0);
                 // A write that reports an error may have reached the disk all the same.
                 if !path.writes_vanish && (!path.writes_fail || self.random.one_in(4)) {
-                    land(&mut self.disks[disk], &write);
+                    land(octets, &write);
                 }
                 if let (Some(guard), Some(state)) = (&mut self.guard, state) {
                     guard.keeper.written(

@@ -22,7 +22,8 @@ pub const TICKET_APPEARS: Duration = Duration::from_secs(4);
 /// Events of one decision that are logged one by one: the loss of a site is one decision on all of
 /// its tickets, and their resources wait while lines are written. The history has all.
 pub const LOGGED_EVENTS: usize = 64;
-/// Time for one step of switching a whole site off, levels of its devices included.
+/// Time for one step of switching a whole site off, levels of its devices included. Timeouts in
+/// the parameters of a device extend it.
 pub const SWITCH_OFF_WITHIN: Duration = Duration::from_mins(1);
 /// How often to check whether a site that was switched off may get its power back.
 pub const SETTLED_EVERY: Duration = Duration::from_millis(200);

@@ -101,6 +101,11 @@ pub(crate) struct Outlet {
 }
 
 impl Device {
+    /// The longest of its parameters such as `pcmk_off_timeout`, if it has any.
+    pub fn longest_timeout(&self) -> Option<Duration> {
+        self.orders.values().filter_map(|orders| orders.time).max()
+    }
+
     /// A device with its parameters as a cluster's configuration has them.
     pub fn new(
         name: &str,

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tierce_fencing::{Action, Delay, Fencer, Outcome, Proof, Request, Settings, Verdict, Why};
 use tierce_ticket::ids::{MemberName, SessionId};
@@ -17,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Agent;
 use crate::config::FenceConfig;
-use crate::limits::{MONITOR_DEVICES, SETTLED_EVERY, SWITCH_OFF_WITHIN};
+use crate::limits::{MONITOR_DEVICES, SETTLED_EVERY};
 use crate::runner::Concern;
 use crate::shared::Shared;
 
@@ -35,6 +36,7 @@ struct Order {
     site: MemberName,
     sessions: BTreeSet<SessionId>,
     machines: BTreeSet<String>,
+    within: Duration,
     fencer: Fencer,
 }
 
@@ -103,7 +105,8 @@ impl Agent {
             return;
         }
         let (machines, fencer) = (known.config.machines(), known.fencer.clone());
-        let order = Order { shared: self.shared.clone(), site, sessions, machines, fencer };
+        let within = known.config.within();
+        let order = Order { shared: self.shared.clone(), site, sessions, machines, within, fencer };
         let busy = Arc::clone(&known.busy);
         tokio::spawn(async move {
             order.carry_out().await;
@@ -176,7 +179,7 @@ impl Order {
     async fn each(&self, action: Action, reason: &str) -> Vec<Outcome> {
         let ask = |machine: &String| {
             let fencer = self.fencer.clone();
-            let mut request = Request::new(machine, action, reason, SWITCH_OFF_WITHIN);
+            let mut request = Request::new(machine, action, reason, self.within);
             request.delay = Delay::None; // its site cannot fight back: nobody hears it
             tokio::spawn(async move { fencer.fence(request).await })
         };

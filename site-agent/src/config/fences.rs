@@ -1,6 +1,7 @@
 //! `[[fence]]` as fence devices: how this site switches another one's machines off.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tierce_fencing::{Device, FencingError, Level, Target};
 use tierce_ticket::configuration::Role;
@@ -10,6 +11,10 @@ use tierce_ticket::remote_fencing::SwitchOff;
 use super::check::{Checker, Level as Severity};
 use super::place::nearest;
 use super::types::{Config, FenceConfig};
+use crate::limits::SWITCH_OFF_WITHIN;
+
+/// Agents that by default wait longer for a machine to stop than a device may take by default.
+const SLOW_AGENTS: [&str; 3] = ["fence_aws", "fence_azure_arm", "fence_gce"];
 
 /// The word of the file as the protocol's value, or the words that are allowed.
 pub(super) fn when(word: Option<&str>) -> Result<SwitchOff, &'static [&'static str]> {
@@ -24,6 +29,15 @@ impl FenceConfig {
     /// All machines of the site.
     pub fn machines(&self) -> BTreeSet<String> {
         self.devices.iter().map(|device| device.machine.clone()).collect()
+    }
+
+    /// The time for switching one machine. The levels get equal shares of it. A share is twice the
+    /// longest timeout, because a level also lists the plugs and checks the result.
+    pub(crate) fn within(&self) -> Duration {
+        let (devices, _) = self.layout().unwrap_or_default();
+        let longest = devices.iter().filter_map(Device::longest_timeout).max().unwrap_or_default();
+        let levels: BTreeSet<u8> = self.devices.iter().map(|d| d.level.unwrap_or(1)).collect();
+        SWITCH_OFF_WITHIN.max(longest * 2 * levels.len() as u32)
     }
 
     /// The devices, and which of them go together: all of one level must say that the machine is
@@ -127,6 +141,12 @@ impl Checker {
                     allowed,
                 );
             }
+            for d in f.devices.iter().filter(|d| !d.params.contains_key("pcmk_off_timeout")) {
+                if SLOW_AGENTS.contains(&d.agent.trim_start_matches("stonith:")) {
+                    let what = format!("{} may need over a minute for {}", d.agent, d.machine);
+                    self.warn(&place, what, "set pcmk_off_timeout in its params: docs/clouds.md");
+                }
+            }
             match f.layout() {
                 _ if f.devices.is_empty() => {
                     let next = "add a [[fence.device]] for each of its machines";
@@ -195,6 +215,20 @@ params = { ip = "10.9.0.10" }
         assert_eq!(config.switches().into_values().collect::<Vec<_>>(), [SwitchOff::Early]);
         let named = read("plug = \"3\"", "plug = \"web: 1\"");
         assert!(named.fences[0].layout().is_ok(), "an outlet's name as the device has it");
+    }
+
+    #[test]
+    fn a_slow_device_gets_the_time_that_it_asks_for_at_every_level() {
+        let azure = |rest| read("tierce_ipmi\"\nparams = {", &format!("azure_arm\"\n{rest}"));
+        for (rest, secs, warns) in [
+            ("params = {", 60, true),
+            ("params = { pcmk_off_timeout = '180s',", 360, false),
+            ("level = 2\nparams = { pcmk_off_timeout = '180s',", 720, false),
+        ] {
+            let config = azure(rest);
+            assert_eq!(config.fences[0].within().as_secs(), secs);
+            assert_eq!(check(&config).iter().any(|f| f.next.contains("pcmk_off_timeout")), warns);
+        }
     }
 
     #[test]

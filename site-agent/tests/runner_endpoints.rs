@@ -268,6 +268,60 @@ fn a_name_server_that_is_away_does_not_keep_the_service_down_and_is_tried_again(
     });
 }
 
+#[test]
+fn a_key_file_that_vanishes_between_two_attempts_is_reported_and_read_again() {
+    const KEY: &str = "key site { algorithm hmac-sha256; secret \"c2VjcmV0LXNlY3JldC1zZWNy\"; };";
+    runtime().block_on(async {
+        let (any, zone) = ("127.0.0.1:0".parse().unwrap(), name("demo.test."));
+        let server = Authority::bind(any, &zone, &[]).await.unwrap().local_addr();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, KEY).unwrap();
+        let ticket = dns_and_bgp(server, any);
+        let ticket = ticket.split("[ticket.bgp]").next().unwrap();
+        let ticket = format!("{ticket}key-file = '{}'\n", file.path().display());
+        let place = RunnerPlace::new("off", &ticket);
+        let mut site = place.start();
+        site.run(7);
+        site.started(7).await;
+        std::fs::write(&file, "").unwrap();
+        let about_the_key = |why: &String| why.contains("the key file");
+        site.view_until("the reason", |r| r.name_error.as_ref().is_some_and(about_the_key)).await;
+        std::fs::write(&file, KEY).unwrap();
+        let key = tierce_dns::Key::from_text(KEY).unwrap();
+        let authority = Authority::bind_signed(server, &zone, &[], key).await.unwrap();
+        tokio::spawn(authority.serve(std::future::pending()));
+        site.view_until("the update", |r| r.name_error.is_none()).await;
+    });
+}
+
+#[test]
+fn a_name_at_route53_follows_the_ticket_after_throttling_and_a_stale_term_stops_the_service() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut aws = tierce_tests::route53::Double::start(dir.path());
+    runtime().block_on(async {
+        let place = RunnerPlace::new("off", &aws.ticket());
+        let mut site = place.start();
+        aws.ask(&format!("faults{}", " Throttling".repeat(99)));
+        site.run(7);
+        site.started(7).await;
+        site.view_until("the trouble", |r| r.name_error.is_some()).await;
+        aws.ask("faults");
+        site.view_until("the update", |r| r.name_error.is_none()).await;
+        assert_eq!(aws.ask("get www.demo.test. A"), "192.0.2.10");
+        let fence = aws.ask("get _ticket.www.demo.test. TXT");
+        assert!(fence.contains("term=7 "), "{fence}");
+        site.stop(7, StopReason::Handover);
+        site.stopped(7).await;
+
+        let newer = fence.replace("term=7", "term=9");
+        aws.ask(&format!("put _ticket.www.demo.test. TXT {newer}"));
+        site.run(8);
+        site.until("the refusal", |e| format!("{e:?}").contains("newer term 9")).await;
+        site.view_until("the stop", |r| r.phase != RunPhase::Running).await;
+        assert_eq!(aws.ask("get _ticket.www.demo.test. TXT"), newer);
+    });
+}
+
 /// BIRD with the lines that it is said to need, and one neighbour.
 fn bird(place: &RunnerPlace, needed: &str, edge: SocketAddr) -> std::process::Child {
     let config = format!(

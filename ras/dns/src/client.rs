@@ -9,7 +9,7 @@ use crate::error::DnsError;
 use crate::fence::{DnsTerm, Nonce, SiteName};
 use crate::key::Key;
 use crate::prepared::{Applied, Prepared};
-use crate::settings::Settings;
+use crate::settings::{Primary, Settings};
 
 /// One site's update of a name. The fence record and the addresses are written atomically.
 #[derive(Debug, Clone)]
@@ -53,14 +53,13 @@ impl FencedUpdate {
     /// nonce.
     pub async fn apply(&self, deadline: Instant) -> Result<Applied, DnsError> {
         let mut prepared = Prepared::new(Settings {
-            server: self.server,
+            primary: Primary::server(self.server, self.tsig.clone()),
             verify: Vec::new(),
             zone: self.zone.clone(),
             name: self.name.clone(),
             addrs: self.addrs.clone(),
             ttl: self.ttl,
             site: self.site.clone(),
-            tsig: self.tsig.clone(),
         })?;
         prepared.write_marked(self.term, self.nonce, deadline).await
     }

@@ -6,6 +6,30 @@ use hickory_proto::op::ResponseCode;
 
 use crate::fence::{DnsTerm, SiteName};
 
+/// Who receives a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Peer {
+    /// A name server.
+    Server(SocketAddr),
+    /// The API of Route 53.
+    Route53,
+}
+
+impl From<SocketAddr> for Peer {
+    fn from(address: SocketAddr) -> Self {
+        Self::Server(address)
+    }
+}
+
+impl std::fmt::Display for Peer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Server(address) => address.fmt(f),
+            Self::Route53 => f.write_str("Route 53"),
+        }
+    }
+}
+
 /// Errors of this crate. Each says what happened, its effect, and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DnsError {
@@ -48,8 +72,8 @@ pub enum DnsError {
          deadline; the record may be old or new; repeat the same update, which is safe"
     )]
     Ambiguous {
-        /// Name server asked.
-        server: SocketAddr,
+        /// Who was asked.
+        server: Peer,
     },
     /// Attempts ran out while other writers kept winning; nothing of ours was written.
     #[error(
@@ -63,16 +87,16 @@ pub enum DnsError {
     /// The name server could not be reached; nothing was sent.
     #[error("{server} cannot be reached ({why}); nothing was written; check the path and repeat")]
     Unreachable {
-        /// Name server asked.
-        server: SocketAddr,
+        /// Who was asked.
+        server: Peer,
         /// The system's words.
         why: String,
     },
     /// Nothing usable came back in time.
     #[error("{server} gave no answer before the deadline; nothing is known; repeat")]
     NoAnswer {
-        /// Name server asked.
-        server: SocketAddr,
+        /// Who was asked.
+        server: Peer,
     },
     /// The name server answered with something that is not an answer to the question.
     #[error("{server} sent a wrong answer ({why}); it was ignored; check what listens there")]
@@ -173,6 +197,31 @@ pub enum DnsError {
         /// What is wrong with the signature.
         why: String,
     },
+    /// Route 53 refused the request.
+    #[error("Route 53 refused with {code} ({message}); nothing was written; {}", aws_step(code))]
+    Route53 {
+        /// Its error code.
+        code: String,
+        /// The first line of its explanation.
+        message: String,
+    },
+    /// EC2's metadata service gave no key.
+    #[error(
+        "this machine got no key from EC2's metadata service ({why}); nothing was sent; attach a \
+         role to the instance, or name an AWS credentials file in key-file"
+    )]
+    NoRole {
+        /// What went wrong.
+        why: String,
+    },
+    /// The name has a record that an update must not replace.
+    #[error("{name} has {what}; nothing was written; remove that record, or choose another name")]
+    ForeignRecord {
+        /// The service's name.
+        name: String,
+        /// What kind of record it has.
+        what: &'static str,
+    },
     /// The request itself makes no sense.
     #[error("{what}; nothing was sent; correct the configuration")]
     Invalid {
@@ -256,5 +305,20 @@ fn next_step(code: ResponseCode) -> &'static str {
         ResponseCode::NotImp => "the server has no dynamic update: use the zone's primary",
         ResponseCode::ServFail => "look into the name server's log (read-only zone file?)",
         _ => "look into the name server's log",
+    }
+}
+
+fn aws_step(code: &str) -> &'static str {
+    match code {
+        "AccessDenied" => {
+            "allow route53:ListResourceRecordSets and route53:ChangeResourceRecordSets for the zone"
+        }
+        "InvalidClientTokenId" | "ExpiredToken" => "put a valid access key into key-file",
+        "SignatureDoesNotMatch" | "RequestExpired" => {
+            "check the key's secret, the region, and this machine's clock (chronyc tracking)"
+        }
+        "NoSuchHostedZone" => "compare hosted-zone with: aws route53 list-hosted-zones",
+        "Throttling" | "PriorRequestNotComplete" => "repeat, and see what else calls Route 53",
+        _ => "compare zone and name with: aws route53 list-resource-record-sets",
     }
 }

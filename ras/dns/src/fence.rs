@@ -192,6 +192,14 @@ pub enum Decision {
     TermTaken,
 }
 
+/// The result of one compare-and-set.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Swap {
+    Written,
+    RaceLost,
+    AnswerLost,
+}
+
 /// A newer term wins. Within a term, the first site wins. That site may write again, because an
 /// agent that has restarted does not know its old nonce.
 pub fn decide(found: Option<&FenceRecord>, mine: &FenceRecord) -> Decision {

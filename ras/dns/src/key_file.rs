@@ -13,28 +13,34 @@ use crate::error::DnsError;
 use crate::key::Key;
 use crate::limits::MAX_KEY_FILE;
 
+/// The text of a file that only its owner can read.
+pub(crate) fn read_secret(path: &Path) -> Result<String, DnsError> {
+    let fault = |why: String| DnsError::KeyFile { path: path.display().to_string(), why };
+    // Check the type first, because opening a pipe would wait for its writer.
+    let kind = std::fs::metadata(path).map_err(|error| fault(error.to_string()))?;
+    if !kind.is_file() {
+        return Err(fault("it is not a file".into()));
+    }
+    let file = File::open(path).map_err(|error| fault(error.to_string()))?;
+    let meta = file.metadata().map_err(|error| fault(error.to_string()))?;
+    let mode = meta.permissions().mode() & 0o777;
+    if mode & 0o077 != 0 {
+        return Err(fault(format!("its mode {mode:o} lets others use it: chmod 600")));
+    }
+    let mut text = String::new();
+    let read = file.take(MAX_KEY_FILE + 1).read_to_string(&mut text);
+    read.map_err(|error| fault(error.to_string()))?;
+    if text.len() as u64 > MAX_KEY_FILE {
+        return Err(fault(format!("it is longer than {MAX_KEY_FILE} octets")));
+    }
+    Ok(text)
+}
+
 impl Key {
     /// Reads the key from a file. Only the file's owner may be able to read it.
     pub fn from_file(path: &Path) -> Result<Self, DnsError> {
         let fault = |why: String| DnsError::KeyFile { path: path.display().to_string(), why };
-        // Check the type first, because opening a pipe would wait for its writer.
-        let kind = std::fs::metadata(path).map_err(|error| fault(error.to_string()))?;
-        if !kind.is_file() {
-            return Err(fault("it is not a file".into()));
-        }
-        let file = File::open(path).map_err(|error| fault(error.to_string()))?;
-        let meta = file.metadata().map_err(|error| fault(error.to_string()))?;
-        let mode = meta.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 {
-            return Err(fault(format!("its mode {mode:o} lets others use it: chmod 600")));
-        }
-        let mut text = String::new();
-        let read = file.take(MAX_KEY_FILE + 1).read_to_string(&mut text);
-        read.map_err(|error| fault(error.to_string()))?;
-        if text.len() as u64 > MAX_KEY_FILE {
-            return Err(fault(format!("it is longer than {MAX_KEY_FILE} octets")));
-        }
-        Self::from_text(&text).map_err(|why| fault(why.to_string()))
+        Self::from_text(&read_secret(path)?).map_err(|why| fault(why.to_string()))
     }
 
     /// The one key in a text of BIND's format.

@@ -12,6 +12,7 @@
 //! - [`fence`] (core): the text of the fence record, and the rule that the newer term wins.
 //! - [`prepared`]: [`Prepared`] reads, decides, does a compare-and-set, and reads back if in doubt.
 //!   Only the last round trip happens after the grant. [`client`] does the same in one call.
+//! - [`Primary`]: the compare-and-set goes to a name server, or to the API of Route 53.
 //! - [`propagation`]: what each name server serves after an update, and when clients follow.
 //! - [`mod@preflight`]: tests all of this before a failover needs it.
 //! - [`key`], [`key_file`]: TSIG keys.
@@ -30,6 +31,7 @@ pub mod authority;
 pub mod client;
 pub mod error;
 pub mod fence;
+mod hosted_zone;
 pub mod key;
 pub mod key_file;
 pub mod limits;
@@ -39,6 +41,8 @@ pub mod prepared;
 pub mod probe;
 pub mod propagation;
 mod refusal;
+mod rfc2136;
+mod route53;
 pub mod server;
 mod settings;
 mod transport;
@@ -46,13 +50,14 @@ pub mod zone;
 
 pub use authority::{Authority, AuthorityHandle, AuthorityStats};
 pub use client::FencedUpdate;
-pub use error::DnsError;
+pub use error::{DnsError, Peer};
 pub use fence::{DnsTerm, FenceRecord, Nonce, SiteName};
 pub use hickory_proto::op::ResponseCode;
 pub use hickory_proto::rr::{Name, RData, Record, RecordType};
+pub use hosted_zone::{AccessKey, Credentials, HostedZone};
 pub use key::Key;
 pub use preflight::{Finding, Severity, preflight};
-pub use prepared::{Applied, Prepared};
+pub use prepared::{Applied, Prepared, look_at_primary};
 pub use probe::{Answer, query, resolve};
 pub use propagation::{Served, Sight, client_bound, look, verify};
-pub use settings::Settings;
+pub use settings::{NameServer, Primary, Settings};

@@ -79,3 +79,33 @@ pub const MAX_SITE_NAME: usize = 63;
 
 /// Longest fence text: one DNS character-string.
 pub const MAX_FENCE_TEXT: usize = 255;
+
+/// AWS says that a change generally reaches all name servers of Route 53 within this time.
+pub const ROUTE53_PROPAGATION: Duration = Duration::from_mins(1);
+
+/// The longest wait for one request to Route 53, with a TLS handshake across an ocean.
+pub const API_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest wait for one request to EC2's metadata service, which runs on the same host.
+pub const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a key is used. EC2 replaces the key of a role five minutes before it expires.
+pub const API_LOGIN_KEPT: Duration = Duration::from_mins(1);
+
+/// The first pause after Route 53 was too busy. It takes five requests a second from an account.
+pub const API_BUSY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Longest pause of that kind.
+pub const API_BUSY_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Record sets in one list. Route 53 has fewer record types, so all simple sets of a name fit.
+pub const MAX_API_SETS: usize = 20;
+
+/// Largest answer of Route 53. A list also has the records of the following names.
+pub const MAX_API_ANSWER: u64 = 2 * 1024 * 1024;
+
+/// Deepest nesting of an answer. A list has six levels, and each empty element counts as one more.
+pub const MAX_API_DEPTH: usize = 48;
+
+/// Characters of Route 53's explanation that an error repeats.
+pub const MAX_API_MESSAGE: usize = 400;

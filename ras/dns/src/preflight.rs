@@ -3,7 +3,8 @@
 //! Otherwise you find out at the worst moment: the service has moved, and its clients have not. So
 //! the preflight tries every step, including the update itself. It sends a compare-and-set that
 //! replaces each record with itself. That passes through the server's key check, policy and
-//! prerequisites like a real update, but changes nothing.
+//! prerequisites like a real update, but changes nothing. Route 53 gets a stale update instead,
+//! which it must refuse for its condition and for no other reason.
 //!
 //! If a check fails, the checks that depend on it are skipped. The other name servers are always
 //! queried.
@@ -11,17 +12,19 @@
 use std::fmt;
 
 use hickory_proto::op::{Message, ResponseCode};
-use hickory_proto::rr::rdata::SOA;
 use hickory_proto::rr::{DNSClass, Record, RecordType};
 use tokio::time::Instant;
 
-use crate::error::{DnsError, TsigFault};
+use crate::error::{DnsError, Peer, TsigFault};
+use crate::fence::Swap;
+use crate::hosted_zone::{Credentials, HostedZone};
 use crate::limits::{CLOCK_WARN_SECS, TSIG_FUDGE_SECS, TTL_WARN_SECS};
 use crate::message::{ask, bare, read_fence, require, update_of};
 use crate::probe::addresses_in;
 use crate::propagation::{Served, client_bound, look};
 use crate::refusal::{After, after_update, explain, soa_in};
-use crate::settings::{Names, Settings};
+use crate::route53;
+use crate::settings::{NameServer, Names, Primary, Settings};
 use crate::transport::{Failed, Stream};
 
 /// How much a finding matters.
@@ -95,7 +98,11 @@ pub async fn preflight(settings: &Settings, until: Instant) -> Vec<Finding> {
         Err(error) => return vec![Finding::of("settings", Severity::Error, &error)],
     };
     let mut found = Vec::new();
-    let served = match primary(settings, &names, until, &mut found).await {
+    let checked = match &settings.primary {
+        Primary::Server(server) => primary(server, settings, &names, until, &mut found).await,
+        Primary::Route53(zone) => hosted(zone, settings, &names, until, &mut found).await,
+    };
+    let served = match checked {
         Ok(served) => Some(served),
         Err(finding) => {
             found.push(finding);
@@ -108,22 +115,25 @@ pub async fn preflight(settings: &Settings, until: Instant) -> Vec<Finding> {
 
 /// Checks the primary, step by step. `Err` means that no further step can be tried.
 async fn primary(
+    primary: &NameServer,
     settings: &Settings,
     names: &Names,
     until: Instant,
     found: &mut Vec<Finding>,
 ) -> Result<Served, Finding> {
-    let server = settings.server;
+    let server = primary.address;
     let error = |check| move |error: DnsError| Finding::of(check, Severity::Error, &error);
-    let opened = Stream::open(server, settings.tsig.clone(), until).await;
+    let opened = Stream::open(server, primary.tsig.clone(), until).await;
     let mut stream = opened.map_err(error("reach"))?;
     let answer = match ask(&mut stream, &names.zone, RecordType::SOA, until).await {
         Ok(answer) => answer,
-        Err(Failed::Lost) => return Err(error("reach")(DnsError::NoAnswer { server })),
-        Err(Failed::Answer(refused)) => return Err(signature(settings, &refused, stream.ahead())),
+        Err(Failed::Lost) => {
+            return Err(error("reach")(DnsError::NoAnswer { server: server.into() }));
+        }
+        Err(Failed::Answer(refused)) => return Err(signature(primary, &refused, stream.ahead())),
     };
     found.push(Finding::ok("reach", format!("{server} answers over TCP")));
-    found.push(key(settings));
+    found.push(key(primary));
     found.extend(stream.ahead().map(clock));
     let Some((soa_ttl, soa)) = soa_in(&names.zone, &answer) else {
         let (zone, code) = (names.zone.to_string(), answer.response_code);
@@ -132,16 +142,67 @@ async fn primary(
     found.push(Finding::ok("zone", format!("{} is there, serial {}", names.zone, soa.serial)));
 
     let sets = Sets::read(&mut stream, names, until).await.map_err(|failed| match failed {
-        Failed::Lost => error("reach")(DnsError::NoAnswer { server }),
+        Failed::Lost => error("reach")(DnsError::NoAnswer { server: server.into() }),
         Failed::Answer(refused) => error("owner")(refused),
     })?;
     found.push(owner(names, &sets.served));
     found.push(write(&mut stream, names, &sets, until).await);
-    found.extend(ttl(settings, &sets.served, soa_ttl, &soa));
+    // RFC 2308 section 5.
+    found.extend(ttl(settings, &sets.served, soa_ttl.min(soa.minimum)));
     Ok(sets.served)
 }
 
-fn signature(settings: &Settings, error: &DnsError, ahead: Option<i64>) -> Finding {
+/// The same for a zone at Route 53.
+async fn hosted(
+    zone: &HostedZone,
+    settings: &Settings,
+    names: &Names,
+    until: Instant,
+    found: &mut Vec<Finding>,
+) -> Result<Served, Finding> {
+    let failed = |step, failed: Failed| {
+        let error = failed.at(Peer::Route53);
+        let check = match &error {
+            DnsError::Unreachable { .. } | DnsError::NoAnswer { .. } => "reach",
+            DnsError::Route53 { code, .. } if code == "NoSuchHostedZone" => "zone",
+            DnsError::Invalid { .. } => "settings",
+            _ => step,
+        };
+        Finding::of(check, Severity::Error, &error)
+    };
+    let mut session = route53::Session::new(zone.clone());
+    let negative = session.negative_ttl(names, until).await.map_err(|e| failed("key", e))?;
+    found.push(Finding::ok("reach", format!("{} answers", zone.endpoint)));
+    let signer = match &zone.credentials {
+        Credentials::Key(key) => &key.id,
+        Credentials::InstanceRole(_) => "the role of this instance",
+    };
+    found.push(Finding::ok("key", format!("{signer} is known there")));
+    let Some(negative) = negative else {
+        let what = format!("the hosted zone {} is not {}", zone.id, names.zone);
+        let next = "compare zone and hosted-zone with: aws route53 list-hosted-zones";
+        return Err(Finding::new("zone", Severity::Error, what, "nothing was written", next));
+    };
+    found.push(Finding::ok("zone", format!("{} is the hosted zone {}", names.zone, zone.id)));
+    let served = session.read(names, until).await.map_err(|e| failed("owner", e))?;
+    found.push(owner(names, &served));
+    found.push(match session.try_stale(settings, names, until).await {
+        Ok(Swap::RaceLost) => Finding::ok("write", "the key may write, and a stale update fails"),
+        Ok(Swap::Written) => Finding::new(
+            "write",
+            Severity::Error,
+            format!("{} accepted a stale update", zone.endpoint),
+            "a site that was cut off could write its old address back",
+            "use Route 53 itself, or delegate the zone: docs/delegation.md",
+        ),
+        Ok(Swap::AnswerLost) => failed("write", Failed::Lost),
+        Err(error) => failed("write", Failed::Answer(error)),
+    });
+    found.extend(ttl(settings, &served, negative));
+    Ok(served)
+}
+
+fn signature(primary: &NameServer, error: &DnsError, ahead: Option<i64>) -> Finding {
     let check = match error {
         DnsError::Signature { fault: TsigFault::ClockOutOfFudge, .. } => "clock",
         DnsError::Signature { .. } | DnsError::AnswerUnsigned { .. } => "key",
@@ -149,15 +210,15 @@ fn signature(settings: &Settings, error: &DnsError, ahead: Option<i64>) -> Findi
     };
     let mut finding = Finding::of(check, Severity::Error, error);
     if let (true, Some(ahead)) = (check == "clock", ahead) {
-        finding.what = format!("the clock of {} is {}", settings.server, apart(ahead));
+        finding.what = format!("the clock of {} is {}", primary.address, apart(ahead));
     }
     finding
 }
 
-fn key(settings: &Settings) -> Finding {
-    match &settings.tsig {
+fn key(primary: &NameServer) -> Finding {
+    match &primary.tsig {
         Some(key) => Finding::ok("key", format!("{} is known there", key.name())),
-        None if settings.server.ip().is_loopback() => {
+        None if primary.address.ip().is_loopback() => {
             Finding::new("key", Severity::Info, "no key; the server is on this machine", "", "")
         }
         None => Finding::new(
@@ -267,7 +328,7 @@ async fn write(stream: &mut Stream, names: &Names, sets: &Sets, until: Instant) 
             After::Refused(code) => code,
             After::Error(error) => return Finding::of("write", Severity::Error, &error),
             After::Doubt => {
-                let error = DnsError::NoAnswer { server: stream.server() };
+                let error = DnsError::NoAnswer { server: stream.server().into() };
                 return Finding::of("write", Severity::Error, &error);
             }
         },
@@ -291,16 +352,15 @@ async fn write(stream: &mut Stream, names: &Names, sets: &Sets, until: Instant) 
 }
 
 /// Checks how late clients follow, and how long they cache the absence of a name.
-fn ttl(settings: &Settings, served: &Served, soa_ttl: u32, soa: &SOA) -> Vec<Finding> {
-    let bound = format!("clients follow a switch within {}", client_bound(settings.ttl));
+fn ttl(settings: &Settings, served: &Served, negative: u32) -> Vec<Finding> {
+    let bound = client_bound(settings.ttl, settings.primary.propagation());
+    let bound = format!("clients follow a switch within {bound}");
     let mut found = vec![if settings.ttl > TTL_WARN_SECS {
         let effect = "until then they go to the old address";
         Finding::new("ttl", Severity::Warning, bound, effect, "lower ttl: 5 is usual")
     } else {
         Finding::ok("ttl", bound)
     }];
-    // RFC 2308 section 5.
-    let negative = soa_ttl.min(soa.minimum);
     if served.addresses.is_empty() && negative > settings.ttl {
         found.push(Finding::new(
             "ttl",

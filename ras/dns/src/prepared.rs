@@ -14,6 +14,8 @@
 //! round trip remains. If the fence record has changed in between, the prerequisite fails and the
 //! update continues with the current record. So preparing makes it faster and no less safe.
 //!
+//! The loop is the same for Route 53. Only the read and the compare-and-set differ.
+//!
 //! All attempts of one update carry the same nonce. So if a delayed attempt arrives late, it simply
 //! counts as our success. If it arrives after a later update, the server refuses it, because the
 //! value of a fence record never repeats.
@@ -23,16 +25,15 @@
 
 use std::time::Duration;
 
-use hickory_proto::op::{Message, ResponseCode};
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::DnsError;
-use crate::fence::{Decision, DnsTerm, FenceRecord, Nonce, decide};
+use crate::fence::{Decision, DnsTerm, FenceRecord, Nonce, Swap, decide};
 use crate::limits::{READ_BACK_PAUSE, READ_BACK_PAUSE_MAX, UPDATE_ATTEMPTS};
-use crate::message::{FoundFence, fence_set, read_fence, without_fence};
-use crate::refusal;
-use crate::settings::{Names, Settings};
-use crate::transport::{Failed, Stream};
+use crate::propagation::{Served, look};
+use crate::settings::{Names, Primary, Settings};
+use crate::transport::Failed;
+use crate::{rfc2136, route53};
 
 /// The update is in place at the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,16 +54,20 @@ pub struct Applied {
 pub struct Prepared {
     settings: Settings,
     names: Names,
-    /// Taken out for each exchange, and put back after the answer. So a cancelled call leaves no
-    /// connection with half an answer in it.
-    stream: Option<Stream>,
+    session: Session,
     ready: Option<Ready>,
 }
 
 #[derive(Debug)]
+enum Session {
+    Server(Box<rfc2136::Session>),
+    Route53(Box<route53::Session>),
+}
+
+/// The session has read this, and has sent no update since.
+#[derive(Debug)]
 struct Ready {
-    found: Option<FoundFence>,
-    message: Message,
+    found: Option<FenceRecord>,
 }
 
 /// What one attempt came to.
@@ -79,7 +84,11 @@ impl Prepared {
     pub fn new(settings: Settings) -> Result<Self, DnsError> {
         settings.check()?;
         let names = settings.names()?;
-        Ok(Self { settings, names, stream: None, ready: None })
+        let session = match settings.primary.clone() {
+            Primary::Server(server) => Session::Server(Box::new(rfc2136::Session::new(server))),
+            Primary::Route53(zone) => Session::Route53(Box::new(route53::Session::new(zone))),
+        };
+        Ok(Self { settings, names, session, ready: None })
     }
 
     /// The settings.
@@ -93,20 +102,17 @@ impl Prepared {
         self.ready = None;
         // An idle connection may have died silently. If so, retry with a fresh one.
         for _ in 0..2 {
-            let mut stream = self.take_stream(until).await?;
-            match read_fence(&mut stream, &self.names, until).await {
+            match self.read(until).await {
                 Ok(found) => {
-                    self.stream = Some(stream);
-                    let record = found.as_ref().map(|found| found.record.clone());
-                    self.ready = Some(self.make_ready(found));
-                    return Ok(record);
+                    self.ready = Some(Ready { found: found.clone() });
+                    return Ok(found);
                 }
                 Err(Failed::Lost) if Instant::now() >= until => break,
                 Err(Failed::Lost) => {}
                 Err(Failed::Answer(error)) => return Err(error),
             }
         }
-        Err(DnsError::NoAnswer { server: self.settings.server })
+        Err(DnsError::NoAnswer { server: self.settings.primary.peer() })
     }
 
     /// Writes the name with this term before `until`, or returns the reason why it could not.
@@ -123,7 +129,7 @@ impl Prepared {
         until: Instant,
     ) -> Result<Applied, DnsError> {
         let fence = FenceRecord { term, site: self.settings.site.clone(), nonce };
-        let server = self.settings.server;
+        let server = self.settings.primary.peer();
         let started = Instant::now();
         let mut in_doubt = false;
         let mut pause = READ_BACK_PAUSE;
@@ -146,7 +152,8 @@ impl Prepared {
                     sleep_until(until.min(Instant::now() + pause)).await;
                     pause = (pause * 2).min(READ_BACK_PAUSE_MAX);
                 }
-                Ok(UpdateStep::ReadLost) if Instant::now() < until => {}
+                Ok(UpdateStep::ReadLost)
+                    if Instant::now() < until && attempts < UPDATE_ATTEMPTS => {}
                 Ok(UpdateStep::ReadLost) | Err(_) => return Err(DnsError::NoAnswer { server }),
             }
             if Instant::now() >= until {
@@ -165,67 +172,52 @@ impl Prepared {
         fence: &FenceRecord,
         until: Instant,
     ) -> Result<UpdateStep, DnsError> {
-        let mut stream = self.take_stream(until).await?;
-        let writable = |ready: &Ready| {
-            let found = ready.found.as_ref().map(|found| &found.record);
-            decide(found, fence) == Decision::Write
-        };
-        let ready = match self.ready.take().filter(writable) {
-            Some(ready) => ready,
+        let writable = |ready: &Ready| decide(ready.found.as_ref(), fence) == Decision::Write;
+        let found = match self.ready.take().filter(writable) {
+            Some(ready) => ready.found,
             // Refuse only on the basis of a fence record that we have just read.
-            None => match read_fence(&mut stream, &self.names, until).await {
-                Ok(found) => {
-                    if let Some(FoundFence { record, .. }) = &found {
-                        let (term, site) = (record.term, record.site.clone());
-                        match decide(Some(record), fence) {
-                            Decision::Write => {}
-                            Decision::AlreadyMine => return Ok(UpdateStep::FoundInPlace),
-                            Decision::Superseded => {
-                                return Err(DnsError::Superseded { term, site });
-                            }
-                            Decision::TermTaken => return Err(DnsError::TermTaken { term, site }),
-                        }
-                    }
-                    self.make_ready(found)
-                }
+            None => match self.read(until).await {
+                Ok(found) => found,
                 Err(Failed::Lost) => return Ok(UpdateStep::ReadLost),
                 Err(Failed::Answer(error)) => return Err(error),
             },
         };
-        let Ready { found, mut message } = ready;
-        message.add_authority(fence_set(&self.names, self.settings.ttl, fence));
-        match stream.exchange(message, until).await {
-            Ok(answer) => match answer.response_code {
-                ResponseCode::NoError => {
-                    self.stream = Some(stream);
-                    Ok(UpdateStep::Written(found.map(|found| found.record)))
-                }
-                ResponseCode::NXRRSet | ResponseCode::YXRRSet => {
-                    self.stream = Some(stream);
-                    Ok(UpdateStep::RaceLost)
-                }
-                code => Err(refusal::explain(&mut stream, &self.names, code, until).await),
-            },
-            Err(failed) => match refusal::after_update(failed) {
-                refusal::After::Doubt => Ok(UpdateStep::AnswerLost),
-                refusal::After::Refused(code) => {
-                    Err(refusal::explain(&mut stream, &self.names, code, until).await)
-                }
-                refusal::After::Error(error) => Err(error),
-            },
+        if let Some(FenceRecord { term, site, .. }) = found.clone() {
+            match decide(found.as_ref(), fence) {
+                Decision::Write => {}
+                Decision::AlreadyMine => return Ok(UpdateStep::FoundInPlace),
+                Decision::Superseded => return Err(DnsError::Superseded { term, site }),
+                Decision::TermTaken => return Err(DnsError::TermTaken { term, site }),
+            }
         }
+        let Self { settings, names, session, .. } = self;
+        let swap = match session {
+            Session::Server(session) => session.swap(settings, names, fence, until).await?,
+            Session::Route53(session) => session.swap(settings, names, fence, until).await?,
+        };
+        Ok(match swap {
+            Swap::Written => UpdateStep::Written(found),
+            Swap::RaceLost => UpdateStep::RaceLost,
+            Swap::AnswerLost => UpdateStep::AnswerLost,
+        })
     }
 
-    async fn take_stream(&mut self, until: Instant) -> Result<Stream, DnsError> {
-        match self.stream.take().filter(Stream::is_open) {
-            Some(stream) => Ok(stream),
-            None => Stream::open(self.settings.server, self.settings.tsig.clone(), until).await,
+    async fn read(&mut self, until: Instant) -> Result<Option<FenceRecord>, Failed> {
+        match &mut self.session {
+            Session::Server(session) => session.read(&self.settings, &self.names, until).await,
+            Session::Route53(session) => Ok(session.read(&self.names, until).await?.fence),
         }
     }
+}
 
-    fn make_ready(&self, found: Option<FoundFence>) -> Ready {
-        let message = without_fence(&self.settings, &self.names, found.as_ref());
-        Ready { found, message }
+/// Asks the primary for the fence record and the addresses.
+pub async fn look_at_primary(settings: &Settings, until: Instant) -> Result<Served, DnsError> {
+    match &settings.primary {
+        Primary::Server(server) => look(server.address, settings, until).await,
+        Primary::Route53(zone) => {
+            let read = route53::Session::new(zone.clone()).read(&settings.names()?, until).await;
+            read.map_err(|failed| failed.at(settings.primary.peer()))
+        }
     }
 }
 

@@ -117,8 +117,10 @@ async fn ask_udp(
     request: &Message,
     deadline: Instant,
 ) -> Result<Message, DnsError> {
-    let unreachable =
-        |error: std::io::Error| DnsError::Unreachable { server, why: error.to_string() };
+    let unreachable = |error: std::io::Error| DnsError::Unreachable {
+        server: server.into(),
+        why: error.to_string(),
+    };
     let any: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -133,7 +135,7 @@ async fn ask_udp(
     for _ in 0..MAX_FORGED_ANSWERS {
         let received = timeout_at(deadline, socket.recv(&mut buffer))
             .await
-            .map_err(|_| DnsError::NoAnswer { server })?
+            .map_err(|_| DnsError::NoAnswer { server: server.into() })?
             .map_err(unreachable)?;
         if let Ok(answer) = Message::from_vec(&buffer[..received])
             && answers(&answer, request)
@@ -152,7 +154,7 @@ async fn ask_tcp(
     let mut stream = Stream::open(server, None, deadline).await?;
     let answer = match stream.exchange(request.clone(), deadline).await {
         Ok(answer) => answer,
-        Err(Failed::Lost) => return Err(DnsError::NoAnswer { server }),
+        Err(Failed::Lost) => return Err(DnsError::NoAnswer { server: server.into() }),
         Err(Failed::Answer(error)) => return Err(error),
     };
     if answers(&answer, request) {

@@ -183,19 +183,28 @@ impl std::fmt::Display for Served {
 }
 
 /// When clients follow a switch of records with this TTL: "5 s; Java programs 30 s; …".
-pub fn client_bound(ttl: u32) -> String {
+/// The times include the primary's [`propagation`](crate::Primary::propagation).
+pub fn client_bound(ttl: u32, propagation: Duration) -> String {
+    let late = propagation.as_secs();
+    let total = |secs: u32| late + u64::from(secs);
+    let first = match late {
+        0 => format!("{ttl} s"),
+        _ => format!("{} s, if the provider spreads it in the usual {late} s", total(ttl)),
+    };
     let above = FLOORS.iter().filter(|floor| floor.secs > ttl);
-    above.fold(format!("{ttl} s"), |text, floor| format!("{text}; {} {} s", floor.who, floor.secs))
+    above.fold(first, |text, floor| format!("{text}; {} {} s", floor.who, total(floor.secs)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::client_bound;
+    use super::{Duration, client_bound};
 
     #[test]
     fn the_bound_names_only_floors_above_the_ttl() {
-        assert!(client_bound(5).starts_with("5 s; Java programs 30 s; browsers 60 s; "));
-        assert!(client_bound(60).starts_with("60 s; resolvers"));
-        assert_eq!(client_bound(300), "300 s");
+        assert!(
+            client_bound(5, Duration::ZERO).starts_with("5 s; Java programs 30 s; browsers 60 s; ")
+        );
+        assert!(client_bound(60, Duration::ZERO).starts_with("60 s; resolvers"));
+        assert_eq!(client_bound(300, Duration::ZERO), "300 s");
     }
 }

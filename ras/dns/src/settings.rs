@@ -1,20 +1,22 @@
 //! What a site writes under a name, apart from the term. All of it is known before a grant.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use hickory_proto::rr::Name;
 
-use crate::error::DnsError;
+use crate::error::{DnsError, Peer};
 use crate::fence::{SiteName, fence_name};
+use crate::hosted_zone::HostedZone;
 use crate::key::Key;
-use crate::limits::{MAX_ADDRESSES, MAX_AUTHORITIES};
+use crate::limits::{MAX_ADDRESSES, MAX_AUTHORITIES, ROUTE53_PROPAGATION};
 use crate::zone::canonical;
 
 /// One site's way to one name.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The zone's primary.
-    pub server: SocketAddr,
+    /// Who takes the updates.
+    pub primary: Primary,
     /// Further authorities of the zone, which clients may ask as well; see
     /// [`verify`](crate::verify).
     pub verify: Vec<SocketAddr>,
@@ -28,8 +30,47 @@ pub struct Settings {
     pub ttl: u32,
     /// This site.
     pub site: SiteName,
+}
+
+/// Who takes the updates of a zone.
+#[derive(Debug, Clone)]
+pub enum Primary {
+    /// A name server with dynamic updates (RFC 2136).
+    Server(NameServer),
+    /// Amazon Route 53.
+    Route53(HostedZone),
+}
+
+/// The primary name server of a zone.
+#[derive(Debug, Clone)]
+pub struct NameServer {
+    /// Its address.
+    pub address: SocketAddr,
     /// Key that signs requests and proves answers.
     pub tsig: Option<Key>,
+}
+
+impl Primary {
+    /// The name server at this address.
+    pub fn server(address: SocketAddr, tsig: Option<Key>) -> Self {
+        Self::Server(NameServer { address, tsig })
+    }
+
+    /// Its name in messages.
+    pub fn peer(&self) -> Peer {
+        match self {
+            Self::Server(server) => server.address.into(),
+            Self::Route53(_) => Peer::Route53,
+        }
+    }
+
+    /// How long it may serve the old records after it has accepted an update.
+    pub fn propagation(&self) -> Duration {
+        match self {
+            Self::Server(_) => Duration::ZERO,
+            Self::Route53(_) => ROUTE53_PROPAGATION,
+        }
+    }
 }
 
 /// The names of an update: checked, lower case, absolute.
@@ -61,6 +102,9 @@ impl Settings {
         }
         if self.verify.len() > MAX_AUTHORITIES {
             return invalid(format!("more than {MAX_AUTHORITIES} authorities for {zone}"));
+        }
+        if let Primary::Route53(hosted) = &self.primary {
+            hosted.check(&name.to_ascii())?;
         }
         Ok(Names { fence: fence_name(&name)?, zone, name })
     }

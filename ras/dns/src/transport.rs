@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::{DnsError, TsigFault};
+use crate::error::{DnsError, Peer, TsigFault};
 use crate::key::Key;
 use crate::limits::EXCHANGE_TIMEOUT;
 
@@ -41,13 +41,23 @@ pub(crate) struct Stream {
     ahead: Option<i64>,
 }
 
+impl Failed {
+    /// The error of a request that only reads.
+    pub(crate) fn at(self, server: Peer) -> DnsError {
+        match self {
+            Self::Lost => DnsError::NoAnswer { server },
+            Self::Answer(error) => error,
+        }
+    }
+}
+
 impl Stream {
     pub(crate) async fn open(
         server: SocketAddr,
         key: Option<Key>,
         deadline: Instant,
     ) -> Result<Self, DnsError> {
-        let unreachable = |why: String| DnsError::Unreachable { server, why };
+        let unreachable = |why: String| DnsError::Unreachable { server: server.into(), why };
         let by = deadline.min(Instant::now() + EXCHANGE_TIMEOUT);
         let tcp = timeout_at(by, TcpStream::connect(server))
             .await

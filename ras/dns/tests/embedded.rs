@@ -191,7 +191,7 @@ async fn an_update_whose_fate_is_unknown_is_called_ambiguous_and_not_failed() {
     });
     // Its return is waited for, as long as the caller allows.
     let outcome = claim(addr, 0, 5).apply(Instant::now() + Duration::from_secs(1)).await;
-    assert_eq!(outcome, Err(DnsError::Ambiguous { server: addr }));
+    assert_eq!(outcome, Err(DnsError::Ambiguous { server: addr.into() }));
 }
 
 #[tokio::test]

@@ -5,3 +5,4 @@ mod common;
 mod embedded;
 mod hostile;
 mod real;
+mod route53;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::str::FromStr;
 
 use tierce_dns::{
-    DnsError, DnsTerm, FenceRecord, FencedUpdate, Key, Name, Nonce, Settings, Severity, look,
-    preflight, verify,
+    DnsError, DnsTerm, FenceRecord, Key, Name, Prepared, Primary, Settings, Severity,
+    look_at_primary, preflight, verify,
 };
 
 use super::Agent;
@@ -124,14 +124,13 @@ impl Agent for DnsAgent {
         }
         let verify: Vec<Server> = call.list("verify", SERVER)?;
         let settings = Settings {
-            server: call.need::<Server>("server", SERVER)?.0,
+            primary: Primary::server(call.need::<Server>("server", SERVER)?.0, None),
             verify: verify.into_iter().map(|server| server.0).collect(),
             zone: name("zone")?,
             name: name("hostname")?,
             addrs,
             ttl: call.need("ttl", "a number of seconds")?,
             site: call.need("site", "a name of letters, digits, dots and dashes")?,
-            tsig: None,
         };
         settings.check()?;
         Ok(Self(settings))
@@ -140,9 +139,7 @@ impl Agent for DnsAgent {
     async fn start(&self, call: &Call) -> Result<Health> {
         let term = match cluster::term(call).await? {
             Some(term) => DnsTerm(term),
-            None => {
-                self.after(look(self.0.server, &self.0, call.deadline).await?.fence.as_ref())?
-            }
+            None => self.after(look_at_primary(&self.0, call.deadline).await?.fence.as_ref())?,
         };
         self.write(call, term).await?;
         // All nodes of this site see the same record, so note locally that it was started here.
@@ -158,7 +155,7 @@ impl Agent for DnsAgent {
         let Some(term) = started(call) else { return Ok(Health::Stopped) };
         let until = call.within(DNS_ANSWER);
         let mut doubts = Vec::new();
-        match look(self.0.server, &self.0, until).await {
+        match look_at_primary(&self.0, until).await {
             Ok(served) => self.held(served.fence.as_ref(), &served.addresses, term)?,
             // Other servers serve the name too, and there is no sign that it has changed.
             Err(error) => doubts.push(error.to_string()),
@@ -198,14 +195,15 @@ impl DnsAgent {
     /// The settings, with the key from this node's key file if one is configured.
     fn signed(&self, call: &Call) -> Result<Settings> {
         let key = call.text("keyfile").map(|file| Key::from_file(Path::new(file))).transpose()?;
-        Ok(Settings { tsig: key, ..self.0.clone() })
+        let mut settings = self.0.clone();
+        if let Primary::Server(server) = &mut settings.primary {
+            server.tsig = key;
+        }
+        Ok(settings)
     }
 
     async fn write(&self, call: &Call, term: DnsTerm) -> Result<()> {
-        let Settings { server, zone, name, addrs, ttl, site, tsig, .. } = self.signed(call)?;
-        let nonce = Nonce::random()?;
-        let update = FencedUpdate { server, zone, name, addrs, ttl, term, site, nonce, tsig };
-        update.apply(call.deadline).await?;
+        Prepared::new(self.signed(call)?)?.write(term, call.deadline).await?;
         Ok(())
     }
 

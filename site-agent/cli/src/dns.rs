@@ -12,7 +12,10 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use tierce_agent::config::{Config, DnsConfig};
-use tierce_dns::{DnsError, Finding, Served, Settings, Severity, client_bound, look, preflight};
+use tierce_dns::{
+    DnsError, Finding, Peer, Served, Settings, Severity, client_bound, look, look_at_primary,
+    preflight,
+};
 use tokio::time::Instant;
 
 use crate::Ctx;
@@ -82,7 +85,8 @@ impl DnsArgs {
     fn names(&self) -> Result<Vec<Named>, Failure> {
         if let (Some(server), Some(zone), Some(name)) = (self.server, &self.zone, &self.name) {
             let dns = DnsConfig {
-                server,
+                server: Some(server),
+                route53: None,
                 zone: zone.clone(),
                 name: name.clone(),
                 addresses: Vec::new(),
@@ -174,7 +178,7 @@ fn test_json(name: &Named, found: &[Finding]) -> Value {
         })
         .collect();
     json!({ "ticket": name.ticket, "name": name.settings.name.to_string(),
-            "server": name.settings.server, "findings": findings })
+            "server": name.settings.primary.peer().to_string(), "findings": findings })
 }
 
 fn test_text(name: &Named, found: &[Finding], colour: bool) -> String {
@@ -214,14 +218,14 @@ fn paint(severity: Severity) -> Paint {
 // ----- show ----------------------------------------------------------------------------------
 
 /// What each authority said.
-pub(crate) type Seen = Vec<(SocketAddr, Result<Served, DnsError>)>;
+pub(crate) type Seen = Vec<(Peer, Result<Served, DnsError>)>;
 
 /// The primary first, then the further authorities.
 pub(crate) async fn everywhere(settings: &Settings, patience: Duration) -> Seen {
     let until = Instant::now() + patience;
-    let mut seen = Vec::new();
-    for server in std::iter::once(settings.server).chain(settings.verify.iter().copied()) {
-        seen.push((server, look(server, settings, until).await));
+    let mut seen = vec![(settings.primary.peer(), look_at_primary(settings, until).await)];
+    for &server in &settings.verify {
+        seen.push((server.into(), look(server, settings, until).await));
     }
     seen
 }
@@ -241,7 +245,7 @@ fn show(ctx: &Ctx, names: &[Named], seen: &[Seen]) -> Result<Exit, Failure> {
         }
         let mut text = table.text(ctx.out.colour());
         for name in names {
-            let bound = client_bound(name.settings.ttl);
+            let bound = client_bound(name.settings.ttl, name.settings.primary.propagation());
             let _ = write!(text, "\n{}: clients follow a switch within {bound}", name.ticket);
         }
         ctx.out.line(&text)?;
@@ -256,7 +260,7 @@ fn show(ctx: &Ctx, names: &[Named], seen: &[Seen]) -> Result<Exit, Failure> {
 
 fn row(
     name: &Named,
-    server: SocketAddr,
+    server: Peer,
     served: &Result<Served, DnsError>,
     primary: Option<&Served>,
 ) -> Vec<Cell> {
@@ -296,11 +300,12 @@ fn show_json(name: &Named, seen: &Seen) -> Value {
         .iter()
         .map(|(server, served)| match served {
             Ok(served) => json!({
-                "server": server, "term": served.fence.as_ref().map(|fence| fence.term.0),
+                "server": server.to_string(),
+                "term": served.fence.as_ref().map(|fence| fence.term.0),
                 "site": served.fence.as_ref().map(|fence| fence.site.as_str()),
                 "addresses": served.addresses, "ttl": served.ttl,
             }),
-            Err(error) => json!({ "server": server, "error": error.to_string() }),
+            Err(error) => json!({ "server": server.to_string(), "error": error.to_string() }),
         })
         .collect();
     json!({ "ticket": name.ticket, "name": name.settings.name.to_string(),

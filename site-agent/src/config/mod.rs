@@ -41,7 +41,8 @@ pub use tierce_wire::units::{Span, SpanError};
 pub use types::{
     AddressConfig, BgpConfig, BgpPeerConfig, Cluster, ClusterConfig, Config, DataConfig, DnsConfig,
     FenceConfig, FenceDeviceConfig, GateConfig, GuardConfig, MemberConfig, NodeConfig, OspfConfig,
-    ResourceConfig, RouteConfig, RouterConfig, SbdConfig, TicketConfig, TimingConfig,
+    ResourceConfig, Route53Config, RouteConfig, RouterConfig, SbdConfig, TicketConfig,
+    TimingConfig,
 };
 
 /// Largest file that is read: 16,384 tickets with their resources stay below.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tierce_dns::DnsError;
+use tierce_dns::{DnsError, client_bound};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{LossPolicy, Mode, Regrant};
 use tierce_ticket::ids::{AttributeName, TicketName};
@@ -247,22 +247,31 @@ impl Checker {
             let next = "name the zone, the name and at least one address";
             return self.error(place, "it is incomplete", next);
         }
-        match d.settings(site).and_then(|settings| settings.check()) {
+        let remote = d.server.is_some_and(|server| !server.ip().is_loopback());
+        match d.settings(site).and_then(|settings| settings.check().map(|()| settings)) {
             // The other tickets do not need this file, so it does not keep the agent down.
             Err(DnsError::KeyFile { path, why }) => self.warn(
                 &format!("{place}, key-file"),
                 format!("{path} is refused ({why}): the ticket is not started here"),
-                "correct the file, or make a new key with tsig-keygen NAME",
+                match d.route53 {
+                    Some(_) => "correct the file; docs/route53.md shows one",
+                    None => "correct the file, or make a new key with tsig-keygen NAME",
+                },
             ),
             Err(DnsError::Invalid { what }) => self.error(place, what, "correct it"),
             Err(other) => self.error(place, other.to_string(), "correct it"),
-            Ok(()) if d.key_file.is_none() && !d.server.ip().is_loopback() => self.warn(
+            Ok(_) if d.key_file.is_none() && remote => self.warn(
                 place,
                 "updates are not signed: whoever can send from an allowed address can move the \
                  service",
                 "tsig-keygen NAME makes a key; name its file in key-file",
             ),
-            Ok(()) => {}
+            Ok(settings) if d.route53.is_some() => {
+                let bound = client_bound(settings.ttl, settings.primary.propagation());
+                let what = format!("after a takeover, clients follow within another {bound}");
+                self.say(Level::Info, place, what, "test the name: tierce dns --test");
+            }
+            Ok(_) => {}
         }
     }
 

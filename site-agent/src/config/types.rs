@@ -305,8 +305,10 @@ pub struct AddressConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct DnsConfig {
-    /// The primary name server of the zone.
-    pub server: SocketAddr,
+    /// The primary name server of the zone. Give either this or `route53`.
+    pub server: Option<SocketAddr>,
+    /// The zone is at Amazon Route 53.
+    pub route53: Option<Route53Config>,
     /// The zone to update.
     pub zone: String,
     /// The DNS name of the service.
@@ -315,12 +317,28 @@ pub struct DnsConfig {
     pub addresses: Vec<IpAddr>,
     /// The time to live of the records, in seconds. Default: 5.
     pub ttl: Option<u32>,
-    /// The file with the TSIG key, in BIND's format (tsig-keygen). Other users must not be able to
-    /// read it.
+    /// The file with the TSIG key, in BIND's format (tsig-keygen). For Route 53, it is an AWS
+    /// credentials file, and the default is the role of the EC2 instance. Other users must not be
+    /// able to read the file.
     pub key_file: Option<PathBuf>,
     /// Other authoritative name servers. Tierce queries them until they serve the new records.
     #[serde(default)]
     pub verify: Vec<SocketAddr>,
+}
+
+/// A zone at Amazon Route 53.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Route53Config {
+    /// The id of the hosted zone, such as Z0123456789ABC.
+    pub hosted_zone: String,
+    /// The URL of the API. Default: `https://route53.amazonaws.com`.
+    pub endpoint: Option<String>,
+    /// The region that this endpoint expects in signatures. It is not the region of the site.
+    /// Default: us-east-1.
+    pub region: Option<String>,
+    /// The file with the certificate authorities to trust. Default: those of the system.
+    pub ca_file: Option<PathBuf>,
 }
 
 /// A route that follows the ticket, announced over BGP by the agent itself.

@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 use std::time::Duration;
 
-use tierce_dns::{DnsError, Sight};
+use tierce_dns::{DnsError, Peer, Sight};
 use tierce_executor::{self as executor, Context, Outcome, Status, turn};
 use tierce_guard_link::Watch;
 use tierce_ticket::ids::Term;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::endpoints::Endpoints;
 use super::limits::{
-    DNS_FOLLOW, DNS_RETRY, DNS_TIMEOUT, LOCK_WAIT, MAX_EVENTS, MAX_NOTES, SETTLED,
+    DNS_FOLLOW, DNS_RETRY, DNS_TIMEOUT, LOCK_WAIT, MAX_EVENTS, MAX_NOTES, ROUTE53_TIMEOUT, SETTLED,
 };
 use super::machine::{Action, Effect, Input, Telling, Verdict};
 use super::processes::Owner;
@@ -225,27 +225,35 @@ impl Service {
 
     pub(super) fn write_names(&mut self, index: usize) {
         let term = self.full[index].dns.term;
-        let Ok(Some(fresh)) = self.endpoints.names(&self.full[index].setting) else { return };
+        self.full[index].dns.retry_at = None;
+        // A key file that has become unusable fails this attempt like any other error.
+        let Some(fresh) = self.endpoints.names(&self.full[index].setting).transpose() else {
+            return;
+        };
         let ready = self.full[index].dns.ready.take();
-        let task = self.tasks.spawn(async move {
-            let until = Instant::now() + DNS_TIMEOUT;
+        let again = self.full[index].dns.opening.is_none();
+        let write = async move {
+            let fresh = fresh.map_err(|why| DnsTrouble { why, overruled: false })?;
+            let patient = again && fresh.settings().primary.peer() == Peer::Route53;
+            let until = Instant::now() + if patient { ROUTE53_TIMEOUT } else { DNS_TIMEOUT };
             let mut names = match ready {
                 Some(ready) => ready.await.unwrap_or(fresh),
                 None => fresh,
             };
             let outcome = names.write(tierce_dns::DnsTerm(term.0), until).await;
-            let outcome = outcome.map(|_| ()).map_err(|error| DnsTrouble {
+            outcome.map(|_| ()).map_err(|error| DnsTrouble {
                 overruled: matches!(
                     error,
                     DnsError::Superseded { .. } | DnsError::TermTaken { .. }
                 ),
                 why: error.to_string(),
-            });
+            })
+        };
+        let task = self.tasks.spawn(async move {
+            let outcome = write.await;
             Done::Named { ticket: index, term, outcome }
         });
-        let names = &mut self.full[index].dns;
-        names.retry_at = None;
-        names.task = Some(task);
+        self.full[index].dns.task = Some(task);
     }
 
     pub(super) fn named(
@@ -260,7 +268,7 @@ impl Service {
             return; // of an opening that is over
         }
         names.task = None;
-        names.seen.extend(setting.dns.iter().map(|dns| (dns.server, outcome.is_ok())));
+        names.seen.extend(setting.dns.iter().map(|dns| (dns.peer(), outcome.is_ok())));
         let opening = names.opening.take();
         names.trouble = outcome.as_ref().err().map(|t| t.why.clone());
         let what = match &outcome {
@@ -297,7 +305,7 @@ impl Service {
             return;
         }
         self.tasks.spawn(async move {
-            let until = Instant::now() + DNS_FOLLOW;
+            let until = Instant::now() + DNS_FOLLOW + settings.primary.propagation();
             let seen = tierce_dns::verify(&settings, tierce_dns::DnsTerm(term.0), until).await;
             Done::Followed { ticket: index, term, seen }
         });
@@ -306,7 +314,9 @@ impl Service {
     pub(super) fn followed(&mut self, index: usize, term: Term, seen: &[Sight]) {
         let names = &mut self.full[index].dns;
         if names.term == term {
-            names.seen.extend(seen.iter().map(|sight| (sight.server, sight.outcome.is_ok())));
+            names
+                .seen
+                .extend(seen.iter().map(|sight| (sight.server.into(), sight.outcome.is_ok())));
         }
         let said: Vec<String> = seen.iter().map(ToString::to_string).collect();
         self.note(index, None, &format!("names: {}", said.join(", ")));

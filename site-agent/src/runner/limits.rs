@@ -66,6 +66,9 @@ pub const MAX_HANDLER_PARTS: usize = 64;
 
 /// Time for one attempt to write the DNS records; the start does not wait longer for it.
 pub const DNS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for a later attempt at Route 53. No start waits for it, and a distant or throttled API may
+/// never answer three requests within [`DNS_TIMEOUT`].
+pub const ROUTE53_TIMEOUT: Duration = Duration::from_secs(20);
 /// A failed DNS update is repeated after this long, for as long as the ticket is held.
 pub const DNS_RETRY: Duration = Duration::from_secs(2);
 /// How long to poll the other authoritative servers for new records. Notified secondaries follow

@@ -50,7 +50,6 @@ mod watched;
 mod watching;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -277,7 +276,7 @@ pub struct TicketRun {
     /// What became of its routes.
     pub routes: Vec<RouteView>,
     /// Name servers, and whether they had this site's records when they were last asked.
-    pub names: BTreeMap<SocketAddr, bool>,
+    pub names: BTreeMap<tierce_dns::Peer, bool>,
     /// Why its name was not written, if so.
     pub name_error: Option<String>,
     /// Whether the name has other addresses at each site, so that clients need the update.

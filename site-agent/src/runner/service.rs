@@ -6,7 +6,6 @@
 //! followed by a `Run` stops nothing.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -71,7 +70,7 @@ pub(super) struct Names {
     pub(super) retry_at: Option<HolderTime>,
     pub(super) trouble: Option<String>,
     /// Name servers, and whether they had this site's records when they were last asked.
-    pub(super) seen: BTreeMap<SocketAddr, bool>,
+    pub(super) seen: BTreeMap<tierce_dns::Peer, bool>,
 }
 
 /// A ticket with nothing to run: held or not.

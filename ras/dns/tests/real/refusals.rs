@@ -115,6 +115,6 @@ async fn an_authority_that_is_down_and_one_that_hangs_are_told_apart() {
     let mut prepared = Prepared::new(settings(claim(server, 0, 1))).unwrap();
     let begun = Instant::now();
     let outcome = prepared.connect(begun + Duration::from_millis(300)).await;
-    assert_eq!(outcome, Err(DnsError::NoAnswer { server }));
+    assert_eq!(outcome, Err(DnsError::NoAnswer { server: server.into() }));
     assert!(begun.elapsed() < Duration::from_secs(5));
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use tierce_dns::{FencedUpdate, Key, RecordType, ResponseCode, Settings, query};
+use tierce_dns::{FencedUpdate, Key, Primary, RecordType, ResponseCode, Settings, query};
 use tierce_rig::WallClock;
 
 use crate::common::{claim, name, signed};
@@ -146,14 +146,13 @@ pub(crate) fn key() -> Key {
 
 pub(crate) fn settings(claim: FencedUpdate) -> Settings {
     Settings {
-        server: claim.server,
+        primary: Primary::server(claim.server, claim.tsig),
         verify: Vec::new(),
         zone: claim.zone,
         name: claim.name,
         addrs: claim.addrs,
         ttl: claim.ttl,
         site: claim.site,
-        tsig: claim.tsig,
     }
 }
 

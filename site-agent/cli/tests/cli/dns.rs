@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use tempfile::{TempDir, tempdir};
-use tierce_dns::{Authority, DnsTerm, Key, Name, Prepared, Settings, SiteName};
+use tierce_dns::{Authority, DnsTerm, Key, Name, Prepared, Primary, Settings, SiteName};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
@@ -79,14 +79,13 @@ impl World {
 
     fn write(&self, term: u64) {
         let mut names = Prepared::new(Settings {
-            server: self.server,
+            primary: Primary::server(self.server, Some(Key::from_text(KEY).unwrap())),
             verify: Vec::new(),
             zone: name("demo.test."),
             name: name("www.demo.test."),
             addrs: vec!["192.0.2.10".parse().unwrap()],
             ttl: 5,
             site: SiteName::new("rome").unwrap(),
-            tsig: Some(Key::from_text(KEY).unwrap()),
         })
         .unwrap();
         let until = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
@@ -143,4 +142,26 @@ fn what_keeps_a_switch_from_writing_is_told_and_the_code_says_so() {
     assert_eq!(run.code, 69, "{run:#?}");
     let run = tierce(&["dns", "show", "--config", &file]);
     assert_eq!(run.code, 69, "{run:#?}");
+}
+
+#[test]
+fn a_name_at_route53_is_tested_and_every_shown_time_includes_the_propagation() {
+    let world = World::new();
+    let mut aws = tierce_tests::route53::Double::start(world.dir.path());
+    aws.ask("put www.demo.test. A 192.0.2.77");
+    let file = world.file();
+    let old = std::fs::read_to_string(&file).unwrap();
+    let new = format!("{}{}", old.split("[[ticket]]").next().unwrap(), aws.ticket());
+    std::fs::write(&file, &new).unwrap();
+    let test = || tierce(&["dns", "--test", "--config", &file]);
+    let check = || tierce(&["config", "check", &file]);
+    let shown = tierce(&["dns", "--config", &file]).ok();
+    assert!(shown.out.contains("Route 53") && shown.out.contains("192.0.2.77"), "{shown:#?}");
+    for run in [shown, test().ok(), check()] {
+        assert!(run.out.contains(" 65 s") && run.out.contains("browsers 120 s"), "{run:#?}");
+    }
+    aws.key_file("READER", "secret");
+    assert!(test().out.contains("can NOT write this name: Route 53 refused with AccessDenied"));
+    std::fs::write(&file, new + "server = '127.0.0.1:53'\n").unwrap();
+    assert!(check().out.contains("either `server` or `route53`"));
 }

@@ -1,0 +1,131 @@
+//! Where a zone at Amazon Route 53 is, and who may change it.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use crate::error::DnsError;
+use crate::key_file::read_secret;
+
+/// A zone at Route 53.
+#[derive(Debug, Clone)]
+pub struct HostedZone {
+    /// Its id, such as `Z0123456789ABC`.
+    pub id: String,
+    /// The API: `https://HOST` or `https://HOST:PORT`.
+    pub endpoint: String,
+    /// The region in signatures. It depends on the endpoint, not on the site.
+    pub region: String,
+    /// The certificate authorities to trust. `None` means those of the system.
+    pub ca_file: Option<PathBuf>,
+    /// Who signs requests.
+    pub credentials: Credentials,
+}
+
+/// Where the key for requests comes from.
+#[derive(Debug, Clone)]
+pub enum Credentials {
+    /// A fixed key.
+    Key(AccessKey),
+    /// The role of this EC2 instance, from the metadata service (version 2) at this URL.
+    InstanceRole(String),
+}
+
+/// An AWS access key. Its `Debug` form shows no secret.
+#[derive(Clone)]
+pub struct AccessKey {
+    pub(crate) id: String,
+    pub(crate) secret: String,
+    pub(crate) token: Option<String>,
+}
+
+impl HostedZone {
+    /// The zone with this id in the commercial AWS regions, changed with the instance's role.
+    pub fn new(id: &str) -> Self {
+        Self {
+            id: id.trim_start_matches("/hostedzone/").to_owned(),
+            endpoint: "https://route53.amazonaws.com".to_owned(),
+            region: "us-east-1".to_owned(),
+            ca_file: None,
+            credentials: Credentials::InstanceRole("http://169.254.169.254".to_owned()),
+        }
+    }
+
+    pub(crate) fn host(&self) -> &str {
+        self.endpoint.strip_prefix("https://").unwrap_or_default()
+    }
+
+    /// What passes this check needs no escaping in a URL or in XML.
+    pub(crate) fn check(&self, name: &str) -> Result<(), DnsError> {
+        let what = if !is_plain(&self.id, "") {
+            format!("{:?} is not the id of a hosted zone, such as Z0123456789ABC", self.id)
+        } else if !is_plain(self.host(), "-.:[]") {
+            format!("the endpoint {:?} is not https://HOST or https://HOST:PORT", self.endpoint)
+        } else if !is_plain(&self.region, "-") {
+            format!("{:?} is not a region, such as us-east-1", self.region)
+        } else if !is_plain(name, "-._") {
+            format!("{name} may have only letters, digits, '-' and '_' at Route 53")
+        } else {
+            return Ok(());
+        };
+        Err(DnsError::Invalid { what })
+    }
+}
+
+fn is_plain(text: &str, also: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || also.contains(c))
+}
+
+impl AccessKey {
+    /// Reads an AWS credentials file with one profile. Only its owner may be able to read it.
+    pub fn from_file(path: &Path) -> Result<Self, DnsError> {
+        let fault = |why| DnsError::KeyFile { path: path.display().to_string(), why };
+        Self::from_text(&read_secret(path)?).map_err(fault)
+    }
+
+    pub(crate) fn from_text(text: &str) -> Result<Self, String> {
+        let (mut profile, mut id, mut secret, mut token) = (None, None, None, None);
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            let (place, value) = match line.split_once('=').map(|(k, v)| (k.trim(), v.trim())) {
+                _ if line.is_empty() || line.starts_with(['#', ';']) => continue,
+                None if line.starts_with('[') => (&mut profile, line),
+                Some(("aws_access_key_id", value)) => (&mut id, value),
+                Some(("aws_secret_access_key", value)) => (&mut secret, value),
+                Some(("aws_session_token", value)) => (&mut token, value),
+                _ => return Err(format!("line {number} is no part of an AWS access key")),
+            };
+            if place.replace(value).is_some() {
+                return Err(format!("line {number} begins a second profile or key"));
+            }
+        }
+        Self::new(id, secret, token)
+            .ok_or_else(|| "aws_access_key_id or aws_secret_access_key is missing or bad".into())
+    }
+
+    pub(crate) fn new(id: Option<&str>, secret: Option<&str>, token: Option<&str>) -> Option<Self> {
+        let fit = [id, secret, token].into_iter().flatten().all(|text| is_plain(text, "+/=-_."));
+        let key = Self { id: id?.into(), secret: secret?.into(), token: token.map(Into::into) };
+        fit.then_some(key)
+    }
+}
+
+impl fmt::Debug for AccessKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AccessKey").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AccessKey;
+
+    #[test]
+    fn a_file_has_exactly_one_key_and_no_message_shows_it() {
+        let good = "# ours\n[default]\naws_access_key_id = AKID\naws_secret_access_key=hush\n";
+        assert!(!format!("{:?}", AccessKey::from_text(good).expect("a key")).contains("hush"));
+        for more in ["[other]", "role_arn = hush", "hush", "aws_access_key_id = B"] {
+            let why = AccessKey::from_text(&format!("{good}{more}")).expect_err(more);
+            assert!(why.contains("line 5") && !why.contains("hush"), "{why}");
+        }
+        assert!(AccessKey::from_text("aws_access_key_id = AKID").is_err());
+    }
+}

@@ -188,6 +188,8 @@ struct Call {
     node: Option<String>,
     /// The resource and what is done to it.
     subject: Option<(String, String)>,
+    /// The operation has an interval. Its success says the opposite of a probe's.
+    recurs: bool,
     what: String,
     fences: Option<(String, String)>,
     until: Duration,
@@ -355,7 +357,8 @@ impl Controller {
         }
         if !ok {
             let why = format!("{} did not end as planned", call.what);
-            let beside_releases = call.job.is_some() && call.fences.is_none();
+            let beside_releases =
+                call.job.is_some() && call.step.is_none() && call.fences.is_none();
             return if beside_releases { self.outdated(why) } else { self.all_outdated(why) };
         }
         for tail in &mut self.tails {
@@ -562,6 +565,7 @@ impl Controller {
             slow_at: Some(now + SLOW),
             node: Some(node.clone()),
             subject: None,
+            recurs: false,
             what: job.what.clone(),
             fences: None,
             until: now + SLACK,
@@ -576,6 +580,7 @@ impl Controller {
             Work::Operation(operation) => {
                 let record = &operation.record;
                 order.subject = Some((record.rsc.clone(), record.task.clone()));
+                order.recurs = record.interval > 0;
                 order.ticket = self.families.ticket(&record.rsc).map(str::to_owned);
                 order.until += Duration::from_millis(operation.timeout);
                 let operation = operation.clone();

@@ -263,6 +263,9 @@ pub enum Refused {
     /// It would have effects that nobody intended.
     #[error("{0}; nothing was changed")]
     Found(String),
+    /// A patch changes more than the configuration.
+    #[error("a patch must not change the status; nothing was changed; see tierce tickets --help")]
+    Status,
     /// This node has no copy yet.
     #[error("this node is joining and has no copy of the CIB yet; nothing was changed")]
     Joining,

@@ -300,6 +300,42 @@ fn a_ticket_is_given_back_when_nothing_runs_under_it_whoever_coordinates() {
     }
 }
 
+#[test]
+fn a_cleanup_before_a_release_does_not_free_the_ticket_while_its_resource_runs() {
+    // The release comes before, during and after the probe.
+    for (pause, cut) in [(0, false), (4, false), (12, false), (60, false), (0, true)] {
+        let mut site = with_ticket(3);
+        site.settle(20_000);
+        site.grant("t", true);
+        site.run_for(1_000);
+        let place = site.place("r1").unwrap();
+        let other = (place + 1) % 3;
+        site.cut(&[place], cut);
+        let (node, rsc, instance) = (format!("n{}", place + 1), "r1".into(), "r1".into());
+        let changes = vec![Change::Forget { node, rsc, instance }];
+        site.input(other, Input::Status { number: 1, changes });
+        site.run_for(pause);
+        site.input(other, Input::Release { number: 2, ticket: "t".to_owned(), term: None });
+        let answered = (0..10_000).find_map(|_| {
+            site.run_for(1);
+            site.answers.get(&2).cloned()
+        });
+        let found = (answered, site.place("r1"));
+        assert_eq!(found, (Some(Ok(())), None), "{pause} ms, cut: {cut}: {:#?}", site.log);
+    }
+}
+
+#[test]
+fn a_patch_grants_no_ticket() {
+    let mut site = with_ticket(3);
+    site.settle(20_000);
+    let granted = r#"<tickets><ticket_state id="t" granted="true"/></tickets></status>"#;
+    let text = replacing(&site.text(0), "</status>", granted);
+    site.input(0, Input::Patch { number: 1, text });
+    site.run_for(100);
+    assert!(site.answers[&1].is_err() && !site.text(1).contains("granted"), "{:?}", site.answers);
+}
+
 /// Machines die and are cut off while one of them holds the ticket; nothing outlives its time.
 /// Whether anything ran at all.
 fn timed(seed: u64) -> bool {

@@ -113,7 +113,7 @@ impl Plan<'_> {
         found.map_or(&[], |at| &self.graph.synapses[at].inputs)
     }
 
-    /// Everything in a resource that is active, or only what is promoted.
+    /// Everything in a resource that is or may be active, or only what is promoted.
     fn end_all(
         &self,
         rsc: RscIx,
@@ -126,15 +126,15 @@ impl Plan<'_> {
         c.primitives(rsc, &mut parts);
         for part in parts {
             let r = &c.rscs[part];
-            if promoted && r.role != Role::Promoted {
-                continue;
-            }
-            for node in &r.running_on {
-                match c.end(part, *node, promoted) {
+            let active = r.running_on.iter().filter(|_| !promoted || r.role == Role::Promoted);
+            let active = active.map(|node| (*node, c.end(part, *node, promoted)));
+            let unknown = c.nodes.keys().filter_map(|node| Some((node, c.find_out(part, node)?)));
+            for (node, step) in active.chain(unknown) {
+                match step {
                     Ok(ix) => ends.push(ix),
                     Err(why) => remains.push(Remains {
                         resource: r.id.clone(),
-                        node: c.nodes[*node].name.to_string(),
+                        node: c.nodes[node].name.to_string(),
                         why: why.to_string(),
                     }),
                 }
@@ -159,9 +159,26 @@ pub(crate) enum NoEnd<'t> {
     Unrunnable(Option<&'t str>),
     #[error("it is not to be stopped")]
     NotWanted,
+    #[error("it has no history there, and neither a probe nor a fencing is possible")]
+    Unknown,
 }
 
 impl Transition<'_> {
+    /// The action that shows that a resource without a history does not run on a node. A cleanup
+    /// deletes the history of a running resource. `None` if there is no such doubt.
+    fn find_out(&self, rsc: RscIx, node: NodeIx) -> Option<Result<ActIx, NoEnd<'_>>> {
+        if self.rscs[rsc].running_on.contains(&node) {
+            return None;
+        }
+        let lost = self.status[node].unclean && !self.nodes[node].unseen;
+        let action = if lost && self.may_probe(rsc, node) {
+            self.fence_actions.get(node.0 as usize).copied().flatten()
+        } else {
+            Some(self.find_action(rsc, Task::Monitor, Some(node))?)
+        };
+        Some(action.filter(|ix| self.in_graph(*ix)).ok_or(NoEnd::Unknown))
+    }
+
     /// The action of the graph that ends a resource (or its promotion) on a node;
     /// else why there is none.
     pub(crate) fn end(&self, rsc: RscIx, node: NodeIx, promoted: bool) -> Result<ActIx, NoEnd<'_>> {

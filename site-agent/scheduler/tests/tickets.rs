@@ -376,12 +376,13 @@ fn planning_again_after_a_change_of_a_ticket_is_a_pass_over_the_changed_cib() {
     assert!(count > 100, "only {count} changes were compared");
 }
 
-/// What a release may consist of: ends, and what is told of them. A start, a probe or a migration
+/// What a release may consist of: ends, what is told of them, and probes. A start or a migration
 /// would keep a ticket longer than the resource under it takes to stop.
 fn only_ends(plan: &Plan<'_>, ticket: &str, name: &str) {
     let release = plan.release(ticket);
     for step in plan.steps().iter().filter(|s| release.steps.contains(&s.number)) {
         let ends = step.pseudo
+            || step.what.starts_with("probe ")
             || matches!(
                 step.task.as_str(),
                 "stop" | "demote" | "stonith" | "notify" | "cancel" | "clear_failcount"

@@ -4,8 +4,8 @@
 //!   cleanly. SIGHUP rereads the file, for new nodes and keys.
 //! - `ask FILE cib|state|membership` queries the node.
 //! - `ask FILE patch PATCHSET` changes the configuration.
-//! - `ask FILE ticket NAME grant|revoke` grants or revokes a ticket. `hold TERM MS` holds it for a
-//!   time, and `release` gives it back when nothing runs under it any more.
+//! - `ask FILE ticket NAME hold TERM MS` holds a ticket for a time, and `release` gives it back
+//!   when nothing runs under it any more.
 //! - `ask FILE forget-journal` discards the journal of the site's agent. Use it when the ledger's
 //!   other members have found that journal to be an older copy.
 //!
@@ -21,7 +21,6 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 use nix::time::{ClockId, clock_gettime};
 use sd_notify::NotifyState;
-use tierce_scheduler::history::Change;
 use tierce_site::commands::{Command, called};
 use tierce_site::control::{Held, Question, ask, serve};
 use tierce_site::limits::ASKS;
@@ -47,8 +46,7 @@ usage: tierce-site-node run FILE           runs until SIGTERM, then hands its re
 
   state, membership, cib    the node's state; the members of the ring; the CIB with its status
   patch PATCHSET            changes the configuration
-  ticket NAME grant|revoke  grants a ticket to the site, or revokes it
-  ticket NAME hold TERM MS  holds it for a time, as the site's agent does
+  ticket NAME hold TERM MS  holds a ticket for a time, for tests: no other site is asked
   ticket NAME release       gives it back when nothing runs under it any more
   forget-journal            discards the journal of the site's agent, after the other members
                             have found that it is an older copy
@@ -73,11 +71,6 @@ fn main() -> ExitCode {
         ["ask", file, "patch", patch] => std::fs::read_to_string(patch)
             .map_err(Failure::from)
             .and_then(|text| question(file, &Question::Patch(text))),
-        ["ask", file, "ticket", name, word @ ("grant" | "revoke")] => {
-            let (ticket, attribute) = (name.to_owned(), "granted".to_owned());
-            let value = Some((word == "grant").to_string());
-            question(file, &Question::Status(vec![Change::Ticket { ticket, attribute, value }]))
-        }
         ["ask", file, "forget-journal"] => question(file, &Question::Forget),
         ["ask", file, "ticket", name, "release"] => {
             question(file, &Question::Release(name.to_owned(), None))

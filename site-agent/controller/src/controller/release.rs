@@ -120,7 +120,7 @@ impl Controller {
         let task = call.subject.as_ref().map_or("", |(_, task)| task.as_str());
         if record.task == "notify" && matches!(task, "stop" | "demote") {
             graph.done(at); // an earlier plan has announced it; an interrupted stop costs the node
-        } else if task == record.task {
+        } else if task == record.task && !call.recurs {
             if call.step.is_none() {
                 call.step = Some(at);
                 graph.begin(at);

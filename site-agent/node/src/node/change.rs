@@ -31,6 +31,12 @@ fn refused(found: Vec<Finding>) -> Result<(), Refused> {
     if found.is_empty() { Ok(()) } else { Err(Refused::Found(found.join("; "))) }
 }
 
+/// The parts of a CIB that only the site itself may write: quorum, tickets and histories.
+fn facts(doc: &Document) -> (Option<&str>, Vec<String>) {
+    let status = doc.root().children_named("status").map(tierce_cib::canonical::text);
+    (doc.root().attr("have-quorum"), status.collect())
+}
+
 impl Node {
     fn may_change(&self) -> Result<(), Refused> {
         match &self.view {
@@ -51,6 +57,9 @@ impl Node {
         let live = self.replica.doc();
         let changed =
             Document::parse(text.as_str()).ok().and_then(|patch| apply(live, &patch).ok());
+        if changed.as_ref().is_some_and(|new| facts(new) != facts(live)) {
+            return self.answer(number, Err(Refused::Status.to_string()));
+        }
         let found = changed.map(|new| compare_change(live, &new, &self.node_list()));
         // If the patch does not apply, every node refuses it later with the exact reason.
         if let Err(why) = self.may_change().and_then(|()| refused(found.unwrap_or_default())) {

@@ -89,7 +89,8 @@ impl Transition<'_> {
         false
     }
 
-    fn may_probe(&self, rsc: RscIx, node: NodeIx) -> bool {
+    /// Whether a resource could run on a node, and no history says if it does.
+    pub(crate) fn may_probe(&self, rsc: RscIx, node: NodeIx) -> bool {
         let r = &self.rscs[rsc];
         let n = &self.nodes[node];
         if self.status[rsc].removed {

@@ -1,7 +1,6 @@
 //! `crm_mon`, `crm_node`, `cibadmin --query`: read-only views of the cluster.
 
 use clap::{ArgGroup, Parser, ValueEnum};
-use tierce_cib::time::Moment;
 use tierce_cib::xml::Element;
 use tierce_cib::xpath::{Found, Query};
 use tierce_scheduler::simulate::{Request, monitor, run_document};
@@ -34,9 +33,7 @@ struct Monitor {
 pub(super) fn crm_mon(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
     let args: Monitor = words("crm_mon", line)?;
     let failed = |e: tierce_scheduler::Error| CommandError::Failed(e.to_string());
-    let now = Moment::from_epoch(world.now, 0);
-    let now =
-        now.ok_or_else(|| CommandError::Failed("this node's clock is out of range".to_owned()))?;
+    let now = world.moment()?;
     let mut doc = world.cib.clone();
     if let Some(coordinator) = world.state.coordinator {
         let root = doc.root().node_id();

@@ -30,9 +30,11 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use tierce_cib::patch::make;
+use tierce_cib::time::Moment;
 use tierce_cib::version::{Change as Part, Version};
 use tierce_cib::xml::Document;
 use tierce_scheduler::history::Change;
+use tierce_scheduler::{Job, schedule};
 use time::OffsetDateTime;
 
 use crate::control::{ControlError, Question, USUAL_SOCKET, ask, state};
@@ -80,6 +82,19 @@ pub(crate) struct World {
     pub(crate) resource: Option<String>,
     /// Seconds since 1970.
     pub(crate) now: i64,
+}
+
+impl World {
+    fn moment(&self) -> Result<Moment, CommandError> {
+        let wrong = || CommandError::Failed("this node's clock is out of range".to_owned());
+        Moment::from_epoch(self.now, 0).ok_or_else(wrong)
+    }
+
+    /// What the site would do now if it had this CIB.
+    fn jobs(&self, mut cib: Document) -> Result<Vec<Job>, CommandError> {
+        let plan = schedule(&mut cib, self.moment()?);
+        Ok(plan.map_err(|e| CommandError::Failed(e.to_string()))?.jobs())
+    }
 }
 
 /// What a command prints, and wants changed.

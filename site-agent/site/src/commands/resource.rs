@@ -1,8 +1,9 @@
 //! `crm_resource`: where resources run, and what they are told.
 
 use clap::{ArgGroup, Parser};
-use tierce_cib::time::Moment;
+use tierce_cib::views::ties::ties;
 use tierce_cib::xml::{Document, Element};
+use tierce_scheduler::Work;
 use tierce_scheduler::history::Change;
 use tierce_scheduler::simulate::monitor;
 
@@ -12,7 +13,9 @@ use super::{CommandError, Said, World, lines, words};
 /// Shows where a resource runs, reads and changes its parameters, forgets its failures.
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("what").required(true)
-    .args(["locate", "get_parameter", "set_parameter", "delete_parameter", "cleanup", "list_raw"]))]
+    .args(["locate", "get_parameter", "set_parameter", "delete_parameter", "list_raw"])
+    .args(["cleanup", "refresh"]))]
+#[command(group = ArgGroup::new("forget").args(["cleanup", "refresh"]))]
 struct Arguments {
     /// Its id.
     #[arg(short, long)]
@@ -32,6 +35,12 @@ struct Arguments {
     /// Forget its failures, and look anew how it is; without --resource, of all.
     #[arg(short = 'C', long)]
     cleanup: bool,
+    /// Like --cleanup, but also where nothing has failed.
+    #[arg(short = 'R', long)]
+    refresh: bool,
+    /// Has no effect: a cleanup never extends to the group or clone of the resource.
+    #[arg(short, long, requires = "forget")]
+    force: bool,
     /// Show the ids of all primitives.
     #[arg(short, long)]
     list_raw: bool,
@@ -44,8 +53,8 @@ struct Arguments {
     /// What it needs of a node, instead of a parameter.
     #[arg(short = 'z', long)]
     utilization: bool,
-    /// Only on this node (with --cleanup).
-    #[arg(short = 'N', long, requires = "cleanup")]
+    /// Only on this node (with --cleanup or --refresh).
+    #[arg(short = 'N', long, requires = "forget")]
     node: Option<String>,
     /// Show the value alone.
     #[arg(short = 'Q', long)]
@@ -58,8 +67,8 @@ pub(super) fn crm_resource(world: &World, line: Vec<String>) -> Result<Said, Com
         let ids = all(&world.cib).filter(|e| e.name() == "primitive").filter_map(Element::id);
         return Ok(Said::out(lines(ids)));
     }
-    if args.cleanup {
-        return cleaned(world, args.resource.as_deref(), args.node.as_deref());
+    if args.cleanup || args.refresh {
+        return cleaned(world, args.resource.as_deref(), args.node.as_deref(), args.refresh);
     }
     let Some(id) = args.resource else {
         return Err(CommandError::Failed(
@@ -112,9 +121,7 @@ pub(super) fn known<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, Comm
 
 fn located(world: &World, id: &str, quiet: bool) -> Result<Said, CommandError> {
     known(&world.cib, id)?;
-    let now = Moment::from_epoch(world.now, 0);
-    let now =
-        now.ok_or_else(|| CommandError::Failed("this node's clock is out of range".to_owned()))?;
+    let now = world.moment()?;
     let shown = monitor(world.cib.clone(), now).map_err(|e| CommandError::Failed(e.to_string()))?;
     let of = |e: &Element<'_>| e.id() == Some(id) && e.name() != "node";
     let found = { shown.root().descendants() }.filter(of).flat_map(whole);
@@ -136,7 +143,12 @@ fn located(world: &World, id: &str, quiet: bool) -> Result<Said, CommandError> {
 }
 
 /// Deletes the resource's history, so that the cluster probes it again.
-fn cleaned(world: &World, id: Option<&str>, node: Option<&str>) -> Result<Said, CommandError> {
+fn cleaned(
+    world: &World,
+    id: Option<&str>,
+    node: Option<&str>,
+    all: bool,
+) -> Result<Said, CommandError> {
     let of = id.map(|id| known(&world.cib, id)).transpose()?;
     let within = |rsc: &str| {
         let base = rsc.rsplit_once(':').map_or(rsc, |(base, _)| base);
@@ -150,7 +162,7 @@ fn cleaned(world: &World, id: Option<&str>, node: Option<&str>) -> Result<Said, 
         let name = state.attr("uname").unwrap_or_default();
         let histories = state.descendants().filter(|e| e.name() == "lrm_resource");
         for rsc in histories.filter_map(Element::id).filter(|rsc| within(rsc)) {
-            if !failed(state, rsc) {
+            if !all && !failed(state, rsc) {
                 continue;
             }
             let (node, rsc) = (name.to_owned(), rsc.to_owned());
@@ -158,11 +170,32 @@ fn cleaned(world: &World, id: Option<&str>, node: Option<&str>) -> Result<Said, 
             changes.extend([failures, Change::Forget { node, instance: rsc.clone(), rsc }]);
         }
     }
+    keep_unprobed(world, &mut changes)?;
     let cleaned = changes.iter().filter_map(|change| match change {
         Change::Forget { node, rsc, .. } => Some(format!("Cleaned up {rsc} on {node}")),
         _ => None,
     });
     Ok(Said { out: lines(cleaned), ..Said::status(changes) })
+}
+
+/// Keeps the history of a resource under a ticket where no probe would restore it, as with
+/// `resource-discovery="never"`. A release would otherwise take that resource for stopped.
+fn keep_unprobed(world: &World, changes: &mut Vec<Change>) -> Result<(), CommandError> {
+    let mut doc = world.cib.clone();
+    tierce_scheduler::history::write(&mut doc, changes);
+    let probes = world.jobs(doc)?.into_iter().filter_map(|job| match job.work {
+        Work::Operation(operation) => Some(operation.record),
+        _ => None,
+    });
+    let probes: Vec<_> = probes.filter(|r| r.task == "monitor" && r.interval == 0).collect();
+    let ties = ties(&world.cib);
+    changes.retain(|change| {
+        let Change::Forget { node, rsc, .. } = change else { return true };
+        let tied = rsc.split(':').next().and_then(|id| ties.get(id));
+        tied.is_none_or(|tied| tied.tickets.is_empty())
+            || probes.iter().any(|probe| probe.node == *node && probe.rsc == *rsc)
+    });
+    Ok(())
 }
 
 /// Whether something of a resource has failed on a node.

@@ -68,9 +68,13 @@ type Answer = (String, u8, String);
 
 impl Both {
     fn ours(&self, line: &[&str]) -> Answer {
+        self.ours_with(cib(&self.node), line)
+    }
+
+    fn ours_with(&self, cib: String, line: &[&str]) -> Answer {
         let (node, members) = (self.node.clone(), vec![self.node.clone()]);
         let mut world = World {
-            cib: Document::parse(cib(&node)).unwrap(),
+            cib: Document::parse(cib).unwrap(),
             state: State {
                 node,
                 role: crate::view::NodeRole::Coordinator,
@@ -150,11 +154,7 @@ fn agents_get_from_these_commands_what_they_get_from_pacemakers() {
         "crm_ticket -t X --query-xml",
         "crm_ticket -t T -G granted",
         "crm_ticket -t T -G nothing -d 5",
-        "crm_ticket -t T -S term -v 8",
-        "crm_ticket -t T -D term",
         "crm_ticket -t T -r",
-        "crm_ticket -t T -r --force",
-        "crm_ticket -t N -g --force",
         "crm_ticket -t T -s",
         "crm_ticket -t T -c",
         "crm_resource -Q -r w -z -g cpu",
@@ -195,4 +195,29 @@ fn scores_count_up_and_other_values_stay_as_they_are() {
     assert_eq!(counted("good+=10"), "15");
     assert_eq!(counted("goodness"), "goodness");
     assert_eq!(attribute::counted("x", "x++", None), "1");
+}
+
+#[test]
+fn no_option_of_crm_ticket_writes_what_the_ledger_decides() {
+    let both = Both { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
+    let before = shaped(&Document::parse(cib("n1")).unwrap());
+    for change in ["-g", "-r", "-S granted -v 1", "-D timed", "-S term -v 8", "-S id -v other"] {
+        let line = format!("crm_ticket -t T --force {change}");
+        let (_, code, after) = both.ours(&line.split(' ').collect::<Vec<_>>());
+        assert_eq!((code, &after), (4, &before), "{line}");
+    }
+}
+
+#[test]
+fn a_history_under_a_ticket_is_deleted_only_if_a_probe_follows() {
+    let both = Both { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
+    for (discovery, kept) in [("always", false), ("never", true)] {
+        let location = format!(
+            "<constraints><rsc_location id='l' rsc='w' node='n1' score='1'
+              resource-discovery='{discovery}'/>"
+        );
+        let cib = cib("n1").replace("<constraints>", &location);
+        let (_, code, after) = both.ours_with(cib, &["crm_resource", "--refresh", "-r", "w"]);
+        assert_eq!((code, after.contains("w_last_0")), (0, kept), "{discovery}");
+    }
 }

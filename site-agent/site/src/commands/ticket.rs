@@ -1,7 +1,7 @@
 //! `crm_ticket`: what this site knows of its tickets.
 //!
-//! Without force, it only reads tickets, sets attributes and puts tickets on standby. The sites
-//! decide together who may hold a ticket.
+//! It only reads tickets and puts them on standby. All other state of a ticket comes from the
+//! ledger: a grant that is written here would have no lease and no guard.
 
 use clap::{ArgGroup, Parser};
 use tierce_cib::values::is_true;
@@ -35,16 +35,16 @@ struct Arguments {
     /// Show one of its attributes.
     #[arg(short = 'G', long)]
     get_attr: Option<String>,
-    /// Set one of its attributes to what --attr-value says.
+    /// Set the attribute `standby` to what --attr-value says.
     #[arg(short = 'S', long, requires = "attr_value")]
     set_attr: Option<String>,
-    /// Take one of its attributes away.
+    /// Delete the attribute `standby`.
     #[arg(short = 'D', long)]
     delete_attr: Option<String>,
-    /// Let this site run what depends on it (with --force).
+    /// Refused: use `tierce tickets grant`.
     #[arg(short, long)]
     grant: bool,
-    /// Stop what depends on it (with --force).
+    /// Refused: use `tierce tickets revoke`.
     #[arg(short, long)]
     revoke: bool,
     /// Stop what depends on it in order, and keep it.
@@ -59,7 +59,7 @@ struct Arguments {
     /// What --get-attr shows when there is none.
     #[arg(short, long, allow_hyphen_values = true)]
     default: Option<String>,
-    /// Do it though no other site is asked.
+    /// Has no effect.
     #[arg(short, long)]
     force: bool,
 }
@@ -104,24 +104,14 @@ pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, Comma
         _ if args.revoke => ("granted".to_owned(), Some("false".to_owned())),
         _ => ("standby".to_owned(), Some(args.standby.to_string())),
     };
-    let grants = attribute == "granted";
-    if grants && !args.force {
+    if attribute != "standby" {
         return Err(CommandError::Forbidden(format!(
-            "no other site would know of it, and two could run the same; nothing was changed; to \
-             move it: tierce tickets move {ticket} --to SITE (or --force, if no other site exists)"
+            "the sites decide together who holds a ticket, so --force does not help; nothing was \
+             changed; use tierce tickets grant {ticket} --to SITE, tierce tickets move or tierce \
+             tickets revoke"
         )));
     }
-    let change = |attribute: &str, value| Change::Ticket {
-        ticket: ticket.clone(),
-        attribute: attribute.to_owned(),
-        value,
-    };
-    let mut changes = Vec::new();
-    if grants && is_true(value.as_deref()) {
-        changes.push(change("last-granted", Some(world.now.to_string())));
-    }
-    changes.push(change(&attribute, value));
-    Ok(Said::status(changes))
+    Ok(Said::status(vec![Change::Ticket { ticket, attribute, value }]))
 }
 
 fn id_of(ticket: Element<'_>) -> &str {

@@ -488,7 +488,7 @@ mod tests {
         let pending = r#"call-id="-1" rc-code="193" op-status="-1""#;
         let stopping = node("", 0).replace("start", "stop").replace(done, pending);
         let (mut doc, now) = (cib(WEB, &stopping), Moment::from_epoch(1_700_000_000, 0).unwrap());
-        assert!(remains(&mut doc.clone(), "t", now).unwrap().is_empty(), "as Pacemaker reads it");
+        assert!(!schedule(&mut doc.clone(), now).unwrap().ends("t", "n1")[0].active);
         await_pending_ends(&mut doc);
         assert!(!remains(&mut doc.clone(), "t", now).unwrap().is_empty());
         assert!(schedule(&mut doc, now).unwrap().ends("t", "n1")[0].active);

@@ -10,6 +10,7 @@
 # ("<!-- at paris -->"). "home" is where this test runs; "home/paris" is a node of the lab there.
 # "<!-- tests/run PART -->" names the part of the tests that runs the block instead.
 # With TIERCE_SHOW=1, the output of each block is shown.
+# With TIERCE_ONCE=1, a block that fails is not tried again.
 # INVITATION stands for the invitation that an earlier block has printed for that machine.
 set -euo pipefail
 
@@ -132,7 +133,7 @@ run_block() {
 	sed "s/INVITATION/$invitation/" "$block" >$lab/typed
 	# Members that have just been started need a moment to meet. A reader tries again, too.
 	until at "$machine" "${files[@]}" </dev/null >$lab/said 2>$lab/errors; do
-		if [ $((SECONDS - begun)) -ge "$WITHIN" ]; then
+		if [ -n "${TIERCE_ONCE:-}" ] || [ $((SECONDS - begun)) -ge "$WITHIN" ]; then
 			echo "FAILED: at $machine, $(cat "$block")"
 			tail -n 30 $lab/said $lab/errors "$lab"/*/root/var/log/tierce-*.log
 			exit 1

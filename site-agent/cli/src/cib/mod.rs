@@ -8,6 +8,7 @@ pub(crate) mod agents;
 pub(crate) mod change;
 pub(crate) mod file;
 mod graph;
+mod ldap;
 mod lines;
 mod look;
 mod show;
@@ -34,6 +35,9 @@ pub(crate) enum CibCommand {
     Diff(change::DiffArgs),
     /// Checks a CIB's schema, references, orderings and values, and its agents on this machine.
     Verify(look::VerifyArgs),
+    /// Exports a CIB to an LDAP directory, imports it from there, or compares the two.
+    #[command(subcommand, flatten_help = true, disable_help_subcommand = true)]
+    Ldap(ldap::LdapCommand),
 }
 
 /// Which CIB.
@@ -94,6 +98,7 @@ pub(crate) fn run(ctx: &Ctx, command: CibCommand) -> Result<Exit, Failure> {
     match command {
         CibCommand::Show(args) => show::show(ctx, &args),
         CibCommand::Diff(args) => change::diff(ctx, &args),
+        CibCommand::Ldap(command) => ldap::run(ctx, &command),
         CibCommand::Verify(args) => look::verify(ctx, &args),
     }
 }

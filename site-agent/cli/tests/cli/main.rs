@@ -12,6 +12,7 @@ mod drill;
 mod fence;
 mod files;
 mod lab;
+mod ldap;
 mod library;
 mod moving;
 mod plan;

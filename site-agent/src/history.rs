@@ -268,7 +268,7 @@ fn remembered(change: &Change) -> (String, HolderChange) {
     (what, HolderChange::Unchanged)
 }
 
-fn words(
+pub(crate) fn words(
     event: &Event,
     name: impl Fn(tierce_ticket::ids::TicketId) -> String,
 ) -> Option<(Option<String>, String)> {

@@ -17,6 +17,7 @@
 //! | `facts`, `view` | what the member knows, and what an operator reads of it |
 //! | `copy_facts` | what the task of a copy needs to know from the member |
 //! | `control` | the control socket |
+//! | `alerts` | the events that the file's hooks get |
 //! | `history` | decisions, kept for questions |
 //! | `health` | what is wrong at this site, in the form in which the other sites read it |
 //! | `authority` | joins and revocations |
@@ -27,6 +28,7 @@
 
 mod abilities;
 mod agent;
+mod alerts;
 mod attributes;
 mod authority;
 mod cli;

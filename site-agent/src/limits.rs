@@ -106,6 +106,10 @@ pub const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
 pub const MAX_CONCERNS: usize = 8;
 /// Findings in one status. The loss of a site can make one for each ticket.
 pub const MAX_FINDINGS: usize = 100;
+/// An agent that starts sends no alert for anything older.
+pub const ALERT_BACKLOG: Duration = Duration::from_mins(1);
+/// The longest pause between two looks for changes that need an alert.
+pub const ALERT_PAUSE: Duration = Duration::from_secs(5);
 /// The fence devices of other sites are asked this often whether they work.
 pub const MONITOR_DEVICES: Duration = Duration::from_mins(1);
 /// Status warns of a certificate that ends within this time. Renewal begins 30 days before the end.

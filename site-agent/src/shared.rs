@@ -132,6 +132,9 @@ pub(crate) struct Shared {
     pub(crate) member: MemberHandle,
     pub(crate) runner: RunnerHandle,
     pub(crate) history: History,
+    pub(crate) hooks: tierce_hooks::Hooks,
+    /// When this agent began to act for its site.
+    pub(crate) begun: Instant,
     pub(crate) requests: mpsc::Sender<LoopRequest>,
     pub(crate) changed: watch::Sender<u64>,
     /// Wakes the task that publishes this site's faults.
@@ -159,6 +162,8 @@ impl Shared {
             member,
             runner,
             history,
+            hooks: tierce_hooks::Hooks::default(),
+            begun: Instant::now(),
             requests,
             changed: watch::Sender::new(0),
             health_changed: Notify::new(),

@@ -102,6 +102,8 @@ pub enum Ask {
     FinishUpgrade,
     /// Copies the flight recorder; answers with the path.
     Dump { reason: String },
+    /// The state of the alerts. `test` first queues a test event for each of them.
+    Alerts { test: bool },
     /// Reads the configuration file again.
     Reload,
     /// Ends the daemon: gives up tickets first when `release`.
@@ -157,6 +159,11 @@ pub enum Reply {
     Copies {
         /// By the name of the ticket.
         tickets: BTreeMap<String, CopyFacts>,
+    },
+    /// Final: the alerts.
+    Alerts {
+        /// All of them.
+        hooks: Vec<HookView>,
     },
     /// Final: tenants.
     Tenants {
@@ -510,6 +517,23 @@ pub struct DecisionView {
     /// What it changed about holders. Read it with [`Self::holder`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder: Option<HolderChange>,
+}
+
+/// A program that sends alerts. The counts begin when its daemon starts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HookView {
+    /// Its name.
+    pub name: String,
+    /// Events that it has sent.
+    pub sent: u64,
+    /// Events that it has failed to send, or that a full queue has dropped.
+    pub lost: u64,
+    /// Events that wait or are under way.
+    pub waiting: u64,
+    /// How its last run has failed. This never repeats its output, which may have secrets.
+    pub failure: Option<String>,
+    /// The last line of its last run.
+    pub output: String,
 }
 
 /// An alarm.

@@ -8,8 +8,8 @@ use tierce_console::args::Globals;
 use tierce_console::lab::DemoArgs;
 
 use crate::{
-    cib, cluster, config, dns, doctor, drill, fence, nodes, pki, plan, report, route, sbd, setup,
-    sites, status, tickets, top, trace, web,
+    alerts, cib, cluster, config, dns, doctor, drill, fence, nodes, pki, plan, report, route, sbd,
+    setup, sites, status, tickets, top, trace, web,
 };
 
 /// Fails services over between sites, and lets only one site run each service at a time.
@@ -43,6 +43,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         page: web::WebArgs,
     },
+    /// Shows whether the alerts work, or tests them.
+    Alerts(alerts::AlertsArgs),
     /// Sets up the first machine of a cluster, and prints invitations for the others.
     Init(setup::InitArgs),
     /// Creates an invitation for a site, an arbitrator or a node.

@@ -18,6 +18,7 @@
 //! | `setup` | `init`, `invite` and `join`: from empty machines to a cluster |
 //! | `status`, `doctor`, `tickets`, `sites` | what the agent is asked |
 //! | `nodes`, `cluster`, `resource` | the nodes of a site, and what runs on them |
+//! | `alerts` | the programs that are told of changes |
 //! | `fence` | recordings of fence devices |
 //! | `sbd` | the shared disks over which nodes fence each other |
 //! | `config`, `import`, `advise` | agent.toml, and the files of booth and corosync |
@@ -39,6 +40,7 @@
 //! - nothing that comes from a daemon or a file reaches the terminal with control characters in it.
 
 mod advise;
+mod alerts;
 mod approve;
 mod args;
 mod board;
@@ -152,6 +154,7 @@ fn dispatch(ctx: &Ctx, command: Command, args: &[OsString]) -> Result<Exit, Fail
         Command::Doctor(args) => doctor::run(ctx, &args),
         Command::Top { screen, page } if page.web => web::run(ctx, &page, &screen.board),
         Command::Top { screen, .. } => top::run(ctx, &screen),
+        Command::Alerts(args) => alerts::run(ctx, &args),
         Command::Init(args) => setup::init(ctx, &args),
         Command::Invite(args) => setup::invite(ctx, &args),
         Command::Join(args) => setup::join(ctx, &args),

@@ -153,7 +153,8 @@ that no node read. Use `cluster push`.
         let entries = page.matches("\n## tierce").count();
         // 60, six of `tierce sbd` and two of `tierce fence`: decisions 0037 and 0038.
         // One for `tierce cib ldap`: decision 0044.
-        assert!(entries <= 69, "{entries} commands are too many to learn; merge some");
+        // `tierce alerts` is one more: decision 0041.
+        assert!(entries <= 70, "{entries} commands are too many to learn; merge some");
         page += OLD_NAMES;
         for (old, new) in RENAMED {
             let _ = writeln!(page, "| `{old}` | `{new}` |");

@@ -41,6 +41,7 @@ pub use error::Error;
 pub use executor::Executor;
 pub use metadata::{ActionDefaults, Metadata, MetadataError, Parameter, Reload};
 pub use outcome::{Outcome, Status};
+pub use process::run_program;
 pub use ran::Started;
 pub use settings::{Bus, Settings};
 pub use spec::{Action, AgentName, Class, Context, ResourceSpec, Timeouts};

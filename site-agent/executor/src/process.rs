@@ -15,8 +15,8 @@
 use std::future::Future;
 use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
-use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Child, Command, ExitStatus};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, killpg};
@@ -26,7 +26,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{sleep, timeout};
 
-use crate::limits::{DRAIN_WAIT, KILL_WAIT};
+use crate::limits::{DRAIN_WAIT, KILL_WAIT, MAX_OUTPUT_BYTES, TERM_GRACE};
 use crate::outcome::{Outcome, Status};
 
 const READ_BYTES: usize = 16 << 10;
@@ -55,6 +55,16 @@ pub(crate) async fn run(
     };
     outcome.duration = started.elapsed();
     outcome
+}
+
+/// Runs a program that is no resource agent, within the same bounds. What it leaves behind when
+/// it exits may go on, such as the delivery of a mail.
+pub async fn run_program(mut command: Command, timeout: Duration) -> Outcome {
+    command.process_group(0).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let (term_grace, output_bytes) = (TERM_GRACE, MAX_OUTPUT_BYTES);
+    let bounds = Bounds { timeout, term_grace, output_bytes, leaves_nothing: false };
+    let read_code = |code| if code == 0 { Status::Ok } else { Status::Error };
+    run(command, &bounds, read_code, std::future::pending()).await
 }
 
 fn not_launched(command: &Command, error: &io::Error) -> Outcome {

@@ -15,6 +15,9 @@ use crate::journal::{Head, Journal, Write};
 use crate::message::Order;
 use crate::node_list::NodeList;
 
+/// Ends the result in the record of a fencing that is under way. Nodes of all releases write it.
+pub const FENCING_BEGUN: &str = "begun, and nobody has told how it ended";
+
 /// What time it is.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {

@@ -46,7 +46,7 @@ mod replica;
 mod spare;
 
 pub use compare::{By, Finding, compare};
-pub use io::{Clock, Effect, Held, Input, Refused, Role};
+pub use io::{Clock, Effect, FENCING_BEGUN, Held, Input, Refused, Role};
 pub use journal::{Head, Journal, Record, Write};
 pub use message::Order;
 pub use node::{Kept, Node};

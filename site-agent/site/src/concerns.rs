@@ -31,6 +31,8 @@ pub(crate) const DUMP_FAULT: &str = "tierce-fault-dump";
 pub(crate) const SBD_FAULT: &str = "tierce-fault-sbd";
 /// The node has failed the last `tierce nodes fence --test`. The testing node sets it.
 pub(crate) const FAILED_TEST: &str = "tierce-fence-test-failed";
+/// Followed by the id of an alert or of its recipient. The value says how its agent fails.
+pub(crate) const ALERT_FAULT: &str = "tierce-fault-alert-";
 /// Followed by the number of a ring network. The value lists the nodes that are not reached on it.
 pub(crate) const LINK_FAULT: &str = "tierce-fault-link-";
 /// Followed by the id of a resource whose address has no carrier. The value is the interface.
@@ -55,6 +57,7 @@ pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<(String, 
     look.dumps();
     look.failures();
     look.maintenance();
+    look.alerts();
     look.found
 }
 
@@ -66,9 +69,10 @@ fn nodes(doc: &Document) -> Vec<&str> {
 
 /// The names that a fault may mention. They are no secrets.
 pub fn names(doc: &Document) -> Vec<String> {
-    let all = section(doc, "resources").chain(section(doc, "constraints"));
+    let all =
+        section(doc, "resources").chain(section(doc, "constraints")).chain(section(doc, "alerts"));
     let named = all.filter(|e| {
-        matches!(e.name(), "primitive" | "group" | "clone" | "bundle")
+        matches!(e.name(), "primitive" | "group" | "clone" | "bundle" | "alert" | "recipient")
             || e.name().starts_with("rsc_")
     });
     let interfaces = unplugged(doc).into_iter().map(|[_, _, interface]| interface);
@@ -212,6 +216,19 @@ impl Look<'_> {
             self.found.push((
                 format!("node {node} does not reach {peers} on ring network {network}"),
                 format!("check the cable and the switch; on {node}: tierce nodes"),
+            ));
+        }
+    }
+
+    /// An alert has one line, however many nodes report it.
+    fn alerts(&mut self) {
+        let mut all = reported(self.doc, ALERT_FAULT);
+        all.sort_by_key(|[_, id, _]| *id);
+        all.dedup_by_key(|[_, id, _]| *id);
+        for [node, id, how] in all {
+            self.found.push((
+                format!("the alert {id} fails on {node}: {how}"),
+                format!("repair it; then, on {node}: tierce alerts --test"),
             ));
         }
     }

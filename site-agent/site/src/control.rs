@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tierce_cib::xml::Document;
 use tierce_fencing::Confirmation;
+use tierce_hooks::HookView;
 pub use tierce_node::{Finding, Held};
 use tierce_scheduler::history::Change;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -55,6 +56,8 @@ pub enum Question {
     PowerOn(String),
     /// Try all fence devices without switching anything: [`Trial`]s.
     TryDevices,
+    /// The state of the CIB's alert agents here: [`HookView`]s. `true` tests them first.
+    Alerts(bool),
     /// The guard has stopped these resources on this node.
     Stopped(Vec<String>),
     /// Hold these tickets for the site; times are on `CLOCK_BOOTTIME`.
@@ -147,6 +150,11 @@ pub fn try_devices(path: &Path) -> Result<Vec<Trial>, ControlError> {
     read(path, &Question::TryDevices)
 }
 
+/// The alert agents of the node at a socket. `test` first queues an event for each of them.
+pub fn alerts(path: &Path, test: bool) -> Result<Vec<HookView>, ControlError> {
+    read(path, &Question::Alerts(test))
+}
+
 fn read<T: DeserializeOwned>(path: &Path, question: &Question) -> Result<T, ControlError> {
     let text = ask(path, question)?;
     serde_json::from_str(&text).map_err(|e| ControlError::Refused(e.to_string()))
@@ -211,6 +219,7 @@ async fn answer(site: &Site, question: Question) -> Result<Result<String, String
         Question::TryDevices => written(&site.answer(Ask::TryDevices).await?),
         Question::Stopped(resources) => done(site.ask(Ask::Stopped(resources)).await.map(Ok)?),
         Question::Uses(ticket) => written(&site.answer(|tell| Ask::Uses(ticket, tell)).await?),
+        Question::Alerts(test) => written(&site.answer(|tell| Ask::Alerts(test, tell)).await?),
         Question::Fencings => written(&site.answer(Ask::Fencings).await?),
         Question::Down { node, by, note, although_on } => {
             let said = Confirmation { node, by, note, although_on };

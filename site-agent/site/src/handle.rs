@@ -89,6 +89,8 @@ pub enum Ask {
     Said(u64, ToNode),
     /// That connection has ended.
     Gone(u64),
+    /// The state of the CIB's alert agents. `true` tests them first.
+    Alerts(bool, oneshot::Sender<Vec<tierce_hooks::HookView>>),
     /// Which nodes this one has switched off.
     Fencings(oneshot::Sender<Vec<FencingView>>),
     /// A person has looked at a machine: it is off. Answered when the site knows it.

@@ -9,6 +9,7 @@
 //! | `handle` | how others ask the node's task |
 //! | `task` | carries out the node's effects, and returns the results to it |
 //! | `actions` | operations through the executor; recurring ones until they are cancelled |
+//! | `alerts` | runs the CIB's alert agents |
 //! | `guard` | has the node's guard stop a ticket's resources in time if this process does not |
 //! | `ticket_resources` | records what runs under tickets, so that another process can stop it |
 //! | `devices` | fence devices and topology, as the CIB has them |
@@ -41,6 +42,7 @@ pub mod store;
 pub mod view;
 
 mod actions;
+mod alerts;
 mod arbitrator;
 mod devices;
 mod error;

@@ -32,6 +32,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::actions::Agents;
 use crate::agent::FromNode;
+use crate::alerts::Alerts;
 use crate::arbitrator::Arbitrator;
 use crate::error::SiteError;
 use crate::guard::Guard;
@@ -92,6 +93,7 @@ struct Task {
     last_change: u64,
     view: Option<tierce_ring::View>,
     alarms: Vec<String>,
+    alerts: Alerts,
     fencings: Fencings,
     /// The disk does not have the newest CIB.
     unkept: bool,
@@ -181,7 +183,8 @@ impl Task {
                 if let Some(guard) = self.guard.take() {
                     guard.left().await;
                 }
-                return self.membership.leave().await;
+                self.membership.leave().await;
+                return self.alerts.hooks.finish().await;
             }
         }
     }
@@ -204,6 +207,8 @@ impl Task {
                 );
                 self.arbitrator.viewed(&view);
                 self.members_viewed(&view);
+                self.alerts
+                    .viewed(view.members.iter().map(|m| m.node.0).collect(), &self.file.nodes);
                 self.view = Some(view.clone());
                 Input::View(view)
             }
@@ -282,6 +287,7 @@ impl Task {
             }
         }
         self.tell_guard();
+        self.alerts.look_at_attributes(self.node.cib());
     }
 
     fn alarm(&mut self, what: String) {
@@ -296,6 +302,7 @@ impl Task {
     /// kept-first: answers come after this effect.
     fn keep(&mut self) {
         self.end_needless_fencings();
+        self.alerts.stored(self.node.cib());
         self.devices_due = true;
         self.running.needs = None;
         self.strays.search_soon();
@@ -308,6 +315,7 @@ impl Task {
     }
 
     fn reset(&mut self) {
+        self.alerts.reset();
         for (_, task) in std::mem::take(&mut self.recurring) {
             task.abort();
         }

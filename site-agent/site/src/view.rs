@@ -214,6 +214,37 @@ impl FencingView {
         }
     }
 
+    /// The node `by` has no device to try.
+    pub(crate) fn without_device(by: &str, node: String, reason: String) -> Self {
+        Self {
+            node,
+            by: by.to_owned(),
+            ended_at: seconds(),
+            dead: false,
+            powered: false,
+            crashed: false,
+            result: "no fence device can be used".to_owned(),
+            reason,
+            tries: Vec::new(),
+        }
+    }
+
+    /// Whether its result is known.
+    pub fn has_ended(&self) -> bool {
+        !self.result.ends_with(tierce_node::FENCING_BEGUN)
+    }
+
+    /// Its result as one word, for alerts.
+    pub fn word_of_result(&self) -> &'static str {
+        if self.dead { "fenced" } else { "failed" }
+    }
+
+    /// Its result as one sentence, for alerts.
+    pub fn sentence(&self) -> String {
+        let has = if self.dead { "has fenced" } else { "has failed to fence" };
+        format!("{} {has} {} ({}): {}", self.by, self.node, self.reason, self.result)
+    }
+
     /// A person's word, which the node `by` has taken.
     pub(crate) fn word(by: &str, said: &Confirmation) -> Self {
         Self {

@@ -24,6 +24,9 @@ impl Agent {
         if new {
             self.shared.history.decided(index, rows);
         }
+        if new && index > self.known {
+            crate::alerts::decided(&self.shared, index, wall_ms, &events);
+        }
         for event in &events {
             match event {
                 Event::TicketRemoved { ticket, .. } => self.forget(*ticket),

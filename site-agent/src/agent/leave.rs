@@ -65,6 +65,7 @@ impl Agent {
     /// Ends all parts in their order.
     pub(super) async fn finish(mut self, end: End) -> After {
         self.tell_losses();
+        let in_order = matches!(end, End::InOrder);
         let after = match end {
             End::InOrder | End::AtOnce { asked: true } => After::Exit(ExitCode::SUCCESS),
             End::AtOnce { asked: false } => After::Exit(ExitCode::FAILURE),
@@ -87,6 +88,10 @@ impl Agent {
         let shared = self.shared.clone();
         let _ = tokio::task::spawn_blocking(move || shared.history.close()).await;
         let _ = std::fs::remove_file(self.shared.config().control_path());
+        // Only an agent that has given up its tickets has time: no successor waits for it.
+        if in_order {
+            self.shared.hooks.finish().await;
+        }
         tracing::info!("the agent has ended");
         after
     }

@@ -126,6 +126,7 @@ impl Order {
         }
         self.shared.alarm(format!("no majority hears {site}: its machines are switched off"));
         if let Err(why) = self.prove().await {
+            crate::alerts::site_not_fenced(&self.shared, site.as_str(), &why);
             return self.shared.alarm(format!(
                 "{site} may still run: {why}; inspect: its fence devices; or look at it and say \
                  so: tierce sites confirm-off {site} --note HOW_YOU_KNOW; what is off stays off \

@@ -246,6 +246,8 @@ pub(super) async fn start(
     let site = config.site.clone();
     let shared =
         Arc::new(Shared::new(in_force, path, name, host, member, runner, history, requests));
+    crate::alerts::configure(&shared);
+    tokio::spawn(crate::alerts::watch(shared.clone()));
     tokio::spawn(control::serve(listener, shared.clone()));
     tokio::spawn(super::publish::publish(shared.clone()));
     tokio::spawn(super::copies::supervise(shared.clone()));

@@ -147,6 +147,7 @@ impl Agent {
         }
         self.redactor = Arc::new(redactor(&new));
         self.shared.set_config(new);
+        crate::alerts::configure(&self.shared);
         self.read_fences();
         self.differing.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clear();
         self.report_readiness();

@@ -76,6 +76,7 @@ pub fn check(config: &Config) -> Vec<Finding> {
     c.sbd(config);
     c.dump(config);
     c.fences(config);
+    c.alerts(config);
     c.tickets(config);
     c.found.sort_by_key(|f| f.level);
     c.found

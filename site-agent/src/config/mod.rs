@@ -10,6 +10,7 @@
 //! Invariant: a [`Config`] that [`Config::load`] or [`Config::parse`] returned has no finding of
 //! level error.
 
+mod alerts;
 mod change;
 mod check;
 mod data;
@@ -30,6 +31,7 @@ pub mod types;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+pub use alerts::AlertKind;
 pub use check::{Finding, Level, check};
 pub use explain::explain_timing;
 pub use invited::InvitedFile;
@@ -39,10 +41,10 @@ pub use place::nearest;
 use serde::de::DeserializeOwned;
 pub use tierce_wire::units::{Span, SpanError};
 pub use types::{
-    AddressConfig, BgpConfig, BgpPeerConfig, Cluster, ClusterConfig, Config, DataConfig, DnsConfig,
-    FenceConfig, FenceDeviceConfig, GateConfig, GuardConfig, MemberConfig, NodeConfig, OspfConfig,
-    ResourceConfig, Route53Config, RouteConfig, RouterConfig, SbdConfig, TicketConfig,
-    TimingConfig,
+    AddressConfig, AlertConfig, BgpConfig, BgpPeerConfig, Cluster, ClusterConfig, Config,
+    DataConfig, DnsConfig, FenceConfig, FenceDeviceConfig, GateConfig, GuardConfig, MemberConfig,
+    NodeConfig, OspfConfig, ResourceConfig, Route53Config, RouteConfig, RouterConfig, SbdConfig,
+    TicketConfig, TimingConfig,
 };
 
 /// Largest file that is read: 16,384 tickets with their resources stay below.

@@ -54,6 +54,9 @@ pub struct Config {
     /// Fence devices of other sites.
     #[serde(default, rename = "fence")]
     pub fences: Vec<FenceConfig>,
+    /// Programs that are told of changes.
+    #[serde(default, rename = "alert", skip_serializing_if = "Vec::is_empty")]
+    pub alerts: Vec<AlertConfig>,
     /// Settings of a site with many nodes. Its resources are in the CIB of those nodes.
     pub cluster: Option<ClusterConfig>,
     /// The node guard.
@@ -70,6 +73,27 @@ pub struct Config {
 
 fn all_addresses() -> SocketAddr {
     (Ipv4Addr::UNSPECIFIED, MEMBER_PORT).into()
+}
+
+/// A program that runs when something changes: docs/alerts.md.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct AlertConfig {
+    /// The name under which status and `tierce alerts` show it.
+    pub name: String,
+    /// The absolute path of the program, and its arguments.
+    pub program: Vec<String>,
+    /// Where the program sends the alert, such as a mail address or a URL.
+    pub recipient: Option<String>,
+    /// The kinds of events: "ticket", "site", "data", "fencing", "status". Default: all.
+    pub on: Option<Vec<String>>,
+    /// Further environment variables for the program.
+    #[serde(default)]
+    pub params: BTreeMap<String, String>,
+    /// How long one run may take. Default: 30s.
+    pub timeout: Option<Span>,
+    /// The account under which it runs. Default: that of the agent.
+    pub user: Option<String>,
 }
 
 /// Lease times that override those of the profile. `tierce config check` refuses unsafe values.

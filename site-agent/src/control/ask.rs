@@ -115,6 +115,12 @@ impl Client<'_> {
             Ask::ForceGrant { name: n, wait_ms } => self.force_grant(name(&n)?, wait_ms).await,
             Ask::LocalRevoke { name: n, wait_ms } => self.local_revoke(name(&n)?, wait_ms).await,
             Ask::Dump { reason } => self.dump(reason).await,
+            Ask::Alerts { test } => {
+                if test {
+                    crate::alerts::test(self.shared);
+                }
+                Ok(Reply::Alerts { hooks: self.shared.hooks.views() })
+            }
             Ask::Reload => self.reload().await,
             Ask::Stop { release } => self.stop(release).await,
             Ask::TenantList | Ask::TenantAdd { .. } | Ask::TenantRemove { .. } => {

@@ -16,7 +16,7 @@ impl Scene {
     }
 
     /// One line for each copy at the sites that may hold the ticket.
-    pub(super) fn copies(&self, t: &Ticket) -> Vec<CopyView> {
+    pub(crate) fn copies(&self, t: &Ticket) -> Vec<CopyView> {
         let Some(data) = &t.data else { return Vec::new() };
         let all = data.copies_at(&t.data_sites(&self.facts.sites()));
         all.iter().map(|name| self.copy(t, data, name)).collect()

@@ -437,6 +437,10 @@ impl Scene {
             add("the certificate ends within two weeks".to_owned(), "tierce pki rotate --help");
         }
         all.extend(local.devices.iter().chain(&local.runner.concerns).cloned());
+        all.extend(local.hooks.iter().filter_map(|hook| {
+            let what = format!("the alert {} fails: {}", hook.name, hook.failure.as_ref()?);
+            Some(Concern { what, next: "repair it, then: tierce alerts --test".to_owned() })
+        }));
         all.truncate(MAX_CONCERNS);
         all
     }

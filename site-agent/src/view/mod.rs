@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tierce_member::Links;
 use tierce_ticket::ids::{MemberName, TicketId};
-use tierce_wire::control::AlarmView;
+use tierce_wire::control::{AlarmView, HookView};
 
 use crate::config::Config;
 use crate::facts::{Eligibility, Facts};
@@ -36,6 +36,7 @@ pub(crate) struct Local {
     /// Fence devices for other sites that do not work.
     pub(crate) devices: Vec<Concern>,
     pub(crate) disk_full: bool,
+    pub(crate) hooks: Vec<HookView>,
     pub(crate) measured: BTreeMap<TicketId, Measured>,
     pub(crate) alarms: Vec<AlarmView>,
     pub(crate) rtts: BTreeMap<MemberName, Duration>,
@@ -84,6 +85,7 @@ impl Scene {
             runner,
             devices: state.devices.values().flatten().cloned().collect(),
             disk_full: state.disk_full,
+            hooks: shared.hooks.views(),
             measured: state.measured.clone(),
             alarms: state.alarms.iter().cloned().collect(),
             rtts,

@@ -1,6 +1,7 @@
 //! The real command: against a daemon that speaks the control socket, and on files.
 #![allow(clippy::unwrap_used, reason = "tests; clippy knows only the functions marked so")]
 
+mod alerts;
 mod alone;
 mod asking;
 mod browser;

@@ -276,7 +276,7 @@ impl Node {
                 ("by", self.name.clone()),
                 ("ended-at", clock.moment.epoch().to_string()),
                 ("dead", "false".to_owned()),
-                ("result", format!("{action} of {node}: begun, and nobody has told how it ended")),
+                ("result", format!("{action} of {node}: {}", crate::io::FENCING_BEGUN)),
                 ("reason", why.clone()),
             ];
             let said = said.map(|(name, value)| (name.to_owned(), value)).into();

@@ -84,6 +84,12 @@ impl Task {
                 let number = self.awaited(Some(tell));
                 self.node.step(clock(), Input::RequestFencing { number, node });
             }
+            Ask::Alerts(test, tell) => {
+                if test {
+                    self.alerts.test();
+                }
+                let _ = tell.send(self.alerts.views());
+            }
             Ask::Fencings(tell) => {
                 let _ = tell.send(FencingView::all(self.node.cib()));
             }

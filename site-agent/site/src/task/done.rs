@@ -73,6 +73,7 @@ impl Task {
                 return self.done(Done::Ended { call, ending });
             }
             Done::Ended { call, ending } => {
+                self.alerts.ended(call, Some(&ending));
                 let ended = self.underway.ended(call);
                 if let Some((rsc, task)) = &ended {
                     let Ending { rc, took, reason, .. } = &ending;
@@ -85,6 +86,7 @@ impl Task {
                 Input::Ended { call, ending }
             }
             Done::Answered { call, ok } => {
+                self.alerts.ended(call, None);
                 self.underway.ended(call);
                 Input::Done { call, ok }
             }
@@ -115,6 +117,7 @@ impl Task {
                 let ((rsc, task, _), Ending { rc, reason, .. }) = (&key, &ending);
                 tracing::info!(rsc, task, rc, reason, "it is not as it was");
                 self.running.ended(&operation, ending.rc);
+                self.alerts.ran(&operation, &ending);
                 // It goes on: the next result may be another one again.
                 self.watch(key, &operation, ending.rc);
                 Input::News { operation: Box::new((*operation).clone()), ending }

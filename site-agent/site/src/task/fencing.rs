@@ -264,6 +264,12 @@ impl Task {
             _ => Power::Reboot,
         };
         let Some(fencer) = self.fencer() else {
+            if action != Power::Unfence {
+                let said = FencingView::without_device(&self.file.node, node, reason);
+                return drop(
+                    self.work.spawn(async move { Done::Fenced { call, ok: false, said } }),
+                );
+            }
             self.fencings.count(false);
             return self.answer(call, false);
         };

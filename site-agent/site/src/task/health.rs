@@ -42,6 +42,7 @@ impl Task {
         }
         let mut faults = self.dead_links().await;
         faults.extend(self.dead_addresses().await);
+        faults.extend(self.alerts.faults());
         faults.extend(self.keep_dumps().await.map(|why| (DUMP_FAULT.to_owned(), why)));
         let (now, health) = (clock(), &mut self.health);
         let lacks = self.agent.is_none() && self.node.acting().is_some();

@@ -43,6 +43,7 @@ impl Task {
         let record = &operation.record;
         tracing::debug!(call, rsc = record.rsc, task = record.task, record.interval, "ordered");
         self.strays.give_way();
+        self.alerts.ordered(call, &operation);
         if record.task == "stop" {
             self.end_watching(&record.rsc);
         }

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use super::{Dumps, Health, Running, Strays, Task, Underway, members};
 use crate::actions::Agents;
 use crate::agent;
+use crate::alerts::Alerts;
 use crate::arbitrator::Arbitrator;
 use crate::error::SiteError;
 use crate::guard::Guard;
@@ -58,6 +59,7 @@ impl Site {
         let events = membership.subscribe().await?;
         let (asks, asked) = mpsc::channel(ASKS);
         let task = Task {
+            alerts: Alerts::new(&file.node, file.id()?.0, node.cib()),
             node,
             disk,
             agent: None,

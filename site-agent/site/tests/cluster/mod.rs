@@ -1,6 +1,7 @@
 //! Sites of three machines with real agents, each machine on a real BMC that can switch it off.
 
 mod adopt;
+mod alerts;
 mod cables;
 mod changes;
 mod daily;

@@ -1,5 +1,6 @@
 //! Real data stores follow the ticket between two sites. This file has what all their tests use.
 
+mod alerts;
 mod clients;
 mod mariadb;
 mod nodes;

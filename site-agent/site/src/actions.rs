@@ -29,12 +29,17 @@ pub(crate) struct Agents {
 }
 
 impl Agents {
-    /// Creates the commands that resource agents call, and tells the agents where they are. Actions
-    /// of the previous process may continue for `patience`.
-    pub(crate) fn new(file: &File, patience: Duration) -> Result<Self, SiteError> {
+    /// Creates the commands that resource agents call, and tells the agents where they are. Only
+    /// the node's own process may call this, because the commands are links to the calling program.
+    pub(crate) fn new(file: &File) -> Result<Self, SiteError> {
         let folder = file.folder.join("commands");
         let made = crate::commands::link(&folder);
         made.map_err(|source| SiteError::Commands { folder, source })?;
+        Self::resume(file, Duration::MAX)
+    }
+
+    /// Takes over from the node's process, whose actions may continue for `patience`.
+    pub(crate) fn resume(file: &File, patience: Duration) -> Result<Self, SiteError> {
         Self::with(file, |settings| Executor::resume(settings, patience))
     }
 

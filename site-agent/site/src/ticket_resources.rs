@@ -149,7 +149,7 @@ async fn until_gone(folder: &Path, agents: &Agents, operation: &Operation) -> En
 /// Stops all of a ticket's resources on this node, without the node's process. An action of the
 /// node that is under way gets `patience` to finish. The error says what may still run.
 pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), SiteError> {
-    let agents = Agents::new(file, patience)?;
+    let agents = Agents::resume(file, patience)?;
     let (mut stopped, mut remains) = (Vec::new(), Vec::new());
     let under = |operation: &Operation| operation.tickets.iter().any(|t| t == ticket);
     let until = tokio::time::Instant::now() + patience;

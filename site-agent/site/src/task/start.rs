@@ -34,7 +34,7 @@ impl Site {
             Some(doc) => doc,
             None => empty(),
         };
-        let agents = Agents::new(file, Duration::MAX)?;
+        let agents = Agents::new(file)?;
         let mut guard = match &file.guard {
             settings if settings.last_resort == "off" => None,
             settings => Some(

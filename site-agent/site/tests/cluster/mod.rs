@@ -5,6 +5,7 @@ mod alerts;
 mod cables;
 mod changes;
 mod daily;
+mod guard;
 mod guest_dumps;
 mod handover;
 mod machines;

@@ -114,3 +114,40 @@ fn mail_webhook_and_syslog_tell_of_a_failover_while_another_hook_hangs() {
     assert_eq!(grants().iter().filter(|event| event["id"] == id).count(), 1);
     sink.wait().unwrap();
 }
+
+/// The device's agent lacks its tool, so it fails at once.
+const FENCE: &str = "
+[[fence]]
+site = 'rome'
+[[fence.device]]
+machine = 'r1'
+agent = 'fence_ipmilan'
+params = { ip = '127.0.0.1', ipport = '9', username = 'u', password = 'p', ipmitool_path = '/no' }
+[[alert]]
+name = 'log'
+on = ['fencing']
+program = ['/bin/sh', '-c', 'echo $TIERCE_ALERT_CHANGE $TIERCE_ALERT_SITE >>LOG']
+";
+
+#[test]
+fn a_hook_hears_that_a_site_was_not_fenced_and_that_an_operator_has_looked() {
+    if !tierce_rig::may_run(&["/usr/sbin/fence_ipmilan"]) {
+        return;
+    }
+    let mut cluster = Cluster::form(&FILE.replace("mode =", "regrant = 'fenced'\nmode ="), |_| ());
+    let (paris, file, log) = (cluster.paris.clone(), cluster.at("paris.toml"), cluster.at("log"));
+    let more = FENCE.replace("LOG", log.to_str().unwrap());
+    fs::write(&file, fs::read_to_string(&file).unwrap() + &more).unwrap();
+    tierce_at(&paris, &["config", "reload"]).ok();
+    until("the grant", || tierce_at(&paris, &["tickets", "grant", "web", "--to", "rome"]));
+    let arrives = |words: &str| {
+        let look = || fs::read_to_string(&log).ok().filter(|all| all.contains(words));
+        let found = tierce_rig::until(2 * PATIENCE, look);
+        assert!(found.is_some(), "no {words}: {}", tierce_at(&paris, &["status"]).out);
+    };
+    cluster.sites[1] = None;
+    arrives("failed rome");
+    let confirm = ["--yes", "sites", "confirm-off", "rome", "--note", "it has burnt"];
+    until("the proof", || tierce_at(&paris, &confirm));
+    arrives("proved");
+}

@@ -7,7 +7,7 @@
 //! Programs decide by enums and numbers. Sentences are for people. `compat.rs` lists the few that
 //! the previous release still parses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,11 @@ pub use crate::states::{
 pub const API_VERSION: &str = "tierce/v1";
 /// Attribute of a ticket: when a drill last moved it there and back and passed, Unix time.
 pub const DRILLED: &str = "tierce.drill";
+/// Attribute of a ticket at a site, followed by the name of another site: the milliseconds that the
+/// last planned move to that site took.
+pub const MOVE_TIME: &str = "tierce.ms-to.";
+/// Attribute of a site, followed by a unique suffix: an evacuation is being run from there.
+pub const EVACUATION: &str = "tierce.evacuation.";
 /// Longest line either side accepts: a status with 16,384 tickets stays below.
 pub const MAX_LINE_BYTES: usize = 32 * 1024 * 1024;
 
@@ -247,6 +252,34 @@ pub struct StatusView {
     /// Version of the daemon that answers.
     #[serde(default)]
     pub version: String,
+    /// The order between tickets, by name. `None`: the daemon's release has no evacuations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<BTreeMap<String, OrderView>>,
+    /// The evacuations that have begun and not ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub evacuations: Vec<EvacuationView>,
+}
+
+/// A ticket's place in an evacuation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderView {
+    /// Its group.
+    pub group: Option<String>,
+    /// The tickets and groups that move before it.
+    pub after: BTreeSet<String>,
+    /// The length of the longest chain of tickets before it.
+    pub rank: u32,
+}
+
+/// The lock of an evacuation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EvacuationView {
+    /// The site at which the command was typed.
+    pub site: String,
+    /// The name of that site's attribute. It begins with [`EVACUATION`].
+    pub attribute: String,
+    /// What the command does and since when, in words.
+    pub text: String,
 }
 
 /// A member as seen from the one that answers.

@@ -54,7 +54,7 @@ pub(crate) enum Command {
     /// Lists the tickets, and grants, moves or revokes them.
     #[command(alias = "ticket")]
     Tickets(tickets::TicketsArgs),
-    /// Lists the sites and arbitrators, and admits, changes or removes them.
+    /// Lists the sites and arbitrators, and admits, changes, evacuates or removes them.
     #[command(alias = "site")]
     Sites(sites::SitesArgs),
     /// Lists the nodes of this site, and puts them on standby or fences them.

@@ -17,6 +17,7 @@
 //! | `local`, `node` | the agent and the node process of this machine |
 //! | `setup` | `init`, `invite` and `join`: from empty machines to a cluster |
 //! | `status`, `doctor`, `tickets`, `sites` | what the agent is asked |
+//! | `evacuate` | many moves in their order, with one plan and one report |
 //! | `nodes`, `cluster`, `resource` | the nodes of a site, and what runs on them |
 //! | `alerts` | the programs that are told of changes |
 //! | `fence` | recordings of fence devices |
@@ -50,6 +51,7 @@ mod config;
 mod dns;
 mod doctor;
 mod drill;
+mod evacuate;
 mod fence;
 mod import;
 mod limits;

@@ -5,6 +5,9 @@ use std::time::Duration;
 /// How long a grant, move or revoke is waited for (`--wait`): the slowest profile's lease and a
 /// start within its default timeout.
 pub(crate) const WAIT: Duration = Duration::from_mins(2);
+/// The moves in one step of an evacuation. A site runs eight starts at a time, so a ninth service
+/// would be down while it waits.
+pub(crate) const MOVES_AT_ONCE: usize = 8;
 /// `status -w` looks this often.
 pub(crate) const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// Decisions shown unless told otherwise.

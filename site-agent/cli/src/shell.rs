@@ -154,7 +154,8 @@ that no node read. Use `cluster push`.
         // 60, six of `tierce sbd` and two of `tierce fence`: decisions 0037 and 0038.
         // One for `tierce cib ldap`: decision 0044.
         // `tierce alerts` is one more: decision 0041.
-        assert!(entries <= 70, "{entries} commands are too many to learn; merge some");
+        // One is `tierce sites evacuate`: decision 0042.
+        assert!(entries <= 71, "{entries} commands are too many to learn; merge some");
         page += OLD_NAMES;
         for (old, new) in RENAMED {
             let _ = writeln!(page, "| `{old}` | `{new}` |");

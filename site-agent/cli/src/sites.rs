@@ -10,6 +10,7 @@ use crate::Ctx;
 use crate::approve;
 use crate::client::Client;
 use crate::codes::{self, Exit};
+use crate::evacuate::{self, EvacuateArgs};
 use crate::failure::Failure;
 use crate::local;
 use crate::status;
@@ -30,6 +31,8 @@ pub(crate) struct SitesArgs {
 enum SitesCommand {
     /// Sets the state or an attribute of a site.
     Set(SetArgs),
+    /// Moves all tickets of a site to other sites in their order, or back.
+    Evacuate(EvacuateArgs),
     /// Confirms that a lost site is off. Check that first: this command switches nothing off.
     ConfirmOff {
         /// The lost site. Its tickets can then be granted to other sites.
@@ -148,6 +151,7 @@ pub(crate) fn run(ctx: &Ctx, args: SitesArgs) -> Result<Exit, Failure> {
             };
             small(ctx, &client, &what, Ask::SetAttribute { site, ticket, name, value })
         }
+        SitesCommand::Evacuate(args) => evacuate::run(ctx, &client, &args),
         SitesCommand::ConfirmOff { site, note } => {
             let what = format!(
                 "{site} will count as off, and its tickets start elsewhere. If it still runs, they \
@@ -189,11 +193,8 @@ fn may_go(status: &StatusView, name: &str, force: bool) -> Result<(), Failure> {
     let serves = sites.iter().any(|m| m.name == name && (m.connected || m.name == status.member));
     let held = status.tickets.iter().filter(|t| t.site.as_deref() == Some(name));
     let held: Vec<&str> = held.map(|t| t.name.as_str()).collect();
-    if let Some(first) = held.first()
-        && serves
-        && !force
-    {
-        let next = format!("tierce tickets move {first} --to SITE; or remove it with --force");
+    if !held.is_empty() && serves && !force {
+        let next = format!("tierce sites evacuate {name}; or remove it with --force");
         let what = format!("{name} holds {}: what runs there would stop", held.join(", "));
         return refused(what, next);
     }

@@ -12,7 +12,7 @@
 //! | `client` | one question to a daemon, with every wait bounded |
 //! | `evidence` | how demo and drills are judged and shown |
 //! | `failure`, `codes` | errors and exit codes |
-//! | `out`, `table`, `format` | how things look |
+//! | `out`, `table`, `format`, `yaml` | how things look |
 //! | `limits` | every bound |
 
 pub mod args;
@@ -26,6 +26,7 @@ pub mod limits;
 pub mod out;
 pub mod program;
 pub mod table;
+mod yaml;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -34,7 +35,7 @@ use clap::Parser;
 
 use crate::args::Globals;
 use crate::failure::Failure;
-use crate::out::{Format, Out};
+use crate::out::Out;
 
 /// What a command works with.
 #[derive(Clone, Debug)]
@@ -57,8 +58,7 @@ impl Ctx {
 pub fn parse<C: Parser>(args: &[OsString]) -> Result<C, ExitCode> {
     C::try_parse_from(args).map_err(|e| {
         if e.use_stderr() {
-            let format = if out::wants_json(args) { Format::Json } else { Format::Table };
-            return Out::new(format).fail(&Failure::usage::<C>(&e, args));
+            return Out::new(out::wanted(args)).fail(&Failure::usage::<C>(&e, args));
         }
         // Help and version: asked for, so they are data and no error.
         let _ = e.print();

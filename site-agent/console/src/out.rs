@@ -1,4 +1,4 @@
-//! Where answers go: data to stdout, messages to stderr, JSON on request.
+//! Where answers go: data to stdout, messages to stderr, JSON or YAML on request.
 
 use std::ffi::OsString;
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
@@ -9,8 +9,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tierce_wire::control::API_VERSION;
 
-use crate::codes;
 use crate::failure::Failure;
+use crate::{codes, yaml};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -23,17 +23,23 @@ pub enum Format {
     Wide,
     /// JSON, for scripts.
     Json,
+    /// YAML, with the same content as JSON.
+    Yaml,
     /// JUnit XML, for CI servers (`drill report` only).
     Junit,
     /// A self-contained web page (`drill report` only).
     Html,
 }
 
-/// Whether an unreadable command line asks for JSON: its error is data then.
-pub fn wants_json(args: &[OsString]) -> bool {
+/// The format for the error about an unreadable command line.
+pub fn wanted(args: &[OsString]) -> Format {
     let words: Vec<_> = args.iter().map(|a| a.to_string_lossy()).collect();
-    words.iter().any(|w| matches!(w.as_ref(), "-ojson" | "-o=json" | "--output=json"))
-        || words.windows(2).any(|p| matches!(p[0].as_ref(), "-o" | "--output") && p[1] == "json")
+    let joined = words
+        .iter()
+        .filter_map(|w| ["--output=", "-o=", "-o"].iter().find_map(|o| w.strip_prefix(o)));
+    let apart = words.windows(2).filter(|p| matches!(p[0].as_ref(), "-o" | "--output"));
+    let mut values = joined.chain(apart.map(|p| p[1].as_ref()));
+    values.find_map(|value| Format::from_str(value, false).ok()).unwrap_or_default()
 }
 
 /// stdout and stderr with their manners.
@@ -56,9 +62,9 @@ impl Out {
         self.format
     }
 
-    /// Whether answers are JSON.
+    /// Whether answers are for programs: JSON, or the same data as YAML.
     pub fn is_json(self) -> bool {
-        self.format == Format::Json
+        matches!(self.format, Format::Json | Format::Yaml)
     }
 
     /// Whether there is room for more columns.
@@ -92,15 +98,21 @@ impl Out {
         self.text(&format!("{text}\n"))
     }
 
-    /// A view as JSON, with the name of the format in it.
+    /// A view as JSON or YAML, with the name of the format in it.
     pub fn json<T: Serialize>(self, view: &T) -> Result<(), Failure> {
         let value = versioned(view)?;
+        if self.format == Format::Yaml {
+            return self.text(&yaml::document(&value));
+        }
         self.text(&format!("{value:#}\n"))
     }
 
-    /// The same on one line, for streams.
+    /// The same for streams: one line of JSON, or one YAML document.
     pub fn json_line<T: Serialize>(self, view: &T) -> Result<(), Failure> {
         let value = versioned(view)?;
+        if self.format == Format::Yaml {
+            return self.text(&yaml::document(&value));
+        }
         self.text(&format!("{value}\n"))
     }
 
@@ -116,17 +128,19 @@ impl Out {
     }
 }
 
+fn unwritable(why: &dyn std::error::Error) -> Failure {
+    Failure::new(
+        codes::ERROR,
+        format!("the answer cannot be written in this format: {why}"),
+        "nothing was shown",
+        "the same command with -o table",
+        "report this as a defect",
+    )
+}
+
 /// A view with `apiVersion` in it.
 fn versioned<T: Serialize>(view: &T) -> Result<Value, Failure> {
-    let value = serde_json::to_value(view).map_err(|e| {
-        Failure::new(
-            codes::ERROR,
-            format!("the answer cannot be written as JSON: {e}"),
-            "nothing was shown",
-            "the same command with -o table",
-            "report this as a defect",
-        )
-    })?;
+    let value = serde_json::to_value(view).map_err(|e| unwritable(&e))?;
     Ok(match value {
         Value::Object(mut map) => {
             map.insert("apiVersion".to_owned(), json!(API_VERSION));
@@ -139,6 +153,26 @@ fn versioned<T: Serialize>(view: &T) -> Result<Value, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Ansible reads YAML 1.1, in which many bare words are not strings.
+    #[test]
+    fn pyyaml_reads_the_same_data_from_a_stream() {
+        let words = "no|on|Off|y|null|~||1:30|012|\
+                     0x1f|1_000|1e3|.inf|2026-01-02|2026-01-02T03:40:00Z|\
+                     =|<<|a: b|a #b|- a| a |a\nb\n|\n a|*a|it's|\"|\x1b[0m|\u{85}|\u{2028}|ü|---";
+        let long = "a long  sentence ".repeat(20);
+        let mut views: Vec<_> = words.split('|').map(|word| json!({ word: [word] })).collect();
+        views.push(
+            json!({ "a": [[], {}, null, true, 1e-7, 1e30, 2.0, u64::MAX, [[1]], { "b": long }] }),
+        );
+        let stream: String = views.iter().map(yaml::document).collect();
+        let script = "import json, sys, yaml\n\
+                      print(json.dumps(list(yaml.safe_load_all(sys.argv[1]))))";
+        let mut python = std::process::Command::new("/usr/bin/python3");
+        let read = python.args(["-c", script, &stream]).output().unwrap();
+        assert!(read.status.success(), "{stream}{}", String::from_utf8_lossy(&read.stderr));
+        assert_eq!(serde_json::from_slice::<Vec<Value>>(&read.stdout).unwrap(), views);
+    }
 
     #[test]
     fn json_carries_the_name_of_its_format() {
@@ -154,10 +188,11 @@ mod tests {
         for yes in
             ["tierce -o json x", "tierce x --output=json", "tierce -ojson", "t --output json"]
         {
-            assert!(wants_json(&line(yes)), "{yes}");
+            assert_eq!(wanted(&line(yes)), Format::Json, "{yes}");
+            assert_eq!(wanted(&line(&yes.replace("json", "yaml"))), Format::Yaml, "{yes}");
         }
         for no in ["tierce -o table json", "tierce json", "tierce -o"] {
-            assert!(!wants_json(&line(no)), "{no}");
+            assert_eq!(wanted(&line(no)), Format::Table, "{no}");
         }
     }
 }

@@ -21,10 +21,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use tierce_console::Ctx;
 use tierce_console::args::Globals;
+use tierce_console::failure::Failure;
 use tierce_console::lab::{DemoArgs, LabCommand};
+use tierce_console::out::Format;
 use tierce_console::program::Program;
+use tierce_console::{Ctx, codes};
 
 /// Runs test clusters on this machine, and injects faults into them.
 #[derive(Debug, Parser)]
@@ -71,6 +73,10 @@ fn main() -> ExitCode {
     };
     let ctx = Ctx::new(cli.globals);
     match cli.command {
+        Command::Demo(_) if ctx.out.format() == Format::Yaml => {
+            let text = "the demo does not write YAML; use -o json";
+            ctx.out.fail(&Failure::sentence(codes::USAGE, text, "tierce demo --help"))
+        }
         Command::Demo(args) => demo::run(&args, ctx.out.is_json()),
         Command::Drill { program } => ExitCode::from(demo::execute(&program)),
         Command::DemoService(args) => demo::run_service(&args),

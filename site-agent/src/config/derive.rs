@@ -201,6 +201,12 @@ impl Config {
         for (name, max_loss) in data.collect::<BTreeMap<_, _>>() {
             c.text(name).text(&format!("{max_loss:?}"));
         }
+        for (name, order) in self.order() {
+            c.text(&name).text(&order.group.unwrap_or_default()).number(order.after.len() as u64);
+            for first in &order.after {
+                c.text(first);
+            }
+        }
         c.finish()
     }
 }

@@ -23,6 +23,7 @@ mod invited;
 mod keys;
 mod names;
 mod nodes;
+mod order;
 mod place;
 pub(crate) mod speakers;
 mod tickets;

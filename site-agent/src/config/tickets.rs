@@ -44,6 +44,7 @@ impl Checker {
                 self.say(Level::Info, "[cluster]", "this node's agent acts for the site", next);
             }
         }
+        self.order(c);
         let mut names = BTreeSet::new();
         let mut resources = BTreeSet::new();
         for t in &c.tickets {

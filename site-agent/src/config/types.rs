@@ -220,6 +220,12 @@ pub struct TicketConfig {
     /// The time within which the ticket's resources must stop. Default and maximum: `stop-budget`
     /// of `[timing]`.
     pub stop_budget: Option<Span>,
+    /// The ticket's group. `tierce sites evacuate` moves the tickets of a group to the same site.
+    pub group: Option<String>,
+    /// The tickets and groups that `tierce sites evacuate` moves before this ticket. Takeovers
+    /// ignore this order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<String>,
     /// The database that follows the ticket. It is promoted before the resources start.
     pub data: Option<Box<DataConfig>>,
     /// The resources, in the order in which they start.

@@ -5,7 +5,6 @@ mod authority;
 pub(super) mod data;
 mod remove;
 
-use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +14,7 @@ use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{LossPolicy, Policy, Proof, SiteState};
 use tierce_ticket::ids::{LogIndex, MemberName, NameError, StoreId, Term, TicketName};
 use tierce_ticket::member::Input;
-use tierce_wire::control::{Ask, PolicyView, Reply};
+use tierce_wire::control::{Ask, MOVE_TIME, PolicyView, Reply};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -306,8 +305,17 @@ impl Client<'_> {
     async fn move_to(&self, n: TicketName, to: MemberName, note: String, wait_ms: u64) -> Answer {
         self.must_serve(&n, &to).await?;
         let command = Command::Move { name: n.clone(), to: to.clone(), note };
+        let (from, attribute) = (self.held_by(&n).await, format!("{MOVE_TIME}{to}"));
         let (index, _) = self.command(command, Some(n.as_str())).await?;
-        self.wait(&n, Goal::Runs { to, index }, wait_ms).await
+        let done = self.wait(&n, Goal::Runs { to, index }, wait_ms).await?;
+        // In the ledger, the time outlasts a restart, and every site can plan with it.
+        let took = Some(ms(self.begun.elapsed()).to_string());
+        let scope = from.map(|(site, _)| AttributeScope::TicketAt(n, site));
+        if let Some(record) = scope.and_then(|scope| set_attribute(scope, &attribute, took)) {
+            let member = self.shared.member.clone();
+            tokio::spawn(async move { member.command(record).await });
+        }
+        Ok(done)
     }
 
     async fn give_up(&self, command: Command, n: TicketName, wait_ms: u64) -> Answer {
@@ -565,24 +573,7 @@ fn no_such(scene: &Scene, n: &str) -> Failure {
 }
 
 fn bare_ticket(name: &str) -> TicketConfig {
-    TicketConfig {
-        name: name.to_owned(),
-        mode: None,
-        regrant: None,
-        loss_policy: None,
-        prefer: Vec::new(),
-        one_move_per: None,
-        require: BTreeMap::new(),
-        stop_budget: None,
-        data: None,
-        resources: Vec::new(),
-        gates: Vec::new(),
-        address: None,
-        dns: None,
-        bgp: None,
-        ospf: None,
-        router: None,
-    }
+    TicketConfig { name: name.to_owned(), ..TicketConfig::default() }
 }
 
 /// The policy with what the client says; what it leaves out stays.

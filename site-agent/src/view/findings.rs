@@ -200,7 +200,7 @@ impl Scene {
         Some(self.explain(t, site, &fault.or_else(empty)?))
     }
 
-    fn nothing_to_run(&self, t: &Ticket, site: &MemberName) -> Option<String> {
+    pub(super) fn nothing_to_run(&self, t: &Ticket, site: &MemberName) -> Option<String> {
         abilities::nothing_to_run(self.facts.registry.as_ref()?, t, site)
     }
 

@@ -141,8 +141,9 @@ impl Scene {
                 match self.facts.eligible.get(&t.id).and_then(|s| s.get(to)) {
                     // A move would stop a service that works, for one that cannot.
                     Some(Ok(_)) => {
-                        let fault = from.and(self.fault(t, to)).filter(|f| f.term == STANDBY)?;
-                        Some(format!("{to} could not run it: {}", fault.why))
+                        let fault = self.fault(t, to).filter(|f| f.term == STANDBY).map(|f| f.why);
+                        let why = from.and(fault.or_else(|| self.nothing_to_run(t, to)))?;
+                        Some(format!("{to} could not run it: {why}"))
                     }
                     Some(Err(why)) => Some(why.to_string()),
                     None => Some(format!("{to} is not a site")),

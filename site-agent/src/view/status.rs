@@ -12,7 +12,9 @@ use tierce_ticket::member::{Alarm, Standing};
 use tierce_ticket::message::Refused;
 use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::timing::show;
-use tierce_wire::control::{API_VERSION, Health, MemberView, StatusView, Suffrage, TicketView};
+use tierce_wire::control::{
+    API_VERSION, EVACUATION, EvacuationView, Health, MemberView, StatusView, Suffrage, TicketView,
+};
 use tierce_wire::finding::Finding;
 
 use super::Scene;
@@ -53,8 +55,26 @@ impl Scene {
             certificate_days: self.local.certificate_left.map(|d| d.as_secs_f64() / 86_400.0),
             distrusted: f.distrusted.clone(),
             signatures_enforced: f.registry.as_ref().map(Registry::enforces_signatures),
+            order: Some(self.config.order()),
+            evacuations: self.evacuations(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
+    }
+
+    fn evacuations(&self) -> Vec<EvacuationView> {
+        let mut all = Vec::new();
+        for site in self.facts.sites() {
+            let Some(s) = self.facts.registry.as_ref().and_then(|r| r.site(&site)) else {
+                continue;
+            };
+            let locks = s.attributes.iter().filter(|(n, _)| n.as_str().starts_with(EVACUATION));
+            all.extend(locks.map(|(name, text)| EvacuationView {
+                site: site.to_string(),
+                attribute: name.to_string(),
+                text: text.clone(),
+            }));
+        }
+        all
     }
 
     /// T + 2 RTT + 2 fsync with what was measured; RTT_max where nothing was.

@@ -10,6 +10,7 @@ mod cluster;
 mod data;
 mod dns;
 mod drill;
+mod evacuate;
 mod fence;
 mod files;
 mod lab;

@@ -214,8 +214,8 @@ pub(in super::super) fn report(ctx: &Ctx, args: ReportArgs) -> Result<Exit, Fail
         }
     };
     match ctx.out.format() {
-        Format::Json if runs.is_empty() => ctx.out.json(&report)?,
-        Format::Json => {
+        Format::Json | Format::Yaml if runs.is_empty() => ctx.out.json(&report)?,
+        Format::Json | Format::Yaml => {
             let mut view = json!(report);
             view["trend"] = runs.iter().map(run_json).collect();
             ctx.out.json(&view)?;

@@ -54,6 +54,25 @@ fn a_synchronous_database_loses_nothing_and_heals_by_itself() {
     s.wait_for_status(PARIS, "synchronous_commit is not on");
 }
 
+/// The replication is asynchronous, so only the wait of each move saves the last writes.
+#[test]
+fn an_evacuation_under_writes_loses_nothing() {
+    let Some(s) = Scenario::start("postgresql", "max-loss = \"16MiB\"") else { return };
+    s.wait_for(PARIS, [Primary, Standby]);
+    for n in 0..std::env::var("TIERCE_EVACUATIONS").map_or(2, |n| n.parse().unwrap()) {
+        let (to, option) = [(ROME, ""), (PARIS, " --back")][n % 2];
+        println!("{}", s.must(PARIS, &format!("sites evacuate paris{option}")));
+        s.wait_for_writes(to);
+        assert_eq!(s.count_lost(to), 0);
+        s.wait(PARIS, "the old primary follows", || {
+            std::thread::sleep(std::time::Duration::from_millis(50));
+            let status = s.cluster.status(PARIS)?;
+            status.tickets[0].copies.iter().any(|copy| copy.state == Standby).then_some(())
+        });
+    }
+    println!("{} writes", s.acknowledged(PARIS).len() + s.acknowledged(ROME).len());
+}
+
 #[test]
 fn a_copy_that_is_too_far_behind_takes_over_only_by_an_operators_word() {
     let Some(mut s) = Scenario::start("postgresql", "max-loss = \"1MiB\"") else { return };

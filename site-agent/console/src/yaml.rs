@@ -1,0 +1,56 @@
+//! Writes a JSON value as YAML. Each string has quotes, so YAML 1.1 and 1.2 read the same data.
+
+use std::fmt::Write as _;
+
+use serde_json::Value;
+
+/// One document. It begins with a marker, so that several of them make a stream.
+pub(crate) fn document(value: &Value) -> String {
+    format!("---\n{}\n", node(value, "\n"))
+}
+
+/// `newline` ends with the indentation of this node.
+fn node(value: &Value, newline: &str) -> String {
+    let deeper = format!("{newline}  ");
+    let lines: Vec<String> = match value {
+        Value::Array(items) if is_block(value) => {
+            items.iter().map(|item| format!("- {}", node(item, &deeper))).collect()
+        }
+        Value::Object(map) if is_block(value) => {
+            let gap = |v| if is_block(v) { deeper.as_str() } else { " " };
+            map.iter().map(|(k, v)| format!("{}:{}{}", key(k), gap(v), node(v, &deeper))).collect()
+        }
+        Value::String(text) => return quoted(text),
+        // YAML 1.1 reads 1e-7 as a string.
+        Value::Number(n) if !n.to_string().contains('.') => {
+            return n.to_string().replace('e', ".0e");
+        }
+        _ => return value.to_string(),
+    };
+    lines.join(newline)
+}
+
+fn is_block(value: &Value) -> bool {
+    value.get(0).is_some() || value.as_object().is_some_and(|map| !map.is_empty())
+}
+
+fn key(text: &str) -> String {
+    const KEYWORDS: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
+    let is_word = text.starts_with(|c: char| c.is_ascii_alphabetic())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
+        && !KEYWORDS.iter().any(|word| word.eq_ignore_ascii_case(text));
+    if is_word { text.to_owned() } else { quoted(text) }
+}
+
+/// A JSON string, with escapes for the characters that YAML forbids or reads as line ends.
+fn quoted(text: &str) -> String {
+    let mut out = String::new();
+    for c in Value::from(text).to_string().chars() {
+        if c.is_control() || "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c) {
+            let _ = write!(out, "\\u{:04x}", u32::from(c));
+        } else {
+            out.push(c);
+        }
+    }
+    out
+}

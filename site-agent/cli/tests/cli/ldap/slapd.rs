@@ -90,7 +90,7 @@ impl Slapd {
         command.stdout(Stdio::null()).status().unwrap().success()
     }
 
-    /// Sends the records in a transaction, and aborts it. That can crash slapd 2.5.13.
+    /// Sends the records in a transaction, and aborts it. slapd 2.5.13 may not survive that.
     pub(super) fn abort(&self, ldif: &str) {
         let words = ["-E", "!txn=abort", "-f", &self.file("changes", ldif)];
         let run = Run::of(&self.client("ldapmodify").args(words).output().unwrap(), &words);

@@ -60,7 +60,7 @@ pub(crate) fn grave(ctx: &Ctx, what: &str, name: &str) -> Result<(), Failure> {
                 "this needs a confirmation, and nobody is there to type the name {name}: {what}"
             ),
             "nothing was changed",
-            "tierce sites",
+            "the same command with --help",
             "run it on a terminal; a script that is sure says --yes",
         ));
     }

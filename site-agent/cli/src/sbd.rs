@@ -133,8 +133,8 @@ fn report(error: &DiskError) {
 }
 
 fn failed(error: &DiskError, follows: &str) -> Failure {
-    let next = "check the path and the disk, as root, and repeat";
-    Failure::new(codes::UNAVAILABLE, error.to_string(), follows, "lsblk", next)
+    let next = "remove that cause, and repeat as root";
+    Failure::new(codes::UNAVAILABLE, error.to_string(), follows, "tierce sbd list; lsblk", next)
 }
 
 struct Session<'a> {

@@ -131,8 +131,12 @@ impl Device {
             return Err(device.wrong("name", "is empty or too long", "give it a short name"));
         }
         let mut hosts = BTreeMap::new();
+        let is_sbd = Worth::of(&device.agent, &device.parameters) == Worth::Resets;
         for (name, value) in parameters {
             let (name, value) = (name.into(), value.into());
+            if let Some(why) = needless_for_sbd(&name).filter(|_| is_sbd) {
+                return Err(device.wrong(&name, why, "leave it out"));
+            }
             match name.as_str() {
                 // These are parsed later, when all parameters that they depend on are known.
                 "pcmk_host_list" | "pcmk_host_map" => drop(hosts.insert(name, value)),
@@ -271,6 +275,9 @@ impl Device {
                 let why = "the node would be on again before anybody has seen it off";
                 return Err(self.wrong(name, why, "leave it out"));
             }
+            "action" if !verb.cuts() && verb != Verb::Diag && stops(value) => {
+                return Err(self.wrong(name, "would stop a healthy node", "leave it out"));
+            }
             "action" => orders.word = Some(value.to_owned()),
             _ => return Err(unknown()),
         }
@@ -355,7 +362,9 @@ impl Device {
 
     /// Time for orders of this kind, all tries together.
     pub(crate) fn time_for(&self, verb: Verb) -> Duration {
-        self.orders.get(&verb).and_then(|o| o.time).unwrap_or(ORDER_TIME)
+        // With multipath storage, a watchdog alone takes a minute or more.
+        let usual = if self.is_sbd() && verb.cuts() { MAX_TIME } else { ORDER_TIME };
+        self.orders.get(&verb).and_then(|o| o.time).unwrap_or(usual)
     }
 
     /// How often an order of this kind is given.
@@ -383,6 +392,27 @@ impl Device {
         }
         text
     }
+}
+
+/// Why an SBD device must not have this parameter.
+fn needless_for_sbd(name: &str) -> Option<&'static str> {
+    match name.replace('-', "_").as_str() {
+        "plug" | "port" | "pcmk_host_map" | "pcmk_host_argument" => {
+            Some("could reset the wrong node: a slot always has the name of its node")
+        }
+        "power_timeout" | "pcmk_off_timeout" | "pcmk_reboot_timeout" => {
+            Some("could end a fencing before its proof: the watchdog sets all times of SBD")
+        }
+        "delay" => Some("is hidden from the fencer, unlike pcmk_delay_base"),
+        "boot_id" | "isolated" | "unverified" => Some("is set by Tierce for each fencing"),
+        _ => None,
+    }
+}
+
+/// Whether this action of an agent stops a machine.
+fn stops(action: &str) -> bool {
+    let action = text::as_read(action).to_lowercase();
+    matches!(action.as_str(), "off" | "disable" | "reboot" | "reset" | "cycle" | "diag")
 }
 
 fn is_parameter(name: &str) -> bool {
@@ -474,6 +504,7 @@ mod tests {
             (&[("pcmk_host_map", "n1:web 1")], "node1:plug1"),
             (&[("pcmk_off_action", "reboot")], "leave it out"),
             (&[("pcmk_reboot_action", "cycle")], "write off"),
+            (&[("pcmk_status_action", "OFF")], "healthy node"),
             (&[("action", "reboot")], "leave it out"),
             (&[("password", "a\naction=on")], "in one"),
             (&[("pcmk_off_timeout", "soon")], "60s"),
@@ -488,6 +519,15 @@ mod tests {
         assert!(Device::new("r", "../fence_x", none).is_err());
         assert!(Device::new("r", "external/..", none).is_err());
         assert!(Device::new("r", "external/ssh", none).is_ok());
+    }
+
+    #[test]
+    fn no_parameter_sends_a_pill_elsewhere_or_ends_its_wait() {
+        let sbd = |name, value| Device::new("d", "fence_tierce_sbd", [(name, value)]);
+        for (name, value) in [("pcmk_host_map", "n2:n3"), ("power-timeout", "1"), ("delay", "99")] {
+            assert!(sbd(name, value).is_err(), "{name}");
+        }
+        assert_eq!(sbd("pcmk_host_list", "n2").unwrap().time_for(Verb::Reboot), MAX_TIME);
     }
 
     #[test]

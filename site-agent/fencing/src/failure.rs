@@ -87,7 +87,7 @@ impl FailureKind {
     /// What to do about it.
     pub const fn next_step(self) -> &'static str {
         match self {
-            Self::Credentials => "correct the user and password in the device's parameters",
+            Self::Credentials => "check the address, user and password in the device's parameters",
             Self::Untrusted => "name a file with the device's certificate or its authority's",
             Self::Unreachable => "look at the device's address, cable and power",
             Self::NoSuchPlug => "correct pcmk_host_map, or name the nodes in pcmk_host_list",

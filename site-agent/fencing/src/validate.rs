@@ -27,7 +27,7 @@ mod tests {
             (sbd::AGENT, "assume_watchdog", "True", "maybe"),
             (sbd::AGENT, "devices", "/dev/a,/dev/b", "sdb"),
             (sbd::AGENT, "devices", "", "/dev/a,/dev/a"),
-            (sbd::AGENT, "power_timeout", "20s", "soon"),
+            ("fence_tierce_ipmi", "power_timeout", "20s", "soon"),
             ("fence_tierce_ipmi", "ipport", "623", "0"),
             ("fence_tierce_redfish", "ipport", "8443", "70000"),
         ] {

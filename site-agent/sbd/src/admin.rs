@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::core::format::{
-    Command, Fault, Header, Id, Image, Message, Name, SECTORS, SLOTS, Slot, Write, other_data,
+    Command, Fault, Header, Id, Image, Message, Name, SECTORS, SLOTS, Slot, Write,
 };
 use crate::core::sender::{Order, Sender};
 use crate::core::times::{LOOP, POLL, Times};
@@ -72,7 +72,8 @@ pub fn content(disk: &mut Disk) -> Result<Content, DiskError> {
         Some(Fault::Version | Fault::SectorSize(_)) => {
             Content::Other("an SBD header that Tierce cannot use")
         }
-        Some(_) => Content::Other(other_data(octets).unwrap_or("data of an unknown kind")),
+        Some(Fault::OtherData(what)) => Content::Other(what),
+        Some(_) => Content::Other("data of an unknown kind"),
     })
 }
 

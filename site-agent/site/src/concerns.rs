@@ -27,7 +27,7 @@ pub(crate) const NO_AGENT: &str = "tierce-fault-agent";
 pub(crate) const DEVICE_FAULT: &str = "tierce-fault-device-";
 /// The value says why the node would not announce its crash, or would not hear of another.
 pub(crate) const DUMP_FAULT: &str = "tierce-fault-dump";
-/// The value says which member SBD could not fence from this node, then "; " and the next step.
+/// The value says what is wrong with SBD as this node sees it, then "; " and the next step.
 pub(crate) const SBD_FAULT: &str = "tierce-fault-sbd";
 /// The node has failed the last `tierce nodes fence --test`. The testing node sets it.
 pub(crate) const FAILED_TEST: &str = "tierce-fence-test-failed";
@@ -54,9 +54,9 @@ pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<(String, 
     look.links();
     look.nodes();
     look.fencing();
-    look.dumps();
     look.failures();
     look.maintenance();
+    look.dumps();
     look.alerts();
     look.found
 }
@@ -302,7 +302,10 @@ impl Look<'_> {
                         format!("tierce nodes fence --power-on {node}, or {start}"),
                     )
                 } else {
-                    (format!("node {node} is down"), start)
+                    (
+                        format!("node {node} is down"),
+                        format!("{start}, or tierce doctor if it runs"),
+                    )
                 };
                 self.say(what, &next, &format!("on {node}: systemctl start pacemaker"));
             }

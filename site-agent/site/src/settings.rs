@@ -236,7 +236,9 @@ impl File {
         }
         if margin.subsec_millis() != 0 || margin < 3 * ring {
             let least = (3 * ring).as_secs() + 1;
-            return Err(format!("SBD needs a watchdog timeout of {least} or more whole seconds"));
+            return Err(format!(
+                "with this token-ms, SBD needs a watchdog timeout of {least} or more whole seconds"
+            ));
         }
         if disks.is_empty() && self.two_node {
             return Err(

@@ -55,7 +55,7 @@ pub(crate) fn needs_a_look(t: &Ticket) -> bool {
 impl Scene {
     /// All findings about the cluster and these tickets, worst first.
     pub(crate) fn findings(&self, tickets: &[&Ticket]) -> Vec<Finding> {
-        let mut all = self.of_sites();
+        let mut all = Vec::new();
         if self.facts.quorate() {
             all.extend(self.of_members());
             all.extend(self.not_in_file(tickets));
@@ -72,6 +72,9 @@ impl Scene {
         }
         all.sort();
         all.dedup();
+        // Each site lists its worst fault first, and a stable sort keeps that order.
+        all.extend(self.of_sites());
+        all.sort_by_key(|finding| (finding.severity, finding.cause));
         all
     }
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use tierce_agent::config::{Cluster, Config};
+use tierce_sbd::core::format::{SECTORS, Site};
 use tierce_sbd::{Disk, admin};
 use tierce_site::control::try_devices;
 
@@ -28,8 +29,11 @@ pub(super) fn sbd(config: &Config) -> Vec<Found> {
     let Some((sbd, times)) = config.sbd.as_ref().zip(crate::sbd::times(config)) else {
         return Vec::new();
     };
+    let site = config.node_settings().and_then(|node| node.guard.sbd_site);
+    let site = Site::named(&site.unwrap_or_default());
     let read = move |disk: &mut Disk| {
-        let suits = disk.read(1).and_then(|image| image.header.suits(times));
+        let suits =
+            disk.read(SECTORS).and_then(|all| all.admits(site).and(all.header.suits(times)));
         suits.map(|()| disk.path().display().to_string()).map_err(|fault| disk.error(fault))
     };
     let found = |read: Result<String, tierce_sbd::DiskError>| match read {

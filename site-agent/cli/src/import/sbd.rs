@@ -61,6 +61,9 @@ fn entries(text: &str) -> Result<Vec<Entry<'_>>, Fault> {
     let lines = (1..).zip(text.lines()).filter(|(_, text)| !is_comment(text));
     let entry = |(line, text)| {
         let (key, value) = str::trim(text).split_once('=').ok_or((line, "this is no KEY=VALUE"))?;
+        if key.starts_with("export ") {
+            return Err((line, "a shell reads a line with \"export\", and systemd ignores it"));
+        }
         if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
             return Err((line, "this is no KEY=VALUE"));
         }

@@ -54,7 +54,7 @@ fn a_disk_is_overwritten_only_on_purpose_and_each_bad_disk_is_named() {
     assert!(refused.err.contains("mounted"), "{}", refused.err);
     drop(claim);
     both(&["sbd", "create", "--yes"]).failed(69);
-    assert!(one(&["list"]).failed(69).err.contains("no SBD header"), "it was left alone");
+    assert!(one(&["list"]).failed(69).err.contains("ext4"), "it was left alone");
     one(&["create", "--yes", "--watchdog", "2s"]).failed(64);
     one(&["create", "--yes", "--watchdog", "3s"]).ok();
     let checks = both(&["doctor"]).out;

@@ -240,9 +240,8 @@ impl Session<'_> {
             until: Instant::now() + 2 * device.time_for(verb),
             device,
         };
-        let no_python = || {
-            unsupported("only agents in Python can be recorded; fence_tierce_* have record_file")
-        };
+        let no_python =
+            || unsupported("only agents in Python can be recorded; ours for BMCs have record_file");
         let Agent::Fence(name) = &order.device.agent else { return Err(no_python()) };
         let mut call = fence::call(self.folders, name, &order);
         if verb != Verb::Describe {

@@ -72,11 +72,7 @@ pub fn main() -> ExitCode {
 
 /// Checks the parameters of a device, which come as the lines of the agent's input.
 pub(crate) fn check(lines: &str) -> Result<(), Failure> {
-    let options = PROGRAM.of_lines(lines).checked()?;
-    if !options.get("boot_id").is_empty() || options.is_set("isolated") {
-        return Err(wrong("Tierce sets boot_id and isolated; leave them out"));
-    }
-    disks(&options).map(drop)
+    disks(&PROGRAM.of_lines(lines).checked()?).map(drop)
 }
 
 fn disks(options: &Options) -> Result<Vec<PathBuf>, Failure> {
@@ -139,7 +135,7 @@ fn status(disks: &[PathBuf], order: Order) -> Result<(), Failure> {
         enough(admin::on_each(disks, ANSWER, ping))?;
     } else if !its.any(|entry| entry.beats) {
         let said = "the node does not write to its slot; it is down, or has lost the disks";
-        return Err(Failure::new(FailureKind::NoReading, said));
+        return Err(Failure::new(FailureKind::Unproven, said));
     }
     println!("Status: ON");
     Ok(())

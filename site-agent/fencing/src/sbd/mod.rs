@@ -43,16 +43,16 @@ const FIRST_WRITES: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Obstacle {
     /// The node has no watchdog for SBD.
-    #[error("it runs no SBD")]
+    #[error("the node runs no SBD")]
     NoSbd,
     /// The device is diskless, and the node is not.
-    #[error("it lives on while it can read its disks, and the device has none")]
+    #[error("the node lives on while it can read its disks, and the device has none")]
     NeedsDisks,
     /// The watchdog might not fire.
-    #[error("it has a software watchdog or is a virtual machine")]
+    #[error("the node has a software watchdog or is a virtual machine")]
     Software,
     /// The device has other disks than the node, or one of the two nodes has lost them.
-    #[error("its writes do not show on enough disks of the device")]
+    #[error("the node's writes do not show on enough disks of the device")]
     Unseen,
 }
 
@@ -83,6 +83,12 @@ impl Obstacle {
             Self::Unseen => format!("on each node: tierce sbd list; {device} needs the same disks"),
         }
     }
+}
+
+/// Whether a member with shared disks is not seen writing to some disk of this device.
+pub fn misses_a_disk(device: &Device, member: &Member) -> bool {
+    let has_disks = member.watchdog().is_some_and(|watchdog| watchdog.disks > 0);
+    device.is_sbd() && has_disks && disks(device).iter().any(|disk| !member.writes.contains(disk))
 }
 
 fn disks(device: &Device) -> Vec<String> {

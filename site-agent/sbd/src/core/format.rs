@@ -44,7 +44,7 @@ const SIGNATURES: &[(usize, &[u8], &str)] = &[
 ];
 
 /// Names the other format that the first octets of a disk show: "an XFS file system".
-pub fn other_data(octets: &[u8]) -> Option<&'static str> {
+fn other_data(octets: &[u8]) -> Option<&'static str> {
     let has = |at: usize, magic| octets.get(at..).is_some_and(|rest| rest.starts_with(magic));
     SIGNATURES.iter().find(|(at, magic, _)| has(*at, *magic)).map(|(.., what)| *what)
 }
@@ -55,8 +55,8 @@ pub enum Fault {
     /// The first sector is no header.
     #[error("it has no SBD header; check the path, or create one: tierce sbd create")]
     NoHeader,
-    /// Some formats leave the first sector alone, so a header can outlive its use.
-    #[error("it has {0} behind an old SBD header; check the path")]
+    /// The disk has another format. Some formats leave an old SBD header in place.
+    #[error("it has {0}, so it may be the wrong disk; check the path")]
     OtherData(&'static str),
     /// The header has a version that we do not read, or no UUID.
     #[error("its SBD header is not of version 2.1; create it again: tierce sbd create")]
@@ -176,7 +176,7 @@ impl Site {
     }
 
     /// Whether both are known, and differ.
-    pub fn excludes(self, other: Self) -> bool {
+    fn excludes(self, other: Self) -> bool {
         self.0 != 0 && other.0 != 0 && self != other
     }
 }
@@ -446,11 +446,14 @@ pub struct Image<'a> {
 impl<'a> Image<'a> {
     /// `sector_size`: that of the disk, at least 512.
     pub fn new(octets: &'a [u8], sector_size: usize) -> Result<Self, Fault> {
+        if let Some(what) = other_data(octets) {
+            return Err(Fault::OtherData(what));
+        }
         let header = Header::read(octets.first_chunk().ok_or(Fault::NoHeader)?)?;
         if header.sector_size as usize != sector_size {
             return Err(Fault::SectorSize(header.sector_size));
         }
-        other_data(octets).map_or(Ok(Self { header, octets }), |what| Err(Fault::OtherData(what)))
+        Ok(Self { header, octets })
     }
 
     fn sector(&self, at: usize) -> Option<&'a Sector> {
@@ -464,6 +467,12 @@ impl<'a> Image<'a> {
             image.sector(2 + 2 * index)?;
             Some((index, Slot::read(image.sector(1 + 2 * index)?)))
         })
+    }
+
+    /// Whether a node of this site may use the disk.
+    pub fn admits(&self, site: Site) -> Result<(), Fault> {
+        let mut beats = self.slots().filter_map(|(_, slot)| slot?.beat);
+        if beats.any(|beat| beat.site.excludes(site)) { Err(Fault::OtherSite) } else { Ok(()) }
     }
 
     /// The slot of a node, and its index.

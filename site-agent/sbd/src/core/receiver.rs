@@ -76,11 +76,7 @@ impl Receiver {
             (_, Place::Claimed { until }) if now < until => return failed(Fault::NoSlot),
             (Ok(image), _) => image,
         };
-        let mut beats = image.slots().filter_map(|(_, slot)| slot?.beat);
-        if beats.any(|beat| beat.site.excludes(self.site)) {
-            return failed(Fault::OtherSite);
-        }
-        match image.find(self.name) {
+        match image.admits(self.site).and(image.find(self.name)) {
             Ok((_, slot)) if self.is_in_use(now, &slot) => failed(Fault::InUse),
             Ok((index, slot)) => self.found(&image, index, &slot),
             // That read was short. The next one shows whether the node has another slot.

@@ -20,6 +20,7 @@
 //! | `evacuate` | many moves in their order, with one plan and one report |
 //! | `nodes`, `cluster`, `resource` | the nodes of a site, and what runs on them |
 //! | `alerts` | the programs that are told of changes |
+//! | `compat` | Pacemaker's programs on such a site, for pcs and crmsh |
 //! | `fence` | recordings of fence devices |
 //! | `sbd` | the shared disks over which nodes fence each other |
 //! | `config`, `import`, `advise` | agent.toml, and the files of booth and corosync |
@@ -47,6 +48,7 @@ mod args;
 mod board;
 mod cib;
 mod cluster;
+mod compat;
 mod config;
 mod dns;
 mod doctor;
@@ -102,6 +104,11 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         args.insert(1, "crm-simulate".into());
     }
     let words = args.get(1..).unwrap_or_default();
+    if let [first, name, rest @ ..] = words
+        && first == compat::WORD
+    {
+        return compat::run(&name.to_string_lossy(), rest);
+    }
     if let Some(failure) = outside(words) {
         return out::Out::new(Format::Table).fail(&failure);
     }

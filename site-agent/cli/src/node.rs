@@ -19,6 +19,11 @@ fn cluster() -> Option<Cluster> {
     Config::load(&usual_config()).ok()?.cluster()
 }
 
+/// Whether agent.toml makes this machine one of Tierce's own nodes.
+pub(crate) fn is_configured() -> bool {
+    matches!(cluster(), Some(Cluster::Nodes(_)))
+}
+
 /// The node's socket. It lies beside the agent's, so `--socket` selects both.
 pub(crate) fn socket(ctx: &Ctx) -> PathBuf {
     let beside = ctx.globals.socket.as_ref().map(|agent| agent.with_file_name(NODE_SOCKET));

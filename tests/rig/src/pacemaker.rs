@@ -23,6 +23,7 @@ chown -R hacluster:haclient . /run/crm /var/log/pacemaker
 mount --bind \"$0\" /etc/corosync
 if [ -e \"$0/witness\" ]; \
     then mount --bind \"$0/witness\" /usr/lib/ocf/resource.d/heartbeat/anything; fi
+if [ -e \"$0/slow\" ]; then sleep 10; fi
 corosync -f &
 until corosync-cmapctl totem.version >/dev/null 2>&1; do sleep 0.05; done
 exec pacemakerd
@@ -72,6 +73,12 @@ pub fn witness(folder: &Path, tool: &Path) -> Result<()> {
         std::fs::set_permissions(folder.join("witness"), std::fs::Permissions::from_mode(0o755))
     };
     make().map_err(what())
+}
+
+/// Delays later starts, as a real boot does. Pacemaker ends if it is back in time to hear of its
+/// own fencing.
+pub fn boot_slowly(folder: &Path) -> Result<()> {
+    std::fs::write(folder.join("slow"), "").map_err(RigError::system("delaying Pacemaker"))
 }
 
 /// Starts both on a machine; its power ends them.

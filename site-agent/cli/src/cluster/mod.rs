@@ -2,8 +2,8 @@
 
 mod add;
 mod parameters;
-mod push;
-mod waiting;
+pub(crate) mod push;
+pub(crate) mod waiting;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -50,17 +50,8 @@ pub(super) fn offer(
 ) -> Result<Exit, Failure> {
     check(file, new)?;
     let changes = changes(old, new)?;
-    let mut found = compare(socket, new).map_err(|e| failed(&e))?;
-    let unfit = |problem: Problem| Finding::Unfit { what: problem.to_string() };
     eprintln!("asking the agents of this machine for their parameters");
-    let misfits = misfits(old, new);
-    found.extend(misfits.problems.into_iter().map(unfit));
-    let known = fencing_errors(old);
-    let errors = fencing_errors(new).into_iter().filter(|error| !known.contains(error));
-    found.extend(errors.map(|what| Finding::Unfit { what }));
-    if !misfits.absent.is_empty() {
-        found.push(Finding::Absent { agents: misfits.absent.into_iter().collect() });
-    }
+    let found = findings(socket, old, new)?;
     let refuses = !force && found.iter().any(Finding::refuses);
     if changes.is_empty() || dry_run {
         if ctx.out.is_json() {
@@ -90,6 +81,25 @@ pub(super) fn offer(
     approve::ordinary(ctx, "Give this to the site?")?;
     ask(socket, &Question::Push { cib: new.write(), force }).map_err(|e| failed(&e))?;
     done(ctx, success)
+}
+
+/// What the site and the agents of this machine say about a new configuration.
+pub(crate) fn findings(
+    socket: &Path,
+    old: &Document,
+    new: &Document,
+) -> Result<Vec<Finding>, Failure> {
+    let mut found = compare(socket, new).map_err(|e| failed(&e))?;
+    let unfit = |problem: Problem| Finding::Unfit { what: problem.to_string() };
+    let misfits = misfits(old, new);
+    found.extend(misfits.problems.into_iter().map(unfit));
+    let known = fencing_errors(old);
+    let errors = fencing_errors(new).into_iter().filter(|error| !known.contains(error));
+    found.extend(errors.map(|what| Finding::Unfit { what }));
+    if !misfits.absent.is_empty() {
+        found.push(Finding::Absent { agents: misfits.absent.into_iter().collect() });
+    }
+    Ok(found)
 }
 
 /// For programs.

@@ -14,7 +14,7 @@ use crate::node::{self, refused, tool};
 /// Pacemaker's name for the state that an operator wants a resource in.
 pub(super) const ROLE: &str = "target-role";
 /// Pause between two looks at a resource.
-const LOOK: Duration = Duration::from_millis(100);
+pub(crate) const LOOK: Duration = Duration::from_millis(100);
 
 /// Moves a resource, and returns the command that ends its preference for the node.
 pub(super) fn relocate(socket: &Path, id: &str, to: &str, wait: u32) -> Result<String, Failure> {
@@ -30,7 +30,7 @@ pub(super) fn relocate(socket: &Path, id: &str, to: &str, wait: u32) -> Result<S
 }
 
 /// Refuses a resource that the CIB lacks, or that the cluster would neither start nor stop.
-pub(super) fn managed(socket: &Path, id: &str) -> Result<(), Failure> {
+pub(crate) fn managed(socket: &Path, id: &str) -> Result<(), Failure> {
     let refuse = |code, what: String, next| {
         Err(Failure::new(code, what, "nothing was changed", "tierce cluster", next))
     };
@@ -50,7 +50,7 @@ fn crm_resource(socket: &Path, id: &str, words: &[&str]) -> Result<String, Failu
     tool(socket, "crm_resource", &[&["-r", id], words].concat())
 }
 
-pub(super) fn restart(socket: &Path, id: &str, wait: u32) -> Result<(), Failure> {
+pub(crate) fn restart(socket: &Path, id: &str, wait: u32) -> Result<(), Failure> {
     let before = running(socket, id)?;
     let role = crm_resource(socket, id, &["--meta", "-g", ROLE]).ok();
     eprintln!("{0} stops; if you interrupt this, type: tierce cluster start {0}", plain(id));

@@ -96,7 +96,7 @@ fn devices(ctx: &Ctx, socket: &Path) -> Result<Exit, Failure> {
     Ok(if trials.iter().all(|trial| trial.works) { Exit::Ok } else { Exit::Unwell(codes::ERROR) })
 }
 
-fn history(all: &[FencingView], colour: bool) -> String {
+pub(crate) fn history(all: &[FencingView], colour: bool) -> String {
     if all.is_empty() {
         return "no node of this site was switched off, as far as its members remember\n"
             .to_owned();

@@ -1,6 +1,6 @@
 //! `tierce nodes`: the machines of this site. Without a command it shows the ring.
 
-mod fencing;
+pub(crate) mod fencing;
 mod membership;
 
 use std::path::Path;

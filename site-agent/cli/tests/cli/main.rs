@@ -7,6 +7,7 @@ mod asking;
 mod browser;
 mod cib;
 mod cluster;
+mod compat;
 mod data;
 mod dns;
 mod drill;

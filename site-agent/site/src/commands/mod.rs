@@ -150,7 +150,8 @@ pub enum CommandError {
 }
 
 impl CommandError {
-    fn code(&self) -> u8 {
+    /// The exit code.
+    pub fn code(&self) -> u8 {
         match self {
             Self::Usage(e) if !e.use_stderr() => 0,
             Self::Usage(_) => 64,

@@ -1,0 +1,4 @@
+#!/bin/sh
+set -e
+mkdir -p /usr/libexec/tierce/pacemaker
+# @DIVERT --add

@@ -1,0 +1,168 @@
+# shellcheck shell=bash disable=SC2154
+# Functions for commands.txt. They run on the first node. The test sets HERE, BUILT and n1 to n3.
+
+# Nothing that is installed or logged on this node reaches the host.
+private_files() {
+	for folder in /usr /var/lib/dpkg /var/cache; do
+		mkdir -p "/run/upper$folder" "/run/work$folder"
+		mount -t overlay overlay "$folder" \
+			-o "lowerdir=$folder,upperdir=/run/upper$folder,workdir=/run/work$folder"
+	done
+}
+
+install_compat() {
+	for folder in /var/log /var/lib/pacemaker/cib; do mount -t tmpfs own $folder; done
+	ln -sf "$BUILT/tierce" "$BUILT/tierce-site-node" /usr/bin/
+	package=$(CARGO_TARGET_DIR=$PWD "$HERE/../../../../../deploy/package" compat)
+	dpkg --no-triggers --ignore-depends=tierce --install "$package"
+}
+
+remove_compat() {
+	dpkg --no-triggers --purge tierce-pacemaker-compat
+	[ ! -e /usr/libexec/tierce/pacemaker ]
+	[ "$(dpkg --verify pacemaker pacemaker-cli-utils corosync | grep -c /usr/sbin)" = 0 ]
+}
+
+online() {
+	mkdir -p /var/log/crmsh
+	until [ "$(crm_mon --output-as xml | grep -c '<node .* online="true"')" = "$1" ]; do
+		sleep 0.3
+	done
+}
+
+begin_pacemaker() {
+	mkdir etc/uidgid.d # pcs config reads it
+	cibadmin --create --scope resources --xml-file devices.xml
+	crm_ticket --ticket web --grant --force
+}
+
+begin_tierce() {
+	xmllint --xpath //configuration "$HERE/first.xml" | cibadmin -R -o configuration -p
+	cibadmin --create --scope resources --xml-file devices.xml
+	tierce-site-node ask 0.disk/site.toml ticket web hold 1 7200000
+}
+
+settled_status() {
+	crm_resource --wait --timeout 120 >/dev/null
+	crm_mon --output-as xml --include all | xmllint --xpath '//ticket[@id="web"]/@status |
+		//resources//resource[@id="web"]/node/@name | //resource_history[@id="web"]/@fail-count |
+		//nodes/node/@online | //nodes/node/@standby' -
+}
+
+# The nodes have no systemd. This answers crmsh's question whether a daemon runs.
+without_systemd() {
+	mkdir -p bin
+	cat >bin/systemctl <<-'END'
+		#!/bin/sh
+		name=${2%.service}
+		if pidof -q "$name" "${name}d"; then echo active; else echo inactive && exit 3; fi
+	END
+	chmod +x bin/systemctl
+	PATH=$PWD/bin:$PATH "$@"
+}
+
+# The next three need web on this node.
+fail_web() {
+	rm /run/Dummy-web.state
+	until crm_failcount -G -r web -N "$n1" | grep value=1; do sleep 0.3; done
+}
+
+restarts() {
+	echo old >/run/Dummy-web.state
+	"$@"
+	crm_resource --wait
+	[ "$(stat -c %s /run/Dummy-web.state)" = 0 ]
+}
+
+probes() {
+	local last="//node_state[@id='1']//lrm_resource[@id='web']/*[@interval='0'][@rc-code='0']"
+	cibadmin -Q --xpath "${last}[@operation='start']"
+	"$@"
+	while cibadmin -Q --xpath "${last}[@operation='start']"; do sleep 0.3; done
+	crm_resource --wait
+	cibadmin -Q --xpath "${last}[@operation='monitor']"
+}
+
+# A change arrives after cibadmin has got its copy of the CIB.
+race() {
+	mkfifo pipe
+	cibadmin --create --scope constraints --xml-pipe <pipe &
+	exec 3>pipe
+	until pidof /usr/libexec/tierce/pacemaker/cibadmin; do sleep 0.1; done
+	crm_attribute --name cluster-delay --update 61s
+	echo "<rsc_location id='late' rsc='web' node='$n3' score='1'/>" >&3
+	exec 3>&-
+	code=0
+	wait $! || code=$?
+	crm_attribute --name cluster-delay --delete
+	return "$code"
+}
+
+# role BUILD: the steps of Ansible's role ha_cluster. BUILD fills new.xml.
+role() {
+	cibadmin --query | tee old.xml >new.xml
+	local c=/cib/configuration
+	CIB_file=new.xml cibadmin --force --delete-all --xpath "
+		$c/*[not(self::crm_config or self::nodes or self::resources or self::constraints)] |
+		$c/*[self::resources or self::constraints]/* | $c/nodes/*/* |
+		$c/crm_config//nvpair[not(@name='cluster-infrastructure' or @name='cluster-name' or
+			@name='dc-version' or @name='have-watchdog' or @name='last-lrm-refresh')]"
+	CIB_file=new.xml cibadmin --create --scope resources --xml-file devices.xml
+	"$1"
+	if crm_diff --no-version --original old.xml --new new.xml >diff.xml; then
+		echo unchanged
+	else
+		cibadmin --verbose --patch --xml-file diff.xml
+	fi
+}
+
+with_pcs() {
+	xargs -L 1 pcs -f new.xml <<-END
+		property set cluster-recheck-interval=10min
+		node attribute $n1 rack=a
+		node utilization $n1 cpu=4
+		resource defaults set create meta resource-stickiness=100
+		resource op defaults set create meta timeout=60s
+		resource create web ocf:pacemaker:Dummy op monitor interval=5s
+		resource create db ocf:pacemaker:Dummy
+		resource create copy ocf:pacemaker:Stateful
+		resource group add shop db web
+		resource promotable copy
+		stonith level add 1 $n2 power-1
+		constraint location shop prefers $n1
+		constraint colocation add shop with copy-clone 10
+		constraint order set copy-clone shop
+		constraint ticket add web shop loss-policy=stop
+		acl role create reader read xpath /cib
+		alert create id=log path=/bin/true
+	END
+}
+
+with_crmsh() {
+	crm configure cib new role --force
+	shadow=$(CIB_shadow=role crm_shadow --file)
+	cp new.xml "$shadow"
+	xargs -L 1 crm --force -c role configure <<-END
+		primitive web ocf:pacemaker:Dummy op monitor interval=7s
+		primitive db ocf:pacemaker:Dummy
+		group shop db web
+		location home shop inf: $n1
+		rsc_ticket needs web: shop loss-policy=stop
+		verify
+	END
+	cp "$shadow" new.xml
+}
+
+# Each of these tries to write a fact that only the site may write.
+forge_ticket() { cibadmin --modify -o status -X '<ticket_state id="web" timed="false"/>'; }
+forge_history() { cibadmin --delete-all --force --xpath '//lrm_resource[@id="web"]'; }
+
+push_forged_file() {
+	pcs cluster cib file.xml
+	CIB_file=file.xml crm_ticket --ticket forged --grant --force
+	pcs -f file.xml property set cluster-delay=61s
+	pcs cluster cib-push file.xml
+	crm_attribute --name cluster-delay --query
+	crm_attribute --name cluster-delay --delete
+	[ "$(cibadmin --query | grep -c forged)" = 0 ]
+}

@@ -4,13 +4,14 @@
 //! index, so a pass never searches a list by name.
 
 use std::borrow::Cow;
-use std::cell::Cell;
-use std::collections::HashMap;
+use std::cell::{Cell, OnceCell};
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Deref;
 
 use tierce_cib::ids::Ids;
 use tierce_cib::rules::Situation;
 use tierce_cib::time::Moment;
+use tierce_cib::views::ties::{Hold, Tied, ties};
 use tierce_cib::xml::{Document, Element};
 
 use crate::arena::{Arena, NodeIx, RscIx};
@@ -29,6 +30,8 @@ pub(crate) struct Facts<'a> {
     /// When to plan again at the latest, seconds since 1970. Any stage that evaluates a date rule
     /// or a timeout may bring it forward. No decision depends on it.
     pub next_change: Cell<Option<i64>>,
+    /// For [`Self::needed_tickets`]. No stage reads it.
+    pub ties: OnceCell<BTreeMap<&'a str, Tied<'a>>>,
     /// Cluster options.
     pub options: Options<'a>,
     /// Whether this partition has quorum.
@@ -190,6 +193,17 @@ impl Facts<'_> {
         for i in 0..self.rscs[rsc].children.len() {
             self.primitives(self.rscs[rsc].children[i], into);
         }
+    }
+
+    /// The tickets whose loss ends a primitive, also through its group, an order or a colocation.
+    /// With each: whether only its promotion ends.
+    pub(crate) fn needed_tickets(&self, rsc: RscIx) -> impl Iterator<Item = (&str, bool)> {
+        let all = self.ties.get_or_init(|| ties(self.doc));
+        let mut family = std::iter::successors(Some(rsc), |rsc| self.rscs[*rsc].parent);
+        let tied = family.find_map(|rsc| all.get(self.rscs[rsc].base));
+        let holds = tied.into_iter().flat_map(|tied| &tied.tickets);
+        let holds = holds.filter(|(_, hold)| **hold != Hold::Frozen);
+        holds.map(|(ticket, hold)| (*ticket, *hold == Hold::Promoted))
     }
 
     /// The current role of a resource. A collective has the highest role of its members.

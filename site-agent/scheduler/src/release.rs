@@ -12,7 +12,7 @@ use crate::action::Task;
 use crate::actions::Transition;
 use crate::arena::{ActIx, Key as _, NodeIx, RscIx};
 use crate::jobs::Operation;
-use crate::model::Role;
+use crate::model::{Kind, Role};
 use crate::plan::Plan;
 
 /// See the module.
@@ -50,14 +50,8 @@ impl Plan<'_> {
         let c = &self.transition;
         let mut ends = Vec::new();
         let mut release = Release::default();
-        for rsc in c.rscs.keys() {
-            for position in &c.constraints[rsc].tickets {
-                let used = &c.constraints.ticket_uses[*position];
-                if used.ticket == ticket {
-                    let promoted = used.role == Some(Role::Promoted);
-                    self.end_all(rsc, promoted, &mut ends, &mut release.remains);
-                }
-            }
+        for (part, promoted) in c.under(ticket) {
+            self.end_all(part, promoted, &mut ends, &mut release.remains);
         }
         release.remains.sort_by(|a, b| (&a.resource, &a.node).cmp(&(&b.resource, &b.node)));
         release.remains.dedup();
@@ -84,21 +78,10 @@ impl Plan<'_> {
             return Vec::new();
         };
         let mut ends: Vec<End> = Vec::new();
-        for rsc in c.rscs.keys().rev() {
-            for used in c.constraints[rsc].tickets.iter().map(|at| &c.constraints.ticket_uses[*at])
-            {
-                let promoted = used.role == Some(Role::Promoted);
-                let mut parts = Vec::new();
-                if used.ticket == ticket {
-                    c.primitives(rsc, &mut parts);
-                }
-                for part in parts.into_iter().rev() {
-                    let r = &c.rscs[part];
-                    let active =
-                        r.running_on.contains(&here) && (!promoted || r.role == Role::Promoted);
-                    ends.push(End { active, operation: c.end_of(part, here, promoted) });
-                }
-            }
+        for (part, promoted) in c.under(ticket).into_iter().rev() {
+            let r = &c.rscs[part];
+            let active = r.running_on.contains(&here) && (!promoted || r.role == Role::Promoted);
+            ends.push(End { active, operation: c.end_of(part, here, promoted) });
         }
         // Instances of a clone go by one name where they are alike.
         ends.sort_by_key(|end| !end.active);
@@ -113,31 +96,27 @@ impl Plan<'_> {
         found.map_or(&[], |at| &self.graph.synapses[at].inputs)
     }
 
-    /// Everything in a resource that is or may be active, or only what is promoted.
+    /// Ends a primitive, or only its promotion, wherever it is or may be active.
     fn end_all(
         &self,
-        rsc: RscIx,
+        part: RscIx,
         promoted: bool,
         ends: &mut Vec<ActIx>,
         remains: &mut Vec<Remains>,
     ) {
         let c = &self.transition;
-        let mut parts = Vec::new();
-        c.primitives(rsc, &mut parts);
-        for part in parts {
-            let r = &c.rscs[part];
-            let active = r.running_on.iter().filter(|_| !promoted || r.role == Role::Promoted);
-            let active = active.map(|node| (*node, c.end(part, *node, promoted)));
-            let unknown = c.nodes.keys().filter_map(|node| Some((node, c.find_out(part, node)?)));
-            for (node, step) in active.chain(unknown) {
-                match step {
-                    Ok(ix) => ends.push(ix),
-                    Err(why) => remains.push(Remains {
-                        resource: r.id.clone(),
-                        node: c.nodes[node].name.to_string(),
-                        why: why.to_string(),
-                    }),
-                }
+        let r = &c.rscs[part];
+        let active = r.running_on.iter().filter(|_| !promoted || r.role == Role::Promoted);
+        let active = active.map(|node| (*node, c.end(part, *node, promoted)));
+        let unknown = c.nodes.keys().filter_map(|node| Some((node, c.find_out(part, node)?)));
+        for (node, step) in active.chain(unknown) {
+            match step {
+                Ok(ix) => ends.push(ix),
+                Err(why) => remains.push(Remains {
+                    resource: r.id.clone(),
+                    node: c.nodes[node].name.to_string(),
+                    why: why.to_string(),
+                }),
             }
         }
     }
@@ -164,6 +143,27 @@ pub(crate) enum NoEnd<'t> {
 }
 
 impl Transition<'_> {
+    /// The primitives that need a ticket, and whether only their promotion does. Those that a
+    /// constraint names come before those that depend on them.
+    fn under(&self, ticket: &str) -> Vec<(RscIx, bool)> {
+        let mut all = Vec::new();
+        for rsc in self.rscs.keys() {
+            let uses = self.constraints[rsc].tickets.iter();
+            let uses = uses.map(|at| &self.constraints.ticket_uses[*at]);
+            for used in uses.filter(|used| used.ticket == ticket) {
+                let mut parts = Vec::new();
+                self.primitives(rsc, &mut parts);
+                all.extend(parts.into_iter().map(|part| (part, used.role == Some(Role::Promoted))));
+            }
+        }
+        let named: BTreeSet<_> = all.iter().copied().collect();
+        for part in self.rscs.keys().filter(|rsc| self.rscs[*rsc].kind == Kind::Primitive) {
+            let needed = self.needed_tickets(part).find(|(name, _)| *name == ticket);
+            all.extend(needed.map(|(_, promoted)| (part, promoted)).filter(|n| !named.contains(n)));
+        }
+        all
+    }
+
     /// The action that shows that a resource without a history does not run on a node. A cleanup
     /// deletes the history of a running resource. `None` if there is no such doubt.
     fn find_out(&self, rsc: RscIx, node: NodeIx) -> Option<Result<ActIx, NoEnd<'_>>> {

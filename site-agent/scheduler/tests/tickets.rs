@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_scheduler::simulate::{self, Request};
-use tierce_scheduler::{Plan, Prepared, Release, Step, schedule};
+use tierce_scheduler::{Job, Plan, Prepared, Release, Step, Work, schedule};
 
 /// The moment at which all is planned.
 fn now() -> Moment {
@@ -408,5 +408,33 @@ fn the_release_of_a_ticket_waits_for_nothing_but_ends() {
             let plan = prepared.plan().expect("it can be planned");
             only_ends(&plan, &ticket, &file.display().to_string());
         }
+    }
+}
+
+/// `other` has no ticket constraint of its own, but cannot run without `a`.
+#[test]
+fn release_and_guard_cover_a_resource_that_needs_the_ticket_through_another() {
+    let colocation = r#"<rsc_colocation id="y" rsc="other" with-rsc="a" score="INFINITY"/>"#;
+    for tie in [colocation, r#"<rsc_order id="y" first="a" then="other"/>"#] {
+        let tied = |text: String| text.replace("<constraints>", &format!("<constraints>{tie}"));
+        let lost = tied(Site::new().text(false));
+        let mut doc = Document::parse(lost.clone()).unwrap();
+        let plan = schedule(&mut doc, now()).unwrap();
+        let steps = released(&plan.steps(), &plan.release("T"));
+        assert!(steps.iter().any(|step| step.contains("other")), "{tie}: {steps:?}");
+        assert_eq!(plan.ends("T", "n1")[0].operation.record.rsc, "other");
+
+        let head = format!(r#"<primitive id="other" {OCF}>"#);
+        let meta = r#"<meta_attributes id="m"><nvpair id="n" name="is-managed" value="false"/>"#;
+        let unmanaged = lost.replace(&head, &format!("{head}{meta}</meta_attributes>"));
+        let mut doc = Document::parse(unmanaged).unwrap();
+        let remains = schedule(&mut doc, now()).unwrap().release("T").remains;
+        assert!(remains.iter().any(|left| left.resource == "other"), "{tie}: {remains:?}");
+
+        let mut doc =
+            Document::parse(tied(Site::new().op("other", "stop", 0, 0).text(true))).unwrap();
+        let guarded =
+            |job: &Job| matches!(&job.work, Work::Operation(start) if start.tickets == ["T"]);
+        assert!(schedule(&mut doc, now()).unwrap().jobs().iter().any(guarded), "{tie}");
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::constraints::{Constraint, Pair, Role, Says, Set, Subject, constraints, tagged};
 use super::resources::{Kind, Resource, resources};
 use crate::ids::Ids;
-use crate::values::{INFINITY, score};
+use crate::values::{INFINITY, boolean, score};
 use crate::xml::{Document, Element};
 
 /// How much of a resource ends with a ticket.
@@ -88,6 +88,24 @@ fn is_promoted(role: Option<&str>) -> bool {
     role.is_some_and(|role| ["promoted", "master", "promote"].contains(&&*role.to_lowercase()))
 }
 
+/// An order or colocation of a stop or a demotion lets the other resource run alone.
+fn is_end(role: Option<&str>) -> bool {
+    role.is_some_and(|role| ["stop", "stopped", "demote"].contains(&&*role.to_lowercase()))
+}
+
+fn is_false(value: Option<&str>) -> bool {
+    value.and_then(boolean) == Some(false)
+}
+
+/// Whether each member of a group needs the one before it.
+fn is_chain(group: Element<'_>) -> bool {
+    let is_off = |name| {
+        let mut pairs = group.children_named("meta_attributes").flat_map(Element::children);
+        pairs.any(|pair| pair.attr("name") == Some(name) && is_false(pair.attr("value")))
+    };
+    !is_off("ordered") || !is_off("collocated")
+}
+
 impl<'a> View<'_, 'a> {
     fn read(&mut self, resource: Resource<'a>, top: &'a str, above: &mut Vec<&'a str>) {
         if resource.attr("class") == Some("stonith") {
@@ -106,6 +124,7 @@ impl<'a> View<'_, 'a> {
         for member in resource.children(self.ids) {
             self.read(member, top, above);
             if resource.kind == Kind::Group
+                && is_chain(resource.element)
                 && let Some(before) = before.replace(member.id())
             {
                 self.need((member.id(), None), (before, None));
@@ -122,6 +141,9 @@ impl<'a> View<'_, 'a> {
     }
 
     fn need(&mut self, who: (&'a str, Option<&str>), whom: (&'a str, Option<&str>)) {
+        if is_end(who.1) || is_end(whom.1) {
+            return;
+        }
         let (promoted, with_promoted) = (is_promoted(who.1), is_promoted(whom.1));
         for one in self.within(who.0) {
             for other in self.within(whom.0) {
@@ -150,6 +172,7 @@ impl<'a> View<'_, 'a> {
                     }
                 }
             }
+            _ if constraint.element.child("lifetime").is_some() => {}
             Says::Colocation { of, score: strength }
                 if strength.is_none_or(|text| score(text) == Some(INFINITY)) =>
             {
@@ -162,11 +185,11 @@ impl<'a> View<'_, 'a> {
             Says::Order { of, kind }
                 if kind.is_none_or(|kind| kind == "Mandatory")
                     && attr("score").is_none_or(|text| score(text) != Some(0))
-                    && attr("symmetrical").is_none_or(|word| word != "false") =>
+                    && !is_false(attr("symmetrical")) =>
             {
                 match of {
                     Pair::Two(first, then) => {
-                        self.need((then.id, then.role), (first.id, first.role));
+                        self.need((then.id, then.role.or(first.role)), (first.id, first.role));
                     }
                     Pair::Sets(sets) => self.chain(sets, true),
                 }
@@ -177,7 +200,13 @@ impl<'a> View<'_, 'a> {
 
     /// With `forth`, later sets need earlier ones. Otherwise earlier sets need later ones.
     fn chain(&mut self, sets: &[Set<'a>], forth: bool) {
-        for set in sets.iter().filter(|set| set.element.attr("sequential") != Some("false")) {
+        let binds = |set: &&Set<'a>| {
+            let attr = |name| set.element.attr(name);
+            !is_false(attr("sequential"))
+                && attr("kind").is_none_or(|kind| kind == "Mandatory")
+                && attr("score").is_none_or(|text| score(text) == Some(INFINITY))
+        };
+        for set in sets.iter().filter(binds) {
             let members: Vec<Role<'a>> = roles(set).collect();
             for pair in members.windows(2) {
                 self.need((pair[1].id, pair[1].role), (pair[0].id, pair[0].role));
@@ -185,6 +214,9 @@ impl<'a> View<'_, 'a> {
         }
         for pair in sets.windows(2) {
             let (whom, who) = if forth { (&pair[0], &pair[1]) } else { (&pair[1], &pair[0]) };
+            if is_false(whom.element.attr("require-all")) {
+                continue;
+            }
             for (one, other) in roles(who).flat_map(|a| roles(whom).map(move |b| (a, b))) {
                 self.need((one.id, one.role), (other.id, other.role));
             }
@@ -267,6 +299,17 @@ mod tests {
     }
 
     #[test]
+    fn a_group_without_order_and_colocation_passes_no_ticket_on() {
+        let text = "<cib><configuration><resources><group id='g'><meta_attributes>\
+            <nvpair name='ordered' value='false'/><nvpair name='collocated' value='no'/>\
+            </meta_attributes><primitive id='a'/><primitive id='b'/></group></resources>\
+            <constraints><rsc_ticket id='1' rsc='a' ticket='T'/></constraints>\
+            </configuration></cib>";
+        assert_eq!(untied(&Document::parse(text).unwrap()), ["g"].into());
+        assert!(untied(&Document::parse(text.replace("'no'", "'yes'")).unwrap()).is_empty());
+    }
+
+    #[test]
     fn a_ticket_holds_what_it_names_and_all_that_needs_that() {
         let ticket =
             |rsc: &str, more: &str| format!("<rsc_ticket id='1' rsc='{rsc}' ticket='T' {more}/>");
@@ -283,6 +326,9 @@ mod tests {
             (whole("a") + "<rsc_colocation id='2' rsc='b' with-rsc='a' score='100'/>", "a"),
             (whole("a") + "<rsc_order id='2' first='a' then='g'/>", "aef"),
             (whole("a") + "<rsc_order id='2' first='a' then='g' kind='Optional'/>", "a"),
+            (whole("a") + "<rsc_order id='2' first='a' then='b' first-action='stop'/>", "a"),
+            (whole("a") + "<rsc_order id='2' first='a' then='b' then-action='stop'/>", "a"),
+            (whole("a") + "<rsc_order id='2' first='a' then='b' symmetrical='0'/>", "a"),
             (
                 whole("a")
                     + "<rsc_order id='2'><resource_set id='s'><resource_ref id='a'/>\

@@ -92,6 +92,11 @@ impl<'a> Constraints<'a> {
         let mut tickets = Vec::new();
         let mut at =
             rsc.filter(|_| matches!(task, Task::Start | Task::Promote | Task::MigrateFrom));
+        if let Some(rsc) = at.filter(|_| !self.ticket_uses.is_empty()) {
+            let needed = facts.needed_tickets(rsc);
+            let needed = needed.filter(|(_, promoted)| !promoted || task == Task::Promote);
+            tickets.extend(needed.map(|(ticket, _)| ticket.to_owned()));
+        }
         while let Some(rsc) = at {
             for position in &self[rsc].tickets {
                 let used = &self.ticket_uses[*position];

@@ -77,6 +77,7 @@ pub(crate) fn unpack(doc: &Document, now: Moment) -> Result<Cluster<'_>, Error> 
         ids,
         now,
         next_change: next,
+        ties: std::cell::OnceCell::new(),
         has_fencing: options.have_watchdog,
         options,
         quorate: values::is_true(root.attr("have-quorum")),

@@ -150,6 +150,12 @@ pub fn cluster_faults(doc: &Document) -> Vec<(Severity, Concern)> {
     down.chain(rest).collect()
 }
 
+/// Begins the concern of a site whose nodes could not start a ticket's service. The plan of a move
+/// looks for it at the other sites.
+pub(crate) fn starts_nothing(ticket: &str) -> String {
+    format!("a takeover of {ticket} would start nothing: ")
+}
+
 /// The tickets under which nothing would start if this site got them.
 fn could_not_start(
     doc: &mut Document,
@@ -168,7 +174,7 @@ fn could_not_start(
     // A grant clears old failures.
     let idle = seen.filter(|(_, seen)| seen.failed.is_none()).filter_map(|(ticket, seen)| {
         let Concern { what, next } = seen.idle?;
-        Some((format!("a takeover of {ticket} would start nothing: {what}"), next))
+        Some((starts_nothing(&ticket) + &what, next))
     });
     Ok(idle.collect())
 }

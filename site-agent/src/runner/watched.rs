@@ -23,6 +23,8 @@ pub(super) struct Watched {
     site: String,
     nodes: Nodes,
     look: Look,
+    /// When the question that `look` answers was asked.
+    as_of: HolderTime,
     /// When the look under way, or the last one, began.
     begun: HolderTime,
     looking: bool,
@@ -41,6 +43,7 @@ impl Watched {
             site: config.site.clone(),
             nodes,
             look,
+            as_of: begun,
             begun,
             looking: false,
             trouble,
@@ -75,7 +78,7 @@ impl Watched {
     /// Why nothing runs under a ticket that this site holds, if its cluster does not intend to
     /// start it. `since` is when this agent last acted on the ticket.
     pub(super) fn idle(&self, setting: &Setting, since: HolderTime) -> Option<Concern> {
-        let seen = self.look.tickets.get(&setting.name).filter(|_| self.begun > since)?;
+        let seen = self.look.tickets.get(&setting.name).filter(|_| self.as_of > since)?;
         if let Some((what, next)) = self.no_primary(setting).filter(|_| !seen.used || seen.stranded)
         {
             return Some(Concern { what, next });
@@ -228,7 +231,7 @@ impl Service {
         let trouble = match found {
             Ok(look) => {
                 self.watched.nodes.call(&look.node);
-                self.watched.look = look;
+                (self.watched.look, self.watched.as_of) = (look, self.watched.begun);
                 None
             }
             Err(why) => Some(why),
@@ -251,7 +254,7 @@ impl Service {
     fn compare(&mut self, now: HolderTime, index: usize) {
         let full = &self.full[index];
         let seen = self.watched.look.tickets.get(&full.setting.name).cloned();
-        let Some(seen) = seen.filter(|_| self.watched.begun > full.acted_at) else { return };
+        let Some(seen) = seen.filter(|_| self.watched.as_of > full.acted_at) else { return };
         let acts = self.watched.acts() == Some(true);
         let own = self.watched.is_own();
         match (full.machine.phase(), seen) {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use tierce_ticket::data::Unfit;
-use tierce_ticket::entry::{LossPolicy, Mode, Proof};
+use tierce_ticket::entry::{LossPolicy, Mode, Proof, SiteState};
 use tierce_ticket::failover::NotEligible;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::registry::{FreeBecause, Hold, Holding, Ticket};
@@ -326,8 +326,13 @@ impl Scene {
             matches!(why, NotEligible::Data(why) if *why != Unfit::NoReport)
                 || self.of_standby(t, site).is_some()
         };
-        let (first, _) = reasons.iter().find(|(site, why)| !told(site, why))?;
-        let next = format!("tierce tickets move --plan {name} --to {first}");
+        let (first, why) = reasons.iter().find(|(site, why)| !told(site, why))?;
+        let next = match why {
+            NotEligible::Declared(SiteState::Outage, _) => {
+                format!("when {first} is ready: tierce sites evacuate {first} --back")
+            }
+            _ => format!("tierce tickets move --plan {name} --to {first}"),
+        };
         let reasons: Vec<_> = reasons.iter().map(|(site, why)| format!("{site}: {why}")).collect();
         finding(format!("no other site can take {name} over ({})", reasons.join("; ")), next)
     }

@@ -11,6 +11,7 @@ use tierce_wire::control::{PlanStep, PlanView, StepKind};
 use super::Scene;
 use crate::format::ms;
 use crate::health::STANDBY;
+use crate::runner::starts_nothing;
 use crate::start_report::{ATTRIBUTE, StartReport};
 
 impl Scene {
@@ -121,6 +122,13 @@ impl Scene {
         )
     }
 
+    /// Why the nodes of a site would start nothing under this ticket.
+    fn nodes_unfit(&self, t: &Ticket, site: &MemberName) -> Option<String> {
+        let (own, words) = (&self.local.runner.concerns, starts_nothing(t.name.as_str()));
+        let all = if *site == self.facts.me { own } else { self.facts.alive.get(site)? };
+        all.iter().find_map(|concern| Some(concern.what.strip_prefix(&words)?.to_owned()))
+    }
+
     fn refusal(
         &self,
         t: &Ticket,
@@ -142,6 +150,7 @@ impl Scene {
                     // A move would stop a service that works, for one that cannot.
                     Some(Ok(_)) => {
                         let fault = self.fault(t, to).filter(|f| f.term == STANDBY).map(|f| f.why);
+                        let fault = fault.or_else(|| self.nodes_unfit(t, to));
                         let why = from.and(fault.or_else(|| self.nothing_to_run(t, to)))?;
                         Some(format!("{to} could not run it: {why}"))
                     }

@@ -28,7 +28,11 @@ pub(crate) fn run(ctx: &Ctx, args: &AlertsArgs) -> Result<Exit, Failure> {
     let (begun, mut all, mut shown) = (Instant::now(), look(ctx, args.test)?, String::new());
     while args.test && begun.elapsed() < ctx.globals.timeout.unwrap_or(PATIENCE) {
         let busy = all.iter().flatten().filter(|hook| hook.waiting > 0);
-        let busy = busy.map(|hook| hook.name.as_str()).collect::<Vec<_>>().join(", ");
+        let named = |hook: &HookView| match &hook.failure {
+            Some(how) => format!("{} (its last run has failed: {how})", hook.name),
+            None => hook.name.clone(),
+        };
+        let busy = busy.map(named).collect::<Vec<_>>().join(", ");
         if busy.is_empty() {
             break;
         }
@@ -43,7 +47,9 @@ pub(crate) fn run(ctx: &Ctx, args: &AlertsArgs) -> Result<Exit, Failure> {
     if ctx.out.is_json() {
         ctx.out.json(&json!({ "alerts": all[0], "cibAlerts": all[1] }))?;
     } else if hooks().count() == 0 {
-        ctx.out.line("this site has no alerts; add [[alert]] to agent.toml: docs/alerts.md")?;
+        ctx.out.line(
+            "this site has no alerts; add [[alert]] to agent.toml, then: tierce config reload",
+        )?;
     } else {
         ctx.out.text(&table(&all).text(ctx.out.colour()))?;
     }

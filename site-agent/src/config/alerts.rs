@@ -69,6 +69,9 @@ impl Checker {
             for e in alert.on.iter().flatten().filter_map(|word| word.parse::<AlertKind>().err()) {
                 self.error(place, e.to_string(), "correct `on`");
             }
+            if alert.recipient.as_ref().is_some_and(|to| to.contains(char::is_control)) {
+                self.error(place, "`recipient` has a control character", "write it in one line");
+            }
             if alert.timeout.is_some_and(|span| span.0.is_zero()) {
                 self.error(place, "the timeout is zero", "leave it out to get 30s");
             }
@@ -89,6 +92,7 @@ mod tests {
         for (keys, words) in [
             ("program = ['mail']", "absolute path"),
             ("program = ['/x']\non = ['tickets']", "none of ticket, site"),
+            ("program = ['/x']\nrecipient = 'a\tb'", "control character"),
             ("program = ['/x']\non = []", "selects no event"),
             ("program = ['/x']\ntimeout = '0s'", "zero"),
             ("program = ['/x']\nparams = { 'a=b' = '' }", "environment variable"),

@@ -115,7 +115,11 @@ fn secret_in(config: &Config) -> Option<String> {
     let fence = config.fences.iter().find(|f| f.devices.iter().any(|d| tells(&d.params)));
     let resources = config.tickets.iter().flat_map(|t| t.resources.iter().map(move |r| (t, r)));
     let mut resources = resources.filter(|(_, r)| tells(&r.params));
-    fence.map(|f| format!("[[fence]] {}", f.site)).or_else(|| {
+    // The URL of a webhook is its password.
+    let is_url = |recipient: &String| recipient.contains("://");
+    let alert = config.alerts.iter().find(|a| tells(&a.params) || a.recipient.iter().any(is_url));
+    let alert = alert.map(|alert| format!("[[alert]] {}", alert.name));
+    fence.map(|f| format!("[[fence]] {}", f.site)).or(alert).or_else(|| {
         resources.next().map(|(t, r)| format!("[[ticket]] {}, resource {}", t.name, r.id))
     })
 }

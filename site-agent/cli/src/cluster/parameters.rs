@@ -30,7 +30,7 @@ fn changed(old: &Document, id: &str, parameters: &[(String, String)]) -> Result<
         let next = "name a service or a fence device that tierce cluster shows";
         return Err(usage(&format!("there is no primitive resource {id}"), next));
     };
-    let mut parts = primitive.child(SET).into_iter().flat_map(Element::descendants);
+    let mut parts = primitive.children_named(SET).flat_map(|set| set.descendants().chain([set]));
     if primitive.children_named(SET).count() > 1
         || parts.any(|e| e.name() == "rule" || e.attr("id-ref").is_some())
     {

@@ -6,6 +6,7 @@ use std::process::{Command, ExitCode};
 
 use tierce_cib::canonical;
 use tierce_cib::version::Version;
+use tierce_cib::views::ties::marked;
 use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::history::Change;
 use tierce_site::control::{Finding, Question, ask, state};
@@ -33,6 +34,11 @@ pub(super) fn run(
     old.set(old.root().node_id(), "crm_feature_set", FEATURES);
     if let Some(coordinator) = state.coordinator {
         old.set(old.root().node_id(), "dc-uuid", &coordinator.to_string());
+    }
+    // Pacemaker does not know these records, and changes their text when it writes the file.
+    let records = old.root().child("status").and_then(|status| status.child("fencings"));
+    if let Some(records) = records.map(Element::node_id) {
+        old.remove(records);
     }
     // Only its owner can read this file. A CIB has passwords.
     let copy = tempfile::NamedTempFile::new().map_err(|e| refused(&e))?;
@@ -79,6 +85,9 @@ fn push(socket: &Path, old: &Document, mut new: Document) -> Result<(), Failure>
         if matches!(finding, Finding::Older { .. }) {
             let what = "somebody else has changed the configuration at the same time";
             return refuse(codes::RETRY, what, "repeat the command");
+        } else if let Some(id) = starts_untied(&finding, &new) {
+            let next = format!("first: pcs resource disable {id}; then set {FORCE}=1");
+            return refuse(codes::UNSAFE, &finding.to_string(), &next);
         } else if !force {
             let next = format!("if you mean it, set {FORCE}=1, or use tierce cluster push --force");
             return refuse(codes::UNSAFE, &finding.to_string(), &next);
@@ -86,6 +95,14 @@ fn push(socket: &Path, old: &Document, mut new: Document) -> Result<(), Failure>
         eprintln!("forced: {}", plain(&finding.to_string()));
     }
     ask(socket, &Question::Push { cib: new.write(), force }).map(drop).map_err(|e| failed(&e))
+}
+
+/// A resource that would start at once without its ticket. pcs deletes the constraints of a
+/// resource before the resource, and nobody who forces a deletion means that start.
+fn starts_untied<'f>(finding: &'f Finding, new: &Document) -> Option<&'f String> {
+    let Finding::Untied { resources, instead, .. } = finding else { return None };
+    let disabled = marked(new, "target-role", |role| role.eq_ignore_ascii_case("stopped"));
+    resources.iter().find(|id| instead.is_empty() && !disabled.contains(id.as_str()))
 }
 
 /// The requests for the node attributes that differ. Any other change of the status is refused.

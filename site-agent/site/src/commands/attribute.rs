@@ -274,6 +274,10 @@ pub(super) fn attrd_updater(world: &World, line: Vec<String>) -> Result<Said, Co
     let args: Updater = words("attrd_updater", line)?;
     let node = args.node.unwrap_or_else(|| world.state.node.clone());
     if let Some(value) = args.update.or(args.update_both) {
+        if value == "value++" || value.starts_with("value+=") {
+            let why = "increments are not supported; nothing was changed; give the new value";
+            return Err(CommandError::Failed(why.to_owned()));
+        }
         return transient(world, &node, Some(args.name), Wanted::Update(value));
     }
     if args.delete {

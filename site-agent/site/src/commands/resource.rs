@@ -150,6 +150,10 @@ fn cleaned(
     all: bool,
 ) -> Result<Said, CommandError> {
     let of = id.map(|id| known(&world.cib, id)).transpose()?;
+    let mut names = world.cib.root().descendants().filter_map(|e| e.attr("uname"));
+    if let Some(node) = node.filter(|node| names.all(|name| name != *node)) {
+        return Err(CommandError::Missing(format!("there is no node {node:?}")));
+    }
     let within = |rsc: &str| {
         let base = rsc.rsplit_once(':').map_or(rsc, |(base, _)| base);
         let mut parts = of.into_iter().flat_map(whole);

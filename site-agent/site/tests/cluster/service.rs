@@ -300,5 +300,8 @@ fn a_fence_device_that_breaks_later_is_reported_until_it_works_again() {
     let bad: Vec<_> = trials.iter().filter(|trial| !trial.works).collect();
     assert!(bad.len() == 2 && bad[0].of.to_string() == "device power-0", "{trials:#?}");
     std::fs::write(&password, tierce_rig::bmc::USER.1).unwrap();
+    // A monitor does not check the plug, so only another test clears a failed one.
+    comes(&|cib| matches!(&said(cib)[..], [(what, _)] if what.contains("the last test")));
+    until(SOON, || try_devices(&socket).ok().filter(|all| all.iter().all(|t| t.works))).unwrap();
     comes(&|cib| said(cib).is_empty());
 }

@@ -281,6 +281,10 @@ fn the_primary_follows_patronis_election_and_loses_nothing() {
     s.wait_for_writes(&[1]);
     s.0.shell(0, "nft delete table inet x").unwrap();
     s.wait_for([Synchronous, Primary, Synchronous, Standby]);
+    s.wait("all is well", || (s.0.acting(0)?.1.verdict == Health::Ok).then_some(()));
+    // A failure from this step must not keep the primary off a node in the next one.
+    s.must(0, "cluster cleanup");
+    s.wait_for_writes(&[1]);
 
     // Patroni dies and leaves its primary running. Alone, Patroni would promote a second one.
     s.signal(1, &["patroni"], Signal::SIGKILL);
@@ -289,7 +293,10 @@ fn the_primary_follows_patronis_election_and_loses_nothing() {
     s.spawn(1, "boot", "boot.log");
     s.wait_for([Primary, Synchronous, Synchronous, Standby]);
 
-    // Both copies of paris get log that rome lacks, and are rewound at the same time.
+    // Both copies of paris get log that rome lacks, and are rewound at the same time. The last
+    // step has rewound others, if its new primary missed the old one's shutdown checkpoint.
+    let rewinds = || s.must(ROME, "tickets show db --history").matches("is saved in").count();
+    let before = rewinds();
     s.0.cut(0, true);
     assert_eq!(s.wait_for_writes(&[ROME, ROME + 1]), ROME);
     s.0.cut(0, false);
@@ -304,8 +311,7 @@ fn the_primary_follows_patronis_election_and_loses_nothing() {
         }
         (s.0.acting(1)?.1.verdict == Health::Ok).then_some(())
     });
-    let history = s.must(ROME, "tickets show db --history");
-    assert_eq!(history.matches("is saved in").count(), 2, "{history}");
+    assert_eq!(rewinds(), before + 2, "{}", s.story());
 
     // The site's cluster chooses the node, and Patroni follows.
     s.must(ROME, &format!("nodes standby {}", Cluster::name(ROME)));

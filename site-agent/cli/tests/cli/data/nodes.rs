@@ -291,14 +291,22 @@ fn the_primary_follows_patronis_election_and_loses_nothing() {
     s.wait_for_writes(&[0]);
     assert_eq!(s.0.ticket(0, "db").unwrap().term, term, "{}", s.story());
     s.spawn(1, "boot", "boot.log");
-    s.wait_for([Primary, Synchronous, Synchronous, Standby]);
+    // If the leader of rome is rewound now, Patroni may elect the other member there.
+    let (leader, other) = s.wait("all copies follow", || {
+        let copies = s.0.ticket(1, "db")?.copies;
+        match copies.iter().map(|copy| copy.state).collect::<Vec<_>>()[..] {
+            [Primary, Synchronous, Synchronous, Standby] => Some((ROME, ROME + 1)),
+            [Primary, Synchronous, Standby, Synchronous] => Some((ROME + 1, ROME)),
+            _ => None,
+        }
+    });
 
     // Both copies of paris get log that rome lacks, and are rewound at the same time. The last
     // step has rewound others, if its new primary missed the old one's shutdown checkpoint.
     let rewinds = || s.must(ROME, "tickets show db --history").matches("is saved in").count();
     let before = rewinds();
     s.0.cut(0, true);
-    assert_eq!(s.wait_for_writes(&[ROME, ROME + 1]), ROME);
+    assert_eq!(s.wait_for_writes(&[ROME, ROME + 1]), leader);
     s.0.cut(0, false);
     let mut restarted = false;
     s.wait("paris has rejoined", || {
@@ -314,13 +322,13 @@ fn the_primary_follows_patronis_election_and_loses_nothing() {
     assert_eq!(rewinds(), before + 2, "{}", s.story());
 
     // The site's cluster chooses the node, and Patroni follows.
-    s.must(ROME, &format!("nodes standby {}", Cluster::name(ROME)));
-    s.wait_for_writes(&[ROME + 1]);
-    s.assert_nothing_is_lost(ROME + 1);
+    s.must(ROME, &format!("nodes standby {}", Cluster::name(leader)));
+    s.wait_for_writes(&[other]);
+    s.assert_nothing_is_lost(other);
 
     // A standby that is promoted by hand would acknowledge nothing.
     s.wait("the commits of all standbys would wait", || {
         let waits = |n| s.store(n, &["run", "show synchronous_standby_names"]);
-        [0, 1, ROME].into_iter().try_for_each(|n| waits(n)?.contains("no-ticket").then_some(()))
+        [0, 1, leader].into_iter().try_for_each(|n| waits(n)?.contains("no-ticket").then_some(()))
     });
 }

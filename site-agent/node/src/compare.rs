@@ -389,11 +389,26 @@ fn names(live: &Document, new: &Document, node_list: &NodeList) -> Vec<Finding> 
     found
 }
 
+/// The type of each primitive's agent, or else its template.
+fn agents(doc: &Document) -> BTreeMap<&str, &str> {
+    let all = doc.root().children_named("configuration").flat_map(Element::descendants);
+    let all = all.filter(|e| e.name() == "primitive");
+    all.filter_map(|e| Some((e.id()?, e.attr("type").or(e.attr("template"))?))).collect()
+}
+
 fn tickets(live: &Document, after: &Document) -> Vec<Finding> {
     let (before, now) = (ties(live), ties(after));
     let mut lost: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    let free = tierce_cib::views::ties::untied(after);
+    // A new resource without a ticket may be a deleted one with the same agent, under a new name.
+    let (old_agents, new_agents) = (agents(live), agents(after));
+    let added = now.iter().filter(|(id, tied)| {
+        !before.contains_key(*id) && tied.tickets.is_empty() && free.contains(tied.top)
+    });
+    let added: BTreeMap<_, _> = added.map(|(id, tied)| (new_agents.get(id), tied)).collect();
     for (id, tied) in &before {
-        let Some(new) = now.get(id) else { continue };
+        let renamed = || added.get(&old_agents.get(id)).copied();
+        let Some(new) = now.get(id).or_else(renamed) else { continue };
         for (ticket, hold) in &tied.tickets {
             if new.tickets.get(ticket) < Some(hold) {
                 lost.entry(ticket).or_default().insert(new.top);
@@ -402,7 +417,7 @@ fn tickets(live: &Document, after: &Document) -> Vec<Finding> {
     }
     let owned = |names: BTreeSet<&str>| names.into_iter().map(str::to_owned).collect::<Vec<_>>();
     let untied: BTreeSet<&str> = lost.values().flatten().copied().collect();
-    let free = &tierce_cib::views::ties::untied(after) - &untied;
+    let free = &free - &untied;
     let has = |all: &BTreeMap<&str, Tied<'_>>| all.values().any(|tied| !tied.tickets.is_empty());
     let states = live.root().child("status").and_then(|status| status.child("tickets"));
     let known = states.is_some_and(|tickets| tickets.child("ticket_state").is_some());

@@ -73,6 +73,8 @@ fn each_mistake_is_said_for_what_it_is() {
             "r1, r2 would run without",
             true,
         ),
+        ((resource(2), resource(4)), "r4 would run without the ticket t", true),
+        ((resource(2), resource(4).replace("Dummy", "ping")), "r2 would stop", false),
         (cut(resource(3)), "r3 would stop", false),
         (
             cut(resource(2) + &resource(3)),

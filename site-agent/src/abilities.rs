@@ -1,7 +1,7 @@
 //! Publishes what a site can do, for the other sites.
 //!
 //! Each site has its own resources and fence devices, so the sites' files may differ there. Each
-//! site publishes two lists of names, and status compares them. They do not affect a takeover.
+//! site publishes lists of names, and status compares them. They do not affect a takeover.
 
 use tierce_ticket::entry::{Mode, Regrant};
 use tierce_ticket::ids::MemberName;
@@ -14,6 +14,8 @@ use crate::config::Config;
 const SERVES: &str = "tierce.serves";
 /// The attribute of a site with the sites that it can switch off.
 const FENCES: &str = "tierce.fences";
+/// The attribute of a site with the tickets whose resources its cluster would not stop.
+const UNMANAGED: &str = "tierce.unmanaged";
 const ALL: &str = "*";
 const NONE: &str = "-";
 
@@ -28,15 +30,37 @@ pub(crate) fn attributes(config: &Config, unused: &[String]) -> [(String, Option
     let serves: Vec<_> = serves.map(|t| t.name.as_str()).collect();
     let fences: Vec<_> = config.fences.iter().map(|f| f.site.as_str()).collect();
     [(SERVES, serves), (FENCES, fences)].map(|(name, list)| {
-        let list = if list.is_empty() { NONE.to_owned() } else { list.join(" ") };
-        let list = if list.len() > ATTRIBUTE_VALUE_BYTES { ALL.to_owned() } else { list };
-        (name.to_owned(), Some(list))
+        (name.to_owned(), Some(fitted(list.join(" ")).unwrap_or_else(|| NONE.to_owned())))
     })
+}
+
+/// The attribute for the tickets that this site would not stop. A healthy site has none.
+pub(crate) fn unmanaged(tickets: &[String]) -> (String, Option<String>) {
+    (UNMANAGED.to_owned(), fitted(tickets.join(" ")))
+}
+
+/// A list as the value of an attribute, unless it is empty.
+fn fitted(list: String) -> Option<String> {
+    match list.len() {
+        0 => None,
+        1..=ATTRIBUTE_VALUE_BYTES => Some(list),
+        _ => Some(ALL.to_owned()),
+    }
+}
+
+fn published<'r>(registry: &'r Registry, site: &MemberName, list: &str) -> Option<&'r str> {
+    Some(registry.site(site)?.attributes.iter().find(|(n, _)| n.as_str() == list)?.1)
+}
+
+/// Whether a site would leave a resource of this ticket running. A list that is too long counts.
+pub(crate) fn would_not_stop(registry: &Registry, t: &Ticket, site: &MemberName) -> bool {
+    let mut names = published(registry, site, UNMANAGED).unwrap_or_default().split(' ');
+    names.any(|name| name == ALL || name == t.name.as_str())
 }
 
 /// Whether a site's list has this name. `None`: it has published none, or the list was too long.
 fn lists(registry: &Registry, site: &MemberName, list: &str, name: &str) -> Option<bool> {
-    let (_, value) = registry.site(site)?.attributes.iter().find(|(n, _)| n.as_str() == list)?;
+    let value = published(registry, site, list)?;
     (value != ALL).then(|| value.split(' ').any(|listed| listed == name))
 }
 

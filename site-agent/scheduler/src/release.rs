@@ -69,6 +69,16 @@ impl Plan<'_> {
         release
     }
 
+    /// Whether something runs under a ticket that the cluster leaves alone, as in maintenance.
+    pub fn runs_unmanaged(&self, ticket: &str) -> bool {
+        let c = &self.transition;
+        c.under(ticket).into_iter().any(|(part, promoted)| {
+            let r = &c.rscs[part];
+            let active = !r.running_on.is_empty() && (!promoted || r.role == Role::Promoted);
+            active && !c.status[part].managed
+        })
+    }
+
     /// How everything under a ticket ends on a node without the cluster, the last one first: for
     /// whoever has no time to wait for it. What the cluster leaves alone (maintenance, a failed
     /// stop) is among it, and what is not active there.

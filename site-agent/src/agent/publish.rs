@@ -103,6 +103,7 @@ fn wanted(scene: &Scene, known: &Redactor) -> Wanted {
         wanted.site.push((format!("{CONCERN}{n}"), value));
     }
     wanted.site.extend(abilities::attributes(&scene.config, &scene.local.runner.unused));
+    wanted.site.push(abilities::unmanaged(&scene.local.runner.unmanaged));
     wanted
 }
 

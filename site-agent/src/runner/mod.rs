@@ -217,6 +217,8 @@ pub struct RunnerView {
     pub names: Vec<String>,
     /// The tickets that no resource of that cluster depends on.
     pub unused: Vec<String>,
+    /// The tickets under which a resource runs that the cluster would not stop.
+    pub unmanaged: Vec<String>,
 }
 
 /// A fault of a site, with its cure. Status shows it at every site.

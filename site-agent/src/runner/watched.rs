@@ -141,12 +141,12 @@ impl Watched {
         &self.look.names
     }
 
-    /// The tickets that no resource of the cluster depends on.
-    pub(super) fn unused(&self) -> Vec<String> {
+    /// The tickets that have such a state in the cluster.
+    pub(super) fn tickets(&self, fits: impl Fn(&Seen) -> bool) -> Vec<String> {
         self.look
             .tickets
             .iter()
-            .filter(|(_, seen)| !seen.used)
+            .filter(|(_, seen)| fits(seen))
             .map(|(name, _)| name.clone())
             .collect()
     }

@@ -252,7 +252,8 @@ impl Service {
             no_guard: self.guard.missing().filter(|_| !self.watched.is_own()).map(str::to_owned),
             names: self.watched.names().to_vec(),
             concerns: self.watched.concerns(self.full.iter().map(|full| &full.setting)),
-            unused: self.watched.unused(),
+            unused: self.watched.tickets(|seen| !seen.used),
+            unmanaged: self.watched.tickets(|seen| seen.unmanaged),
         }
     }
 

@@ -9,6 +9,7 @@ use tierce_ticket::registry::Ticket;
 use tierce_wire::control::{PlanStep, PlanView, StepKind};
 
 use super::Scene;
+use crate::abilities::would_not_stop;
 use crate::format::ms;
 use crate::health::STANDBY;
 use crate::runner::starts_nothing;
@@ -138,9 +139,14 @@ impl Scene {
         if !self.facts.quorate() {
             return Some(format!("no majority is reached: {}", self.facts.why_not_quorate()));
         }
+        let stays = |site| self.facts.registry.as_ref().is_some_and(|r| would_not_stop(r, t, site));
         match (from, to) {
             (None, None) => Some("it is not held by any site".to_owned()),
             (Some(from), Some(to)) if from == to => Some(format!("{to} holds it already")),
+            (Some(from), _) if stays(from) => Some(format!(
+                "{from} would not stop it: a resource is in maintenance or unmanaged; \
+                 at {from}: tierce cluster"
+            )),
             (_, None) => None,
             (from, Some(to)) => {
                 if from.is_none() && t.proof_missing().is_some() {

@@ -47,6 +47,8 @@ pub(in crate::runner) struct Seen {
     pub(in crate::runner) missing: Option<Concern>,
     /// That part stays down, although nobody has stopped it and no node is lost.
     pub(in crate::runner) stranded: bool,
+    /// A part runs that the cluster would not stop for a move.
+    pub(in crate::runner) unmanaged: bool,
 }
 
 /// A resource that depends on a ticket; with a role, only in that role.
@@ -180,6 +182,7 @@ fn planned<'a>(
         let used = !resources.is_empty();
         let mut seen = Seen { granted, aside, used, ..seen(&plan, &resources, &known) };
         needs.judge(&ticket, &plan, &known, &mut seen);
+        seen.unmanaged = granted && plan.runs_unmanaged(&ticket);
         (ticket, seen)
     });
     let states = states.collect();
@@ -480,6 +483,25 @@ mod tests {
         assert_eq!((minor.failed, minor.missing), (None, None));
         let pending = node("", 0).replace(r#"op-status="0""#, r#"op-status="-1""#);
         assert!(state(&mut cib(WEB, &pending)).missing.is_some(), "its start is under way");
+    }
+
+    #[test]
+    fn each_kind_of_maintenance_keeps_a_running_resource_from_stopping() {
+        let pair = |name, value| format!(r#"<nvpair id="x" name="{name}" value="{value}"/>"#);
+        let set = |kind, pair| format!(r#"<{kind}_attributes id="m">{pair}</{kind}_attributes>"#);
+        let defaults = |pair| format!("<rsc_defaults>{}</rsc_defaults>", set("meta", pair));
+        let on_node = set("instance", pair("maintenance", true));
+        assert!(!state(&mut cib(WEB, &node("", 0))).unmanaged);
+        for (old, new) in [
+            ("</cluster_p", pair("maintenance-mode", true) + "</cluster_p"),
+            ("/></nodes>", format!(">{on_node}</node></nodes>")),
+            ("</configuration>", defaults(pair("maintenance", true)) + "</configuration>"),
+            ("</configuration>", defaults(pair("is-managed", false)) + "</configuration>"),
+        ] {
+            let with = |rc| Document::parse(cib(WEB, &node("", rc)).write().replace(old, &new));
+            assert!(state(&mut with(0).unwrap()).unmanaged, "{new}");
+            assert!(!state(&mut with(7).unwrap()).unmanaged, "it is stopped: {new}");
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Where a zone at Amazon Route 53 is, and who may change it.
 
 use std::fmt;
+use std::net::Ipv6Addr;
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use crate::error::DnsError;
@@ -56,12 +58,15 @@ impl HostedZone {
 
     /// What passes this check needs no escaping in a URL or in XML.
     pub(crate) fn check(&self, name: &str) -> Result<(), DnsError> {
+        let usual = Self::new("");
         let what = if !is_plain(&self.id, "") {
             format!("{:?} is not the id of a hosted zone, such as Z0123456789ABC", self.id)
-        } else if !is_plain(self.host(), "-.:[]") {
+        } else if !is_host(self.host()) {
             format!("the endpoint {:?} is not https://HOST or https://HOST:PORT", self.endpoint)
         } else if !is_plain(&self.region, "-") {
             format!("{:?} is not a region, such as us-east-1", self.region)
+        } else if self.endpoint == usual.endpoint && self.region != usual.region {
+            format!("{} needs the region {}, wherever the site is", usual.endpoint, usual.region)
         } else if !is_plain(name, "-._") {
             format!("{name} may have only letters, digits, '-' and '_' at Route 53")
         } else {
@@ -69,6 +74,15 @@ impl HostedZone {
         };
         Err(DnsError::Invalid { what })
     }
+}
+
+/// Whether it is `HOST` or `HOST:PORT`. An IPv6 address stands in brackets.
+fn is_host(text: &str) -> bool {
+    let with_port = text.rsplit_once(':').filter(|_| !text.ends_with(']'));
+    let (host, port) = with_port.unwrap_or((text, "443"));
+    let address = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let fits = address.map_or(is_plain(host, "-."), |address| address.parse::<Ipv6Addr>().is_ok());
+    fits && is_plain(port, "") && port.parse::<NonZeroU16>().is_ok()
 }
 
 fn is_plain(text: &str, also: &str) -> bool {
@@ -116,7 +130,20 @@ impl fmt::Debug for AccessKey {
 
 #[cfg(test)]
 mod tests {
-    use super::AccessKey;
+    use super::{AccessKey, HostedZone};
+
+    #[test]
+    fn an_endpoint_that_could_never_work_is_refused() {
+        let zone = || HostedZone::new("Z1");
+        let at = |host| HostedZone { endpoint: format!("https://{host}"), ..zone() }.check("a.b.");
+        for good in ["a.b", "a.b:8443", "[::1]", "[::1]:443"] {
+            at(good).expect(good);
+        }
+        for bad in ["", "a:99999", "a:0", "a:", ":1", "::1", "[a]", "a:+1", "a/b"] {
+            at(bad).expect_err(bad);
+        }
+        assert!(HostedZone { region: "eu-west-3".to_owned(), ..zone() }.check("a.b.").is_err());
+    }
 
     #[test]
     fn a_file_has_exactly_one_key_and_no_message_shows_it() {

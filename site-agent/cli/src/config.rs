@@ -29,6 +29,8 @@ pub(crate) enum ConfigCommand {
     /// Checks agent.toml for mistakes, and shows the longest takeover time.
     Check(File),
     /// Prints agent.toml with its defaults filled in, as a digest, or as a booth.conf.
+    ///
+    /// The output has the file's passwords and webhook keys. To share it, use `tierce report`.
     Show(ShowArgs),
     /// Makes the daemons on this machine read agent.toml again.
     Reload,

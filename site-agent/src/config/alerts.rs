@@ -54,7 +54,7 @@ impl Checker {
         };
         let mut names = BTreeSet::new();
         for alert in &config.alerts {
-            let place = &format!("alert {:?}", alert.name);
+            let place = &format!("[[alert]] {}", alert.name);
             if !is_word(&alert.name, "-_") || !names.insert(&alert.name) {
                 let next = "give each alert its own name of letters, digits, - and _";
                 self.error(place, "the name is invalid, or used twice", next);

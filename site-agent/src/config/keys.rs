@@ -1,10 +1,11 @@
-//! Checks the keys and certificates that the file names, and who may read them. They are not part
-//! of the file: a start depends on them, but a reload does not.
+//! Checks the keys, certificates, programs and users that the file names, and who may read the
+//! keys. They are not part of the file: a start can depend on them, but a reload does not.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use nix::unistd::User;
 use tierce_link::pki::{CRL_FILE, KEY_FILE, MemberDir};
 use tierce_link::{Ca, PkiError};
 use tierce_store::secret;
@@ -68,6 +69,9 @@ pub fn check_keys(config: &Config, file: &Path) -> Vec<Finding> {
         let next = format!("tierce config check {} shows its keys for this file", old.display());
         say(Level::Info, "cluster", what, next);
     }
+    for (place, what) in absent(config) {
+        say(Level::Warning, &place, what, "create it, or correct the name".to_owned());
+    }
     if let Some(place) = secret_in(config)
         && is_open(file)
     {
@@ -75,6 +79,25 @@ pub fn check_keys(config: &Config, file: &Path) -> Vec<Finding> {
         say(Level::Warning, &place, what, format!("chmod 600 {}", file.display()));
     }
     found
+}
+
+/// What alerts and names need, and this machine lacks: the place in the file, and a sentence.
+fn absent(config: &Config) -> Vec<(String, String)> {
+    let file = |path: &Path| {
+        matches!(path.try_exists(), Ok(false)).then(|| format!("{} is missing", path.display()))
+    };
+    let user = |name: &str| {
+        matches!(User::from_name(name), Ok(None)).then(|| format!("there is no user {name}"))
+    };
+    let alerts = config.alerts.iter().filter_map(|alert| {
+        let why = file(alert.program.first()?.as_ref()).or_else(|| user(alert.user.as_ref()?))?;
+        Some((format!("[[alert]] {}", alert.name), format!("{why}: the alert is never sent")))
+    });
+    let names = config.tickets.iter().filter_map(|t| {
+        let why = file(t.dns.as_ref()?.route53.as_ref()?.ca_file.as_ref()?)?;
+        Some((format!("[[ticket]] {}", t.name), format!("{why}: the name cannot be changed")))
+    });
+    alerts.chain(names).collect()
 }
 
 /// Whether other users may read it. An OS error does not count as readable.
@@ -178,6 +201,26 @@ mod tests {
         fs::remove_file(pki.join("crl.pem")).unwrap();
         ca.issue_to(Role::Site, &Name::new("rome").unwrap(), &pki).unwrap();
         one("certificate of", "error");
+    }
+
+    #[test]
+    fn an_alert_or_a_name_that_could_never_work_here_is_reported() {
+        let alert = "[[alert]]\nname = 'a'\nprogram = ['/bin/sh']\nuser = 'root'\n";
+        let name = "[[ticket]]\nname = 'n'\n[ticket.dns]\nzone = 'z.'\nname = 'n.z.'\nttl = 5\n\
+                    addresses = ['::1']\nroute53 = { hosted-zone = 'Z1', ca-file = '/dev/null' }";
+        for (old, new, words) in [
+            ("", "", "[]"),
+            ("/bin/sh", "/none", "/none is missing"),
+            ("root", "rooot", "no user rooot"),
+            ("/dev/null", "/none", "/none is missing"),
+            ("'::1'", "'::1', '::1'", "twice"),
+            ("= 5", "= 4294967295", "TTL"),
+        ] {
+            let text = super::super::SOUND.to_owned() + &[alert, name].concat().replace(old, new);
+            let said = Config::parse(&text, "x".as_ref())
+                .map_or_else(|e| e.to_string(), |config| format!("{:?}", absent(&config)));
+            assert!(said.contains(words), "{new}: {said}");
+        }
     }
 
     #[test]

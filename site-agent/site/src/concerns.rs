@@ -51,6 +51,7 @@ pub enum Manager {
 pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<(String, String)> {
     let mut look = Look { doc, manager, nodes: nodes(doc), found: Vec::new() };
     look.untied(tickets);
+    look.unknown_tickets(tickets);
     look.links();
     look.nodes();
     look.fencing();
@@ -77,7 +78,8 @@ pub fn names(doc: &Document) -> Vec<String> {
     });
     let interfaces = unplugged(doc).into_iter().map(|[_, _, interface]| interface);
     let nodes = section(doc, "nodes").filter_map(|node| node.attr("uname"));
-    named.filter_map(Element::id).chain(nodes).chain(interfaces).map(str::to_owned).collect()
+    let named = named.flat_map(|e| [e.id(), e.attr("ticket")]).flatten();
+    named.chain(nodes).chain(interfaces).map(str::to_owned).collect()
 }
 
 /// The resources that put an address on an interface.
@@ -202,6 +204,24 @@ impl Look<'_> {
                     or pcs resource meta {id} {TICKET}=none"
                 ),
             );
+        }
+    }
+
+    /// Pacemaker may get other tickets from booth. Tierce's own nodes get them only from the agent.
+    fn unknown_tickets(&mut self, tickets: &[String]) {
+        if self.manager == Manager::Pacemaker || tickets.is_empty() {
+            return;
+        }
+        let named = section(self.doc, "constraints");
+        let named = named.filter_map(|e| Some((e.attr("ticket")?, e.id()?)));
+        for (ticket, id) in named.collect::<BTreeMap<_, _>>() {
+            if !tickets.iter().any(|known| known == ticket) {
+                self.found.push((
+                    format!("{id} names the unknown ticket {ticket}, so its resources never start"),
+                    "add the ticket to agent.toml, or correct the constraint: tierce cib show"
+                        .to_owned(),
+                ));
+            }
         }
     }
 
@@ -416,6 +436,11 @@ mod tests {
             let is_ours = ["tierce cluster", "tierce nodes"].map(|own| all[0].1.contains(own));
             assert!(all.len() == 1 && is_ours == [false; 2], "{what}: {all:?}");
         }
+        let dummy = found(WELL.replace("fence_apc", "fence_dummy"), Manager::Tierce);
+        assert!(dummy[0].0.contains("needs a BMC"), "{dummy:?}");
+        let mistyped = WELL.replace("ticket='t'", "ticket='tt'");
+        assert_eq!(found(mistyped.clone(), Manager::Pacemaker), []);
+        assert!(found(mistyped, Manager::Tierce)[0].0.contains("c names the unknown ticket tt"));
         // Only Tierce's own nodes report their links.
         let bare = WELL.replace("<!--a-->", &pair(DUMP_FAULT, "no crash kernel is loaded"));
         let all = found(bare, Manager::Tierce);

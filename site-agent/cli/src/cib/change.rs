@@ -171,5 +171,6 @@ fn without_status(doc: &Document) -> Document {
     }
     let root = doc.root().node_id();
     doc.set(root, "num_updates", "0");
+    doc.set(root, "have-quorum", "1");
     doc
 }

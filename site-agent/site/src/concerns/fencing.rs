@@ -45,9 +45,13 @@ impl Look<'_> {
         let plans = self.nodes.iter().zip(plans.unwrap_or_default());
         let bare =
             plans.filter(|(_, plan)| if own { !plan.proves } else { plan.levels.is_empty() });
-        let bare: Vec<&str> = bare.map(|(node, _)| *node).collect();
+        let (bare, has_device): (Vec<&str>, Vec<bool>) =
+            bare.map(|(node, plan)| (*node, !plan.levels.is_empty())).unzip();
         if !bare.is_empty() {
-            let what = format!("no fence device covers {}", bare.join(", "));
+            let mut what = format!("no fence device covers {}", bare.join(", "));
+            if has_device.contains(&true) {
+                what += " with a proof; that needs a BMC, a power switch or SBD";
+            }
             let add = format!("tierce cluster add fence AGENT {}:NAME=VALUE", bare[0]);
             self.say(what, &add, "pcs stonith create --help");
         }

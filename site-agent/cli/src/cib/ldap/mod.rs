@@ -224,7 +224,12 @@ fn diff(ctx: &Ctx, Both { directory, source }: &Both) -> Result<Exit, Failure> {
             "directoryVersion": stored, "siteVersion": current,
         }))?;
     } else {
-        eprintln!("{} has version {current}, and the directory has {stored}", plain(&name));
+        let name = plain(&name);
+        if lines.is_empty() {
+            eprintln!("{name} and the directory have the same configuration");
+        } else {
+            eprintln!("from {name} (version {current}) to the directory (version {stored}):");
+        }
         note("these secrets are not compared", &withheld);
         ctx.out.text(&text_of(&lines))?;
     }

@@ -1,5 +1,7 @@
 //! `tierce sites evacuate` with real daemons.
 
+mod lab;
+
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,6 +14,8 @@ use serde_json::{Value, json};
 
 use super::support::{Run, tierce_at};
 use super::world::{Cluster, PATIENCE, until};
+
+const GROUPS: [&str; 4] = ["storage", "db", "app", "web"];
 
 /// Logs when a start or stop begins and ends. Files make it wait or fail.
 const AGENT: &str = r#"#!/bin/sh
@@ -26,7 +30,8 @@ start | stop)
   [ -f "fail-$1-$it" ] && exit 1
   echo "begin $1-$it" >> log
   while [ -f "hang-$1-$it" ]; do sleep 0.05; done
-  sleep "$OCF_RESKEY_takes"
+  [ "$1" = stop ] && takes=$OCF_RESKEY_stop_takes
+  sleep "${takes:-$OCF_RESKEY_takes}"
   if [ "$1" = start ]; then : > "runs-$it"; else rm "runs-$it"; fi
   echo "end $1-$it" >> log ;;
 esac
@@ -43,6 +48,13 @@ fn wait(what: &str, holds: impl Fn() -> bool) {
 /// The tickets of a group: web, web1, web2 and so on.
 fn members(group: &str, size: usize) -> Vec<String> {
     [group.to_owned()].into_iter().chain((1..size).map(|n| format!("{group}{n}"))).collect()
+}
+
+fn install_agent(dir: &Path) {
+    let script = dir.join("ocf/resource.d/test/slow");
+    fs::create_dir_all(script.parent().unwrap()).unwrap();
+    fs::write(&script, AGENT).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
 /// Paris runs these groups, each after the one before. A start or stop takes about `seconds`.
@@ -62,12 +74,7 @@ fn cluster(groups: &[&str], size: usize, seconds: f64) -> Cluster {
             );
         }
     }
-    let c = Cluster::form(&file, |dir| {
-        let script = dir.join("ocf/resource.d/test/slow");
-        fs::create_dir_all(script.parent().unwrap()).unwrap();
-        fs::write(&script, AGENT).unwrap();
-        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    });
+    let c = Cluster::form(&file, install_agent);
     for group in groups {
         std::thread::scope(|scope| {
             for name in members(group, size) {
@@ -124,47 +131,47 @@ fn read(c: &Cluster, file: &str) -> String {
     fs::read_to_string(c.at(file)).unwrap()
 }
 
-/// `TIERCE_EVACUATIONS=N` makes N runs with slower services, and holds each prediction to 20 %.
+/// Each of the 20 services stops before it starts elsewhere, and after the previous group runs.
+fn assert_order(log: &str, from: &str, to: &str) {
+    assert_eq!(log.lines().count(), 20 * 4, "{log}");
+    let when = |what, name: &String, site| log.find(&format!("{what}-{name}-{site}")).unwrap();
+    let mut before = 0;
+    for group in GROUPS.map(|group| members(group, 5)) {
+        for name in &group {
+            assert!(before <= when("begin stop", name, from), "{name} is early: {log}");
+            assert!(when("end stop", name, from) < when("begin start", name, to), "{log}");
+        }
+        before = group.iter().map(|name| when("end start", name, to)).max().unwrap();
+    }
+}
+
+/// Whether an evacuation took between `least` and `most` times its prediction.
+fn is_as_predicted(report: &Value, least: f64, most: f64) -> bool {
+    let time = &report["plan"]["predicted"];
+    let [low, high, took] =
+        [&time["low_ms"], &time["high_ms"], &report["took_ms"]].map(|ms| ms.as_f64().unwrap());
+    println!("took {took} ms, predicted {time}");
+    (low * least..=high * most).contains(&took)
+}
+
 #[test]
 fn twenty_tickets_leave_and_return_in_order_and_in_the_predicted_time() {
-    const GROUPS: [&str; 4] = ["storage", "db", "app", "web"];
-    let (runs, seconds, least, most) = std::env::var("TIERCE_EVACUATIONS")
-        .map_or((3, 0.25, 0.3, 3.0), |n| (n.parse().unwrap(), 1.0, 0.8, 1.2));
-    let c = cluster(&GROUPS, 5, seconds);
+    let c = cluster(&GROUPS, 5, 0.25);
     let plan = at(&c.paris, "sites evacuate paris --plan").ok().out;
     assert!(plan.contains("some stops were never measured"), "{plan}");
-    let mut misses = 0;
-    for n in 0..runs {
+    for (n, basis) in ["stop-budget", "estimated", "measured"].into_iter().enumerate() {
         let (from, to, option, state) =
             [("paris", "rome", "", "outage"), ("rome", "paris", " --back", "normal")][n % 2];
         fs::write(c.at("log"), "").unwrap();
         // Each site plans with what the other one has measured.
-        let socket = [&c.paris, &c.rome][n / 2 % 2];
+        let socket = [&c.paris, &c.rome][n / 2];
         let run = at(socket, &format!("-o json sites evacuate paris{option}")).ok();
         assert!(run.err.contains("step 4 of 4"), "{run:#?}");
         assert_eq!(declared(&c), state);
-
-        let log = read(&c, "log");
-        assert_eq!(log.lines().count(), 20 * 4, "{log}");
-        let when = |what, name: &String, site| log.find(&format!("{what}-{name}-{site}")).unwrap();
-        let mut before = 0;
-        for group in GROUPS.map(|group| members(group, 5)) {
-            for name in &group {
-                assert!(before <= when("begin stop", name, from), "{name} is early: {log}");
-                assert!(when("end stop", name, from) < when("begin start", name, to), "{log}");
-            }
-            before = group.iter().map(|name| when("end start", name, to)).max().unwrap();
-        }
-
-        let report = run.json();
-        let time = &report["plan"]["predicted"];
-        let [low, high, took] =
-            [&time["low_ms"], &time["high_ms"], &report["took_ms"]].map(|ms| ms.as_f64().unwrap());
-        println!("to {to}: took {took} ms, predicted {time}");
-        assert_eq!(time["basis"], ["stop-budget", "estimated", "measured"][n.min(2)]);
-        misses += usize::from(!(low * least..=high * most).contains(&took));
+        assert_order(&read(&c, "log"), from, to);
+        assert_eq!(run.json()["plan"]["predicted"]["basis"], basis);
+        assert!(is_as_predicted(&run.json(), 0.3, 3.0));
     }
-    assert_eq!(misses, 0);
 }
 
 #[test]

@@ -1,0 +1,123 @@
+//! Evacuations in the built-in lab, with guards, a route, a name, and five stores under writes.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{Ipv4Addr, TcpStream};
+use std::process::Command;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use serde_json::Value;
+use tierce_rig::lab::{Lab, Topology};
+
+use super::{GROUPS, assert_order, install_agent, is_as_predicted, members, wait};
+
+const SITES: [&str; 2] = ["paris", "rome"];
+const STORES: [u16; 5] = [7000, 7001, 7002, 7003, 7004];
+
+fn tierce(lab: &Lab, site: &str, line: &str) -> Result<Value, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tierce"));
+    command.args(["-o", "json"]).args(line.split(' '));
+    let output = lab.machine(site).unwrap().run(command).map_err(|e| e.to_string())?;
+    Ok(serde_json::from_slice(&output.stdout).unwrap())
+}
+
+/// Adds 19 tickets to the lab's own. A start takes 0.6 to 1.3 s, and a stop takes 50 ms.
+fn add_tickets(lab: &Lab, site: &str, [paris, rome]: [Ipv4Addr; 2]) {
+    let (path, dir) = (lab.path(site).join("agent.toml"), lab.directory().display());
+    let mut file = fs::read_to_string(&path).unwrap();
+    // The file ends with the ticket web, so its resource is added first.
+    for (g, group) in GROUPS.into_iter().enumerate().rev() {
+        let after = Vec::from_iter(GROUPS[..g].last().map(|first| format!("all-{first}")));
+        let head = format!("[[ticket]]\ngroup = 'all-{group}'\nafter = {after:?}");
+        for (n, name) in members(group, 5).iter().enumerate() {
+            if name == "web" {
+                file = file.replace("[[ticket]]", &head);
+            } else {
+                let _ = writeln!(file, "{head}\nname = '{name}'\nmode = 'auto'");
+            }
+            let (takes, port) = (0.6 + 0.1 * (g + n) as f64, STORES[n]);
+            let _ = writeln!(
+                file,
+                "[[ticket.resource]]\nid = '{name}-slow'\nagent = 'ocf:test:slow'\n\
+                 params = {{ site = '{site}', takes = '{takes:.1}', stop_takes = '0.05' }}"
+            );
+            if group == "db" {
+                let _ = writeln!(
+                    file,
+                    "[ticket.data]\ndriver = '{dir}/demo-store'\nmax-loss = '16KiB'\n\
+                     params = {{ file = '{dir}/{site}/{name}', listen = '0.0.0.0:{port}' }}\n\
+                     sites = {{ paris = '{paris}:{port}', rome = '{rome}:{port}' }}"
+                );
+            }
+        }
+    }
+    fs::write(path, file).unwrap();
+    tierce(lab, site, "config reload").unwrap();
+}
+
+fn ask(store: (Ipv4Addr, u16), request: &str) -> Option<Value> {
+    let (mut stream, mut line) = (TcpStream::connect(store).ok()?, String::new());
+    stream.write_all(format!("{request}\n").as_bytes()).ok()?;
+    BufReader::new(stream).read_line(&mut line).ok()?;
+    serde_json::from_str::<Result<Value, String>>(&line).ok()?.ok()
+}
+
+/// Writes to both sites in turn while `test` lives. Returns the acknowledged numbers.
+fn write(sites: [Ipv4Addr; 2], port: u16, test: &Weak<()>) -> BTreeSet<usize> {
+    let put = |n: &usize| {
+        std::thread::sleep(Duration::from_millis(10));
+        ask((sites[n % 2], port), &format!("put {n}")).is_some()
+    };
+    (1..usize::MAX).take_while(|_| test.strong_count() > 0).filter(put).collect()
+}
+
+#[test]
+#[ignore = "needs root and an idle machine: docs/evidence/evacuate.md"]
+fn twenty_tickets_in_the_lab_meet_their_prediction_and_lose_nothing() {
+    let lab = Lab::build(&Topology::built_in().unwrap(), &mut |_| ()).unwrap();
+    install_agent(lab.directory());
+    let driver = format!("{}-lab", env!("CARGO_BIN_EXE_tierce"));
+    std::os::unix::fs::symlink(driver, lab.path("demo-store")).unwrap();
+    let (sites, client) = (SITES.map(|s| lab.place(s).unwrap().ip()), lab.space("client").unwrap());
+    let soon = |site, line: &str| {
+        wait(line, || tierce(&lab, site, line).inspect_err(|why| println!("{why}")).is_ok());
+    };
+    soon("paris", "tickets revoke web");
+    for site in SITES {
+        add_tickets(&lab, site, sites);
+    }
+    for name in GROUPS.into_iter().flat_map(|group| members(group, 5)) {
+        soon("paris", &format!("tickets grant {name} --to paris"));
+    }
+    soon("rome", "sites evacuate paris --plan");
+
+    let (test, mut misses) = (Arc::new(()), 0);
+    let writers = STORES.map(|port| {
+        let test = Arc::downgrade(&test);
+        client.with(move || std::thread::spawn(move || write(sites, port, &test))).unwrap()
+    });
+    for (from, to, option) in [("paris", "rome", ""), ("rome", "paris", " --back")].repeat(5) {
+        fs::write(lab.path("log"), "").unwrap();
+        let report = tierce(&lab, from, &format!("sites evacuate paris{option}"));
+        let report = report.unwrap_or_else(|why| {
+            let logs = SITES.map(|site| fs::read_to_string(lab.path(site).join("agent.log")));
+            panic!("{}\n{why}", logs.map(Result::unwrap_or_default).concat())
+        });
+        assert_order(&fs::read_to_string(lab.path("log")).unwrap(), from, to);
+        misses += usize::from(!is_as_predicted(&report, 0.8, 1.2));
+        wait("the route has moved", || *lab.probe().unwrap().last().unwrap().site == *to);
+    }
+    drop(test);
+    for (writer, port) in writers.into_iter().zip(STORES) {
+        let acknowledged = writer.join().unwrap();
+        let stored = client.with(|| ask((sites[0], port), "numbers")).unwrap().unwrap();
+        let lost = &acknowledged - &serde_json::from_value(stored).unwrap();
+        println!("store {port}: {} of {} writes lost", lost.len(), acknowledged.len());
+        let has_written = |site| acknowledged.iter().any(|n| n % 2 == site);
+        assert!(lost.is_empty() && has_written(0) && has_written(1), "{lost:?}");
+    }
+    assert_eq!(misses, 0);
+}

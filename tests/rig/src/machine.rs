@@ -38,6 +38,7 @@ pub struct Machine {
     name: String,
     tool: PathBuf,
     space: Arc<Namespace>,
+    cables: &'static [&'static str],
     power: Option<Power>,
 }
 
@@ -58,6 +59,7 @@ impl Machine {
             name: name.to_owned(),
             tool: tool.to_owned(),
             space: Arc::clone(space),
+            cables: &[],
             power: None,
         };
         machine.power_on()?;
@@ -67,6 +69,17 @@ impl Machine {
     /// Its name.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Its network.
+    pub fn space(&self) -> &Arc<Namespace> {
+        &self.space
+    }
+
+    /// These interfaces go down with the power. Otherwise the kernel would close the machine's
+    /// connections and answer on its addresses. The machine's boot must bring them up again.
+    pub fn unplug_when_off(&mut self, interfaces: &'static [&'static str]) {
+        self.cables = interfaces;
     }
 
     /// Boots it: nothing runs, `/run` is empty.
@@ -110,6 +123,9 @@ impl Machine {
     /// Power off: every process of it is gone when this returns.
     pub fn power_off(&mut self) {
         let Some(mut power) = self.power.take() else { return };
+        for interface in self.cables {
+            let _ = self.space.ip(&["link", "set", interface, "down"]);
+        }
         let _ = power.first.signal(Signal::SIGKILL);
         // The first process stays until all others were reaped; it does nothing any more.
         let first = power.first.pid();

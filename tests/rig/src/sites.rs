@@ -610,10 +610,12 @@ fn run_arbitrator(programs: &Programs, machine: &Machine, dir: &Path) -> Result<
     machine.start("arbitrator", run, &dir.join("zurich.log"))
 }
 
-/// Debian's agents, the witness, and `ocf:tierce:primary`.
-fn agents(tool: &Path, agent: &Path, dir: &Path) -> std::io::Result<()> {
+/// Debian's agents, the witness, `ocf:tierce:primary` and `ocf:tierce:ctdb`.
+pub(crate) fn agents(tool: &Path, agent: &Path, dir: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(dir.join("ocf/resource.d/tierce"))?;
     std::os::unix::fs::symlink(agent, dir.join("ocf/resource.d/tierce/primary"))?;
+    let ctdb = dir.join("ocf/resource.d/tierce/ctdb");
+    std::os::unix::fs::symlink(agent.with_file_name("tierce-ra"), ctdb)?;
     std::fs::create_dir_all(dir.join("ocf/resource.d/rig"))?;
     std::os::unix::fs::symlink(tool, dir.join("ocf/resource.d/rig/witness"))?;
     for (link, place) in [("resource.d/heartbeat", "resource.d/heartbeat"), ("lib", "lib")] {

@@ -5,3 +5,4 @@ mod guest;
 mod hostile;
 mod lab;
 mod rig;
+mod samba;

@@ -8,7 +8,8 @@
 //! Reading order: `row` (what is printed), `facts` (the machine), `ground` (what all share),
 //! `failover` (cut, power-off), `moves`, `fault`, `overlap`, `scale`, `tenants`; then `holes`;
 //! `membership` and `site` (nodes of one site); then `scheduler`, which needs none of these but
-//! `row`; then `switchover`, whose lab is the rig's; then `data`, whose peer is Patroni.
+//! `row`; then `switchover`, whose lab is the rig's; then `data`, whose peer is Patroni;
+//! then `samba`, whose peer is stock CTDB.
 
 mod data;
 mod facts;
@@ -20,6 +21,7 @@ mod membership;
 mod moves;
 mod overlap;
 mod row;
+mod samba;
 mod scale;
 mod scheduler;
 mod site;
@@ -55,6 +57,8 @@ enum Bench {
     Holes(holes::Options),
     /// A site's ring of nodes: deaths, cuts, messages, beside corosync.
     Membership(membership::Options),
+    /// Clustered Samba beside stock CTDB: outages, opens, the lock, random freezes.
+    Samba(samba::Options),
     /// The scheduler beside Pacemaker's: CPU seconds and memory.
     Scheduler(scheduler::Options),
     /// A site's node loses its power, beside pacemaker: until its service runs elsewhere.
@@ -158,6 +162,7 @@ fn main() -> ExitCode {
         Bench::Failover(options) => failover_bench(options),
         Bench::Holes(options) => holes::bench(&options),
         Bench::Membership(options) => membership::bench(&options),
+        Bench::Samba(options) => samba::bench(&options),
         Bench::Scheduler(options) => scheduler::bench(&options),
         Bench::Site(options) => site::bench(&options),
         Bench::Switchover(options) => switchover::bench(options),

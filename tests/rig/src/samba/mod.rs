@@ -8,6 +8,7 @@ mod echo;
 mod heads;
 
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -193,10 +194,30 @@ impl Samba {
         until(PATIENCE, || look().or_else(pause)).ok_or_else(late)
     }
 
+    /// Copies all logs to a folder that stays, and returns it.
+    pub fn keep_logs(&self) -> Result<PathBuf> {
+        let kept = tempfile::Builder::new().prefix("tierce-samba-logs-").tempdir();
+        let kept = kept.map_err(RigError::system("a folder for logs"))?.keep();
+        for n in 0..NODES {
+            for (name, log) in self.logs(n) {
+                let _ = std::fs::copy(log, kept.join(format!("{name}-{n}.log")));
+            }
+        }
+        Ok(kept)
+    }
+
+    fn logs(&self, n: usize) -> [(&str, PathBuf); 3] {
+        let keeper = self.node(n).machine().file("/run/resource-agents/tierce-ctdb-ctdb.log");
+        [
+            ("node", self.heads.folder(n).join("node.log")),
+            ("ctdb", self.heads.folder(n).join("var/log/samba/ctdb.log")),
+            ("keeper", keeper.unwrap_or_default()),
+        ]
+    }
+
     /// The ends of all logs.
     pub fn tails(&self) -> String {
-        let logs = ["node.log", "var/log/samba/ctdb.log"];
-        (0..NODES).flat_map(|n| logs.map(|log| tail(&self.heads.folder(n).join(log)))).collect()
+        (0..NODES).flat_map(|n| self.logs(n)).map(|(_, log)| tail(&log)).collect()
     }
 }
 

@@ -47,6 +47,7 @@ pub mod primary;
 pub mod report;
 pub mod routes;
 pub mod runner;
+pub mod samba;
 mod shared;
 mod start_report;
 mod view;

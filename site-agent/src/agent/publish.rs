@@ -23,6 +23,7 @@ use crate::health::{self, CONCERN, FAULT, Fault};
 use crate::limits::{LOOK_AROUND, MAX_CONCERNS, OWN_COMMANDS, PUBLISH_PAUSE};
 use crate::report::redactor;
 use crate::runner::Concern;
+use crate::samba;
 use crate::shared::Shared;
 use crate::start_report::{ATTRIBUTE, StartReport};
 use crate::view::Scene;
@@ -31,6 +32,7 @@ use crate::view::Scene;
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Wanted {
     faults: BTreeMap<String, String>,
+    samba: BTreeMap<String, String>,
     /// The attributes of the site itself; none: it is removed.
     site: Vec<(String, Option<String>)>,
 }
@@ -39,6 +41,7 @@ struct Wanted {
 pub(super) async fn publish(shared: Arc<Shared>) {
     let mut config = shared.config();
     let mut secrets = redactor(&config);
+    let mut reader = samba::Reader::default();
     // The ledger was up to date with this: no need to go through all tickets again.
     let mut settled: Option<(LogIndex, Wanted)> = None;
     loop {
@@ -56,7 +59,8 @@ pub(super) async fn publish(shared: Arc<Shared>) {
             (config, secrets) = (scene.config.clone(), redactor(&scene.config));
         }
         shared.state().cluster_names.clone_from(&scene.local.runner.names);
-        let now = (applied, wanted(&scene, &secrets));
+        let samba = reader.poll(&scene.local.runner.samba, &config.data).await;
+        let now = (applied, Wanted { samba, ..wanted(&scene, &secrets) });
         if settled.as_ref() == Some(&now) {
             continue;
         }
@@ -122,9 +126,11 @@ fn changes(
     }
     for t in registry.tickets() {
         let scope = || AttributeScope::TicketAt(t.name.clone(), me.clone());
-        let fault = wanted.faults.get(t.name.as_str());
-        if attribute(t, me, FAULT) != fault.map(String::as_str) {
-            changes.extend(set_attribute(scope(), FAULT, fault.cloned()));
+        for (name, values) in [(FAULT, &wanted.faults), (samba::ATTRIBUTE, &wanted.samba)] {
+            let value = values.get(t.name.as_str());
+            if attribute(t, me, name) != value.map(String::as_str) {
+                changes.extend(set_attribute(scope(), name, value.cloned()));
+            }
         }
         // A start that worked replaces the record of one that failed.
         if StartReport::by(t, me).is_some_and(|told| told.result.is_err())

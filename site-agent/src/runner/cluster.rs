@@ -128,7 +128,8 @@ fn read(text: String, tickets: &[String], last: Look) -> Result<Look, String> {
     concerns.extend(could_not_start(&mut doc, &elsewhere)?);
     let (names, primaries) = (concerns::names(&doc), super::primaries::resources(&doc));
     let in_service = concerns::in_service(&doc).into_iter().map(str::to_owned).collect();
-    Ok(Look { version, tickets, concerns, names, primaries, in_service, ..last })
+    let samba = crate::samba::servers(&doc);
+    Ok(Look { version, tickets, concerns, names, primaries, samba, in_service, ..last })
 }
 
 /// What is wrong in a cluster of Tierce's own nodes, by its CIB alone.

@@ -217,6 +217,8 @@ pub struct RunnerView {
     pub names: Vec<String>,
     /// The tickets that no resource of that cluster depends on.
     pub unused: Vec<String>,
+    /// The Samba server of each ticket that has one.
+    pub samba: BTreeMap<String, crate::samba::Server>,
     /// The tickets under which a resource runs that the cluster would not stop.
     pub unmanaged: Vec<String>,
 }

@@ -112,7 +112,7 @@ pub(super) enum Done {
     Pong,
     Prolonged(Result<(), String>),
     /// Pacemaker was looked at.
-    Looked(Result<super::pacemaker::Look, String>),
+    Looked(Box<Result<super::pacemaker::Look, String>>),
     /// A ticket that somebody had granted there by hand was revoked.
     TakenBack {
         ticket: usize,
@@ -486,7 +486,7 @@ impl Service {
             Done::Processes(found) => self.processes(&found),
             Done::Pong => self.pong(),
             Done::Prolonged(said) => self.prolonged(said),
-            Done::Looked(found) => self.looked(now, found),
+            Done::Looked(found) => self.looked(now, *found),
             Done::TakenBack { ticket, done } => self.taken_back(ticket, done),
         }
     }

@@ -2,6 +2,7 @@
 //! them. With Pacemaker, people also grant and revoke tickets by hand, and nodes start without a
 //! guard.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tierce_ticket::time::HolderTime;
@@ -136,6 +137,11 @@ impl Watched {
         all.into_iter().map(|(what, next)| Concern { what, next }).collect()
     }
 
+    /// The Samba server of each ticket that has one.
+    pub(super) fn samba(&self) -> &BTreeMap<String, crate::samba::Server> {
+        &self.look.samba
+    }
+
     /// The names of the cluster's nodes and resources.
     pub(super) fn names(&self) -> &[String] {
         &self.look.names
@@ -217,12 +223,12 @@ impl Service {
         let last = if known { self.watched.look.clone() } else { Look::default() };
         let data = self.data.clone();
         self.tasks.spawn(async move {
-            Done::Looked(match cluster {
+            Done::Looked(Box::new(match cluster {
                 Cluster::Nodes(socket) => cluster::look(&socket, &tickets, last).await,
                 Cluster::Pacemaker { follows } => {
                     pacemaker::look(&data, &tickets, !follows, last).await
                 }
-            })
+            }))
         });
     }
 

@@ -251,6 +251,7 @@ impl Service {
             // The nodes of a site have guards of their own.
             no_guard: self.guard.missing().filter(|_| !self.watched.is_own()).map(str::to_owned),
             names: self.watched.names().to_vec(),
+            samba: self.watched.samba().clone(),
             concerns: self.watched.concerns(self.full.iter().map(|full| &full.setting)),
             unused: self.watched.tickets(|seen| !seen.used),
             unmanaged: self.watched.tickets(|seen| seen.unmanaged),

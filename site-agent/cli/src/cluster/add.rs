@@ -88,6 +88,9 @@ struct Fence {
     parameters: Vec<(String, String)>,
 }
 
+/// This agent runs on all nodes, so it gets a clone.
+const CTDB: &str = "ocf:tierce:ctdb";
+
 /// In place of a node: the one device that is for all of them.
 const ALL: &str = "";
 
@@ -197,6 +200,13 @@ fn add_address(doc: &mut Document, group: NodeId, owner: &str, (ip, prefix): (Ip
     primitive(doc, group, &format!("{owner}-address"), &agent, parameters, "10s");
 }
 
+fn start_timeout(doc: &mut Document, own: NodeId, name: &str, timeout: &str) {
+    if let Some(operations) = doc.element(own).child("operations").map(Element::node_id) {
+        let start = [("name", "start"), ("interval", "0"), ("timeout", timeout)];
+        element(doc, operations, "op", &format!("{name}-start"), &start);
+    }
+}
+
 fn tie(doc: &mut Document, rsc: &str, ticket: &str) {
     let constraints = section(doc, "constraints");
     let tie = [("rsc", rsc), ("ticket", ticket), ("loss-policy", "stop")];
@@ -216,10 +226,7 @@ impl Primary {
         // A copy that was refused catches up. A better rank elsewhere must not move the primary.
         let meta = [("failure-timeout", "60s"), ("resource-stickiness", "10000")];
         pairs(doc, own, "meta_attributes", &name, meta);
-        if let Some(operations) = doc.element(own).child("operations").map(Element::node_id) {
-            let start = [("name", "start"), ("interval", "0"), ("timeout", "60s")];
-            element(doc, operations, "op", &format!("{name}-start"), &start);
-        }
+        start_timeout(doc, own, &name, "60s");
         if let Some(address) = self.address {
             add_address(doc, group, &name, address);
         }
@@ -261,17 +268,29 @@ impl Service {
         }
         unused(doc, &self.name)?;
         let (mut parent, mut top) = (section(doc, "resources"), self.name.clone());
-        if let Some(address) = self.address {
+        let is_ctdb = self.agent == CTDB;
+        if is_ctdb {
+            if self.address.is_some() {
+                let next = "list the address in /etc/ctdb/public_addresses";
+                return Err(usage("CTDB manages its addresses itself", next));
+            }
+            top += "-clone";
+            parent = element(doc, parent, "clone", &top, &[]);
+        } else if let Some(address) = self.address {
             top += "-group";
             parent = element(doc, parent, "group", &top, &[]);
             add_address(doc, parent, &self.name, address);
         }
         let parameters = self.parameters.iter().map(|(name, value)| (&**name, &**value));
-        let own = primitive(doc, parent, &self.name, &agent, parameters, "10s");
+        let every = if is_ctdb { "2s" } else { "10s" };
+        let own = primitive(doc, parent, &self.name, &agent, parameters, every);
+        if is_ctdb {
+            start_timeout(doc, own, &self.name, "90s");
+        }
         if let Some(ticket) = ticket {
             tie(doc, &top, ticket);
         } else {
-            let holder = if self.address.is_some() { parent } else { own };
+            let holder = if top == self.name { own } else { parent };
             pairs(doc, holder, "meta_attributes", &top, [(TICKET, "none")]);
         }
         Ok(())
@@ -451,6 +470,13 @@ mod tests {
         }
         assert_eq!(verify(&doc).unwrap().refused().count(), 0, "{}", doc.write());
         Ok(doc)
+    }
+
+    #[test]
+    fn ctdb_runs_on_all_nodes_and_takes_no_address() {
+        let text = added("add service smb ocf:tierce:ctdb", Some("nas")).unwrap().write();
+        assert!(text.contains(r#"<clone id="smb-clone""#) && text.contains(r#"rsc="smb-clone""#));
+        assert!(added("add service smb ocf:tierce:ctdb --address 192.0.2.1/24", None).is_err());
     }
 
     #[test]

@@ -8,6 +8,7 @@
 
 mod look;
 mod nodes;
+mod samba;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -101,6 +102,9 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
         all.extend([file(&check(&config)), keys(&check_keys(&config, &path))]);
         if let Ok(seen) = &seen {
             all.extend([round_trips(seen, &config), certificate(seen), protection(seen)]);
+            let sites = seen.members.iter().filter(|member| member.role == Role::Site);
+            let sites: Vec<_> = sites.map(|site| site.name.as_str()).collect();
+            all.extend(seen.tickets.iter().flat_map(|ticket| samba::compare(ticket, &sites)));
         }
         all.push(needs(&missing_here(&config)));
         all.extend(

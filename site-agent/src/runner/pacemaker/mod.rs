@@ -246,6 +246,8 @@ pub(super) struct Look {
     pub(super) names: Vec<String>,
     /// How many resources the primary of each ticket has.
     pub(super) primaries: BTreeMap<String, usize>,
+    /// The Samba server of each ticket that has one.
+    pub(super) samba: BTreeMap<String, crate::samba::Server>,
     /// Tierce's own nodes that are up, and not on standby.
     pub(super) in_service: Vec<String>,
     /// Nodes that are up.

@@ -1,0 +1,148 @@
+//! Reads Samba's settings and databases from this node's disk. A standby site runs no CTDB to ask.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use tierce_cib::xml::{Document, Element};
+use tierce_ticket::limits::ATTRIBUTE_VALUE_BYTES;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use super::{Records, UNREAD, digests};
+
+const EVERY: Duration = Duration::from_secs(10);
+/// CTDB puts so many bytes of its own before each value. They differ between nodes.
+const HEADER: usize = 24;
+
+/// The files of an `ocf:tierce:ctdb`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Server {
+    config_dir: PathBuf,
+    smb_conf: PathBuf,
+}
+
+/// For each ticket, the CTDB that an `rsc_ticket` ties to it.
+pub(crate) fn servers(doc: &Document) -> BTreeMap<String, Server> {
+    let section = |name| doc.root().child("configuration")?.child(name);
+    let below = |name| section(name).into_iter().flat_map(Element::children);
+    let mut all = BTreeMap::new();
+    for top in below("resources") {
+        let is_ctdb = |e: &Element<'_>| {
+            (e.attr("provider"), e.attr("type")) == (Some("tierce"), Some("ctdb"))
+        };
+        let Some(ctdb) = top.descendants().find(is_ctdb) else { continue };
+        let path = |name, usual| {
+            let pair = ctdb.descendants().find(|pair| pair.attr("name") == Some(name));
+            PathBuf::from(pair.and_then(|pair| pair.attr("value")).unwrap_or(usual))
+        };
+        let server = Server {
+            config_dir: path("config_dir", "/etc/ctdb"),
+            smb_conf: path("smb_conf", "/etc/samba/smb.conf"),
+        };
+        let ties = below("constraints").filter(|tie| {
+            let mut named = tie.descendants().map(Element::id).chain([tie.attr("rsc")]);
+            named.any(|id| id == top.id() || id == ctdb.id())
+        });
+        all.extend(ties.filter_map(|tie| Some((tie.attr("ticket")?.to_owned(), server.clone()))));
+    }
+    all
+}
+
+/// Reads in the background, because smb.conf may lie on a file system that hangs.
+#[derive(Default)]
+pub(crate) struct Reader {
+    known: BTreeMap<String, String>,
+    reading: Option<JoinHandle<BTreeMap<String, String>>>,
+    begun: Option<Instant>,
+}
+
+impl Reader {
+    /// The newest value of each ticket's attribute. `data` is the agent's folder.
+    pub(crate) async fn poll(
+        &mut self,
+        servers: &BTreeMap<String, Server>,
+        data: &Path,
+    ) -> BTreeMap<String, String> {
+        if let Some(done) = self.reading.take_if(|task| task.is_finished()) {
+            self.known = done.await.unwrap_or_default();
+        }
+        let due = self.reading.is_none() && self.begun.is_none_or(|at| at.elapsed() >= EVERY);
+        if due && !servers.is_empty() {
+            let (servers, scratch) = (servers.clone(), data.join("samba"));
+            let read = move |(ticket, server): (String, Server)| {
+                let mut value =
+                    server.read(&scratch).unwrap_or_else(|why| format!("{UNREAD}{why}"));
+                value.truncate(value.floor_char_boundary(ATTRIBUTE_VALUE_BYTES));
+                (ticket, value)
+            };
+            self.reading = Some(spawn_blocking(|| servers.into_iter().map(read).collect()));
+            self.begun = Some(Instant::now());
+        }
+        self.known.retain(|ticket, _| servers.contains_key(ticket));
+        self.known.clone()
+    }
+}
+
+impl Server {
+    fn read(&self, scratch: &Path) -> Result<String, String> {
+        // With these options, `include = registry` finds an empty registry at every site.
+        fs::create_dir_all(scratch).map_err(|e| format!("{}: {e}", scratch.display()))?;
+        let state = format!("--option=state directory={}", scratch.display());
+        let settings = run("testparm", &["-s", "--option=clustering=no", &state], &self.smb_conf)?;
+        let file = fs::read_to_string(self.config_dir.join("ctdb.conf")).unwrap_or_default();
+        let mut pairs = file.lines().filter_map(|line| line.split_once('='));
+        let folder = pairs.rfind(|(key, _)| key.trim() == "persistent database directory");
+        let folder = Path::new(folder.map_or("/var/lib/ctdb/persistent", |(_, path)| path.trim()));
+        digests(&settings, |name| {
+            let Some(file) = copy_of(folder, name) else { return Ok(Records::new()) };
+            let dump = run("tdbdump", &[], &file)?;
+            records(&dump).ok_or_else(|| format!("tdbdump prints {name} in an unknown format"))
+        })
+    }
+}
+
+/// The file of a database ends in the node's number. If that has changed, the newest file counts.
+fn copy_of(folder: &Path, name: &str) -> Option<PathBuf> {
+    let numbered = |file: &PathBuf| {
+        let number = file.extension().and_then(OsStr::to_str).and_then(|n| n.parse::<u32>().ok());
+        number.is_some() && file.file_stem() == Some(name.as_ref())
+    };
+    let all = fs::read_dir(folder).ok()?.flatten().map(|entry| entry.path());
+    all.filter(numbered).max_by_key(|file| file.metadata().and_then(|m| m.modified()).ok())
+}
+
+/// The error has nothing of the program's output, which may hold secrets.
+fn run(program: &str, words: &[&str], file: &Path) -> Result<String, String> {
+    let out =
+        Command::new("timeout").args(["-sKILL", "20", program]).args(words).arg(file).output();
+    match out {
+        Ok(out) if out.status.success() => Ok(String::from_utf8_lossy(&out.stdout).into_owned()),
+        Ok(out) if out.status.code() == Some(127) => Err(format!("{program} is not installed")),
+        _ => Err(format!("`{program} {}` fails", file.display())),
+    }
+}
+
+/// Reads the output of tdbdump, without deleted records and without CTDB's own.
+fn records(dump: &str) -> Option<Records> {
+    let bytes = |line: &str| {
+        let mut pieces = line.split_once('"')?.1.strip_suffix('"')?.split('\\');
+        let mut bytes = pieces.next()?.as_bytes().to_vec();
+        for piece in pieces {
+            let (hex, rest) = piece.split_at_checked(2)?;
+            bytes.push(u8::from_str_radix(hex, 16).ok()?);
+            bytes.extend(rest.bytes());
+        }
+        Some(bytes)
+    };
+    let (mut lines, mut all) = (dump.lines().filter(|l| !matches!(*l, "{" | "}")), Records::new());
+    while let Some(key) = lines.next() {
+        let (key, value) = (bytes(key)?, bytes(lines.next()?)?);
+        if value.len() > HEADER && !key.starts_with(b"__") {
+            all.insert(key, value[HEADER..].to_vec());
+        }
+    }
+    Some(all)
+}

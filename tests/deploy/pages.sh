@@ -42,6 +42,9 @@ if disk=$(cat "$@" | grep -o '/dev/disk/by-id/[a-z0-9-]*' | sort -u); then
 	ln -s "$loop" "$disk"
 fi
 
+# A page that names /srv/shared gets one folder there on all machines, as a cluster file system.
+if grep -q /srv/shared "$@"; then mkdir $lab/shared; fi
+
 make_machine() { # make_machine NAME ADDRESS
 	local root=$lab/$1/root
 	mkdir -p "$root" "$lab/$1/new" "$lab/$1/work"
@@ -50,6 +53,7 @@ make_machine() { # make_machine NAME ADDRESS
 	mkdir "$root/run/lock"
 	systemd-tmpfiles --root "$root" --create --prefix /run/postgresql
 	mount --rbind /dev "$root/dev"
+	if [ -d $lab/shared ]; then mount --mkdir --bind $lab/shared "$root/srv/shared"; fi
 	ip netns add "$1"
 	ip link add "to-$1" type veth peer name eth0 netns "$1"
 	ip link set "to-$1" master lan up
@@ -59,6 +63,7 @@ make_machine() { # make_machine NAME ADDRESS
 	ip -n "$1" route add default via 10.0.0.254
 	cp "$package" "$root/tmp/tierce.deb"
 	rm -f "$root/var/lib/man-db/auto-update" # nobody reads the index of manual pages here
+	rm -f "$root/etc/resolv.conf"            # its server is out of reach, and lookups would wait
 	# The service's name, and its page for probes.
 	echo 10.0.0.100 web.example >>"$root/etc/hosts"
 	mkdir -p "$root/var/www/html"

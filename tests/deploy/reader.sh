@@ -16,7 +16,12 @@ tierce() {
 # The machines have no systemd. This starts the units of etcd and Patroni as Debian has them.
 systemctl() (
 	cd /
-	case "$*" in "enable --now "*) shift 2 ;; "restart "*) shift ;; *) return 1 ;; esac
+	case "$*" in
+	"enable --now "*) shift 2 ;;
+	"restart "*) shift ;;
+	"disable --now "*) return ;; # nothing has started them
+	*) return 1 ;;
+	esac
 	for unit; do
 		case $unit in
 		etcd)

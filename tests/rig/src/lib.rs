@@ -21,7 +21,7 @@
 //!
 //! Reading order: `net` (namespaces, switch) → `machine` (power on, processes, power off), `bmc`,
 //! `cluster`, `sites`, `disk`, `freezer` → `witness` (what really ran), `shared` (what a fenced
-//! store took) → `tierce`, `booth`, `pacemaker` (the products), `redis`, `data`, `samba` (services);
+//! store took) → `tierce`, `booth`, `pacemaker` (products), `redis`, `data`, `samba` (services);
 //! `lab` (routers, name servers and sites, from one file) → `acts` (programs on a machine).
 //! `guest` stands apart: machines with a kernel of their own.
 

@@ -1,7 +1,7 @@
 //! Clustered Samba: three unmodified ctdbd and smbd, each on a machine with a BMC.
 //!
-//! CTDB runs by itself with a lock file, or as a resource of three Tierce nodes. The nodes talk over
-//! the rig's switch. Clients have a bridge of their own, because public addresses need ARP.
+//! CTDB runs by itself with a lock file, or as a resource of three Tierce nodes. The nodes talk
+//! over the rig's switch. Clients have a bridge, because public addresses need ARP.
 
 mod client;
 mod echo;

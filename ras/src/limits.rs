@@ -39,3 +39,18 @@ pub(crate) const ONE_QUESTION: Duration = Duration::from_secs(2);
 
 /// The largest key file. A key has a few hundred octets.
 pub(crate) const MAX_KEY_FILE: u64 = 16 * 1024;
+
+/// The pause between two questions of CTDB's keeper, and between two renewals of its gate.
+pub(crate) const CTDB_ROUND: Duration = Duration::from_millis(60);
+
+/// The pause between two looks at a CTDB that is starting or recovering.
+pub(crate) const CTDB_LOOK: Duration = Duration::from_millis(200);
+
+/// How long ctdbd may take to end in order.
+pub(crate) const CTDB_SHUTDOWN: Duration = Duration::from_secs(5);
+
+/// CTDB sends a keepalive each second at best, so a shorter silence means nothing.
+pub(crate) const MIN_DEAD_TIME: Duration = Duration::from_secs(2);
+
+/// Twice the longest token timeout of a ring.
+pub(crate) const MAX_DEAD_TIME: Duration = Duration::from_mins(2);

@@ -1,8 +1,8 @@
-//! Tierce's resource agents: `ocf:tierce:gate`, `vip`, `bgp`, `ospf`, `dns` and `drain`.
+//! Tierce's resource agents: `ocf:tierce:gate`, `vip`, `bgp`, `ospf`, `dns`, `drain` and `ctdb`.
 //!
 //! They are one program, linked as `/usr/lib/ocf/resource.d/tierce/NAME`. The name of the link, or
-//! the first argument, selects the agent. They need no Tierce daemon. Any OCF cluster manager can
-//! use them, and a ticket constraint decides where they run.
+//! the first argument, selects the agent. Only `ctdb` needs a Tierce daemon. Any OCF cluster
+//! manager can use the others, and a ticket constraint decides where they run.
 //!
 //! They share one goal: after a service has moved, it must not answer at its old site, whatever
 //! stale routes and caches say. So endpoints close by themselves (`lease.rs`). Every route and name
@@ -33,18 +33,19 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::about::About;
 use crate::agents::{
-    Agent, act, bgp::BgpAgent, dns::DnsAgent, drain::DrainAgent, gate::GateAgent, ospf::OspfAgent,
-    vip::VipAgent,
+    Agent, act, bgp::BgpAgent, ctdb::CtdbAgent, dns::DnsAgent, drain::DrainAgent, gate::GateAgent,
+    ospf::OspfAgent, vip::VipAgent,
 };
 use crate::call::{Action, Call, Code, Failure, Health, Result};
 
-const AGENTS: [&About; 6] = [
+const AGENTS: [&About; 7] = [
     GateAgent::ABOUT,
     VipAgent::ABOUT,
     BgpAgent::ABOUT,
     OspfAgent::ABOUT,
     DnsAgent::ABOUT,
     DrainAgent::ABOUT,
+    CtdbAgent::ABOUT,
 ];
 
 /// Where cluster managers look for the agents of this provider.
@@ -92,6 +93,7 @@ async fn run(call: &Call, action: Action) -> Result<Health> {
             "vip" => act::<VipAgent>(call, action).await,
             "bgp" => act::<BgpAgent>(call, action).await,
             "ospf" => act::<OspfAgent>(call, action).await,
+            "ctdb" => act::<CtdbAgent>(call, action).await,
             "drain" => act::<DrainAgent>(call, action).await,
             _ => act::<DnsAgent>(call, action).await,
         }

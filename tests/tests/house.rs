@@ -42,6 +42,7 @@ const TABLE: &[(&str, &str, &[&str])] = &[
     ("tierce-guard", "driver", &["tierce-sbd"]),
     ("tierce-guard-link", "driver", &["tierce-guard"]),
     ("tierce-ring", "core", &[]),
+    ("tierce-lock", "core", &["tierce-ring"]),
     ("tierce-membership", "driver", &["tierce-ring"]),
     ("tierce-controller", "core", &["tierce-cib", "tierce-scheduler"]),
     ("tierce-dump", "driver", &[]),
@@ -55,6 +56,7 @@ const TABLE: &[(&str, &str, &[&str])] = &[
             "tierce-scheduler",
             "tierce-membership",
             "tierce-ring",
+            "tierce-lock",
             "tierce-dump",
             "tierce-executor",
             "tierce-fencing",
@@ -84,7 +86,14 @@ const TABLE: &[(&str, &str, &[&str])] = &[
     (
         "tierce-ra",
         "bin",
-        &["tierce-gate", "tierce-dns", "tierce-bgp", "tierce-ospf", "tierce-routers"],
+        &[
+            "tierce-gate",
+            "tierce-dns",
+            "tierce-bgp",
+            "tierce-ospf",
+            "tierce-routers",
+            "tierce-lock",
+        ],
     ),
     (
         "tierce-agent",

@@ -9,6 +9,7 @@
 //! - [`forget_flows`]: deletes the tracked connections of an address whose gate has closed.
 //! - [`vip`]: puts the service address on an interface, with a lifetime in the kernel. It also
 //!   announces a move (gratuitous ARP, unsolicited neighbour advertisement).
+//! - [`fuse`]: has the kernel kill a frozen server, which still has requests from before.
 //! - [`nl`]: the few netlink messages that we need, encoded by hand.
 //!
 //! Invariants:
@@ -25,6 +26,7 @@
 mod clock;
 #[forbid(unsafe_code)]
 mod flows;
+pub mod fuse;
 #[forbid(unsafe_code)]
 mod gate;
 pub mod limits;

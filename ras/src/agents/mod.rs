@@ -5,6 +5,7 @@
 //! and says so if it is called with one.
 
 pub(crate) mod bgp;
+pub(crate) mod ctdb;
 mod daemon;
 pub(crate) mod dns;
 pub(crate) mod drain;

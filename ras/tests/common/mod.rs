@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tierce_rig::net::Namespace;
 use tierce_rig::{Machine, Proc, Programs, RigError};
 
-pub const AGENTS: [&str; 6] = ["gate", "vip", "bgp", "ospf", "dns", "drain"];
+pub const AGENTS: [&str; 7] = ["gate", "vip", "bgp", "ospf", "dns", "drain", "ctdb"];
 
 /// The service's address.
 pub const ADDRESS: &str = "192.0.2.10";

@@ -116,7 +116,7 @@ impl Membership {
         Ok(Self { submissions, orders, tags, quorate, thread })
     }
 
-    /// Deliveries and views from now on; the view that holds comes first, if there is one.
+    /// Deliveries and views from now on. The present views of the ring and its groups come first.
     pub async fn subscribe(&self) -> Result<Events, MembershipError> {
         let (send, batches) = mpsc::channel(crate::limits::MAX_UNREAD);
         self.order(Order::Listen(send)).await?;

@@ -3,7 +3,7 @@
 //! Each iteration reads the incoming datagrams, advances the time, carries out all effects of the
 //! cores, and hands events over. Its datagrams are sent together, before any event is handed over.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{self, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use nix::time::{ClockId, clock_gettime};
-use tierce_ring::{Effect, Input, Ring, Time, View};
+use tierce_ring::{Effect, GroupName, GroupView, Input, Ring, Time, View};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
@@ -53,6 +53,8 @@ pub(crate) struct Task {
     listeners: Vec<mpsc::Sender<Vec<Event>>>,
     events: Vec<Event>,
     view: Option<View>,
+    /// The groups that have members, for new listeners.
+    groups: BTreeMap<GroupName, GroupView>,
     /// The end of the quorum lease, for callers that cannot wait, and when it was last updated.
     quorate: Arc<AtomicU64>,
     told: Time,
@@ -112,6 +114,7 @@ impl Task {
             listeners: Vec::new(),
             events: Vec::new(),
             view: None,
+            groups: BTreeMap::new(),
             quorate,
             told: now,
             alarms: VecDeque::new(),
@@ -267,7 +270,11 @@ impl Task {
                 self.view = Some(view.clone());
                 self.events.push(Event::View(view));
             }
-            Effect::GroupView(view) => self.events.push(Event::GroupView(view)),
+            Effect::GroupView(view) => {
+                self.groups.insert(view.group.clone(), view.clone());
+                self.groups.retain(|_, view| !view.members.is_empty());
+                self.events.push(Event::GroupView(view));
+            }
             Effect::Refused { tag, why } => {
                 self.is_back(tag);
                 self.events.push(Event::Refused { tag, why });
@@ -325,9 +332,11 @@ impl Task {
     fn obey(&mut self, order: Order) {
         match order {
             Order::Listen(listener) => {
-                let view = self.view.clone().map(Event::View);
+                let view = self.view.iter().cloned().map(Event::View);
+                let views: Vec<_> =
+                    view.chain(self.groups.values().cloned().map(Event::GroupView)).collect();
                 if self.listeners.len() < MAX_LISTENERS
-                    && view.is_none_or(|view| listener.try_send(vec![view]).is_ok())
+                    && (views.is_empty() || listener.try_send(views).is_ok())
                 {
                     self.listeners.push(listener);
                 }

@@ -11,6 +11,9 @@ use crate::store::StoreError;
 /// Why a node does not run.
 #[derive(Debug, Error)]
 pub enum SiteError {
+    /// The socket for locks cannot be opened.
+    #[error("the lock socket cannot be opened beside the control socket: {0}")]
+    Locks(std::io::Error),
     /// Its file is wrong.
     #[error(transparent)]
     Settings(#[from] SettingsError),

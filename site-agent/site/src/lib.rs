@@ -15,6 +15,7 @@
 //! | `devices` | fence devices and topology, as the CIB has them |
 //! | [`agent`], `journal` | lets the site's agent act, and keeps its journal |
 //! | `arbitrator` | asks whether this half of the site may continue |
+//! | `locks`, [`ctdb_lock()`] | locks on the ring's quorum, and CTDB's helper that takes one |
 //! | [`control`] | the control socket |
 //! | [`commands`] | Pacemaker's command names, which agents call |
 //! | [`concerns`] | what is wrong in a cluster, for `tierce status` |
@@ -44,16 +45,19 @@ pub mod view;
 mod actions;
 mod alerts;
 mod arbitrator;
+mod ctdb_lock;
 mod devices;
 mod error;
 mod guard;
 mod handle;
 mod installed;
 mod journal;
+mod locks;
 mod task;
 mod ticket_resources;
 
 pub use actions::attempt;
+pub use ctdb_lock::ctdb_lock;
 pub use devices::{fence_devices, fencing_errors};
 pub use error::SiteError;
 pub use handle::{Ask, Site, State};

@@ -75,3 +75,12 @@ pub const SBD_START: Duration = Duration::from_secs(12);
 
 /// A new node or device needs a moment until SBD can fence with it. A longer time is a fault.
 pub const SBD_SETTLES: Duration = Duration::from_secs(4);
+
+/// Connections to the lock socket. One CTDB needs up to four.
+pub const LOCK_CLIENTS: usize = 256;
+/// A claim that the ring has not ordered within this time has lost.
+pub const LOCK_ORDERED: Duration = Duration::from_millis(700);
+/// CTDB's helper answers within this time. A slow helper makes CTDB start a second election.
+pub const LOCK_ANSWER: Duration = Duration::from_millis(900);
+/// The longest pause between two renewals of a lock.
+pub const LOCK_RENEWAL: Duration = Duration::from_millis(100);

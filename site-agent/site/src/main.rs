@@ -10,6 +10,7 @@
 //!   other members have found that journal to be an older copy.
 //!
 //! Under the name of one of Pacemaker's commands, it acts as that command for resource agents.
+//! Under the name `tierce-ctdb-lock`, it takes CTDB's cluster lock.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -57,10 +58,14 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 fn main() -> ExitCode {
     tierce_trace::abort_on_panic();
     let mut words = std::env::args();
-    if let Some(command) = words.next().as_deref().and_then(Command::named) {
+    let program = words.next().unwrap_or_default();
+    if let Some(command) = Command::named(&program) {
         return called(command, words);
     }
     let words: Vec<String> = words.collect();
+    if Path::new(&program).ends_with(tierce_lock::wire::HELPER) {
+        return tierce_site::ctdb_lock(&words);
+    }
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let done = match words[..] {
         ["run", file] => run(Path::new(file)),

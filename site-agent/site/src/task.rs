@@ -16,6 +16,7 @@ mod strays;
 mod underway;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
@@ -39,6 +40,7 @@ use crate::guard::Guard;
 use crate::handle::Ask;
 use crate::journal::Disk;
 use crate::limits::{AGENT_NEWS, HEALTH, IDLE};
+use crate::locks::Lender;
 use crate::settings::File;
 use crate::store::{Rule, Store};
 use crate::view::{Fencings, MembershipView};
@@ -72,7 +74,8 @@ struct Task {
     file: File,
     /// How long the agent here may act without news at the most.
     belief: Duration,
-    membership: Membership,
+    membership: Arc<Membership>,
+    lender: Lender,
     store: Store,
     agents: Agents,
     /// The fencer with its devices and levels. It is rebuilt when these change.
@@ -286,6 +289,7 @@ impl Task {
                 Effect::Alarm(what) => self.alarm(what),
             }
         }
+        self.lender.tell(self.node.held(), self.file.timing().token);
         self.tell_guard();
         self.alerts.look_at_attributes(self.node.cib());
     }

@@ -76,6 +76,12 @@ pub(crate) fn noted(folder: &Path, rsc: &str) -> bool {
     [true, false].iter().any(|promoted| notes.join(name(rsc, *promoted)).exists())
 }
 
+/// The tickets under which a resource runs here.
+pub(crate) fn needed(folder: &Path, rsc: &str) -> Vec<String> {
+    let note = fs::read(places(folder).0.join(name(rsc, false))).unwrap_or_default();
+    serde_json::from_slice::<Operation>(&note).map(|it| it.tickets).unwrap_or_default()
+}
+
 /// What may run under tickets here, the last one first.
 fn all(folder: &Path) -> Vec<Operation> {
     dated(folder).into_iter().map(|(_, operation)| operation).collect()

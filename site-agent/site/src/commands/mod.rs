@@ -243,8 +243,8 @@ fn patch(old: &Document, mut new: Document) -> Result<String, CommandError> {
 pub(crate) fn link(folder: &Path) -> std::io::Result<()> {
     let program = std::env::current_exe()?;
     std::fs::create_dir_all(folder)?;
-    for command in ALL {
-        let (new, link) = (folder.join(format!(".{}", command.name)), folder.join(command.name));
+    for name in ALL.iter().map(|command| command.name).chain([tierce_lock::wire::HELPER]) {
+        let (new, link) = (folder.join(format!(".{name}")), folder.join(name));
         let _ = std::fs::remove_file(&new);
         std::os::unix::fs::symlink(&program, &new)?;
         std::fs::rename(new, link)?;

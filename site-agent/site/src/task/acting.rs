@@ -60,7 +60,7 @@ impl Task {
         if self.disk.is_broken() {
             return self.end_agent("this node's disk does not take the journal");
         }
-        let _ = self.membership.redeem().await;
+        self.lender.redeem(&self.membership).await;
         match tierce_store::StoreUuid::random() {
             Ok(id) => self.node.step(clock(), Input::Agent(Some(id.0))),
             Err(e) => self.end_agent(&format!("no random number: {e}")),
@@ -70,7 +70,7 @@ impl Task {
     pub(super) async fn agent_has_ended(&mut self, number: u64) {
         if self.agent.is_none() {
             tracing::info!(number, "the agent here has ended");
-            let _ = self.membership.redeem().await;
+            self.lender.redeem(&self.membership).await;
             self.node.step(clock(), Input::Agent(None));
         }
     }

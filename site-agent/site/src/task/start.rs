@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_cib::xml::Document;
@@ -21,6 +22,7 @@ use crate::guard::Guard;
 use crate::handle::Site;
 use crate::journal::Disk;
 use crate::limits::{ASKS, MAX_WRITES};
+use crate::locks::{self, Lender};
 use crate::settings::File;
 use crate::store::Store;
 use crate::view::Fencings;
@@ -51,12 +53,14 @@ impl Site {
             Disk::open(&file.folder, &file.node, written).map_err(SiteError::Journal)?;
         let settings = file.membership()?;
         agent::wait_for_end(&file.control, settings.ring.timing.bound()).await;
+        locks::outwait(file).await;
         let belief = settings.ring.timing.bound();
         let (nodes, votes) = (file.node_list(), settings.ring.votes.clone());
         let kept = Kept { cib: doc, journal, nodes, votes };
         let node = Node::new(file.id()?, &file.node, kept);
-        let membership = Membership::start(settings, node.card())?;
+        let membership = Arc::new(Membership::start(settings, node.card())?);
         let events = membership.subscribe().await?;
+        let lender = Lender::start(file, file.id()?, Arc::clone(&membership)).await;
         let (asks, asked) = mpsc::channel(ASKS);
         let task = Task {
             alerts: Alerts::new(&file.node, file.id()?.0, node.cib()),
@@ -68,6 +72,7 @@ impl Site {
             file: file.clone(),
             belief,
             membership,
+            lender: lender.map_err(SiteError::Locks)?,
             store,
             agents,
             fencer: None,

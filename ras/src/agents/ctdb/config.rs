@@ -1,0 +1,90 @@
+//! Reads CTDB's public addresses, and sets single keys in its files.
+
+use std::fs;
+use std::io::{ErrorKind, Write as _};
+use std::net::IpAddr;
+use std::path::Path;
+
+use crate::call::{Code, Failure, Result};
+use crate::files::cannot;
+
+/// A missing file is an empty one, as it is for CTDB.
+fn read(path: &Path) -> Result<String> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        text => text.map_err(|error| cannot(path, &error)),
+    }
+}
+
+/// The addresses with which the lines of a file begin.
+pub(super) fn addresses(path: &Path) -> Result<Vec<IpAddr>> {
+    let text = read(path)?;
+    let words = text.lines().filter_map(|line| line.split_whitespace().next());
+    let address = |word: &str| {
+        word.split('/').next().unwrap_or(word).parse().map_err(|_| {
+            let why = format!("{}: {word:?} is not an address; correct it", path.display());
+            Failure::new(Code::NotInstalled, why)
+        })
+    };
+    words.filter(|word| !word.starts_with('#')).map(address).collect()
+}
+
+/// Sets keys by these lines, and leaves the rest of the file as it is.
+pub(super) fn set(path: &Path, section: Option<&str>, lines: &[String]) -> Result<()> {
+    let old = read(path)?;
+    let new = lines.iter().fold(old.clone(), |text, line| with(&text, section, line));
+    let write = || {
+        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        let beside = path.with_extension("new~");
+        let mut file = fs::File::create(&beside)?;
+        if let Ok(before) = fs::metadata(&path) {
+            file.set_permissions(before.permissions())?;
+        }
+        file.write_all(new.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(beside, path)
+    };
+    if new == old { Ok(()) } else { write().map_err(|error| cannot(path, &error)) }
+}
+
+fn key(line: &str) -> String {
+    let key = line.split('=').next().unwrap_or(line).split_whitespace().collect::<String>();
+    // CTDB still accepts the lock's old name.
+    key.to_ascii_lowercase().replace("recoverylock", "clusterlock")
+}
+
+fn with(text: &str, section: Option<&str>, new: &str) -> String {
+    let mut lines: Vec<&str> = text.lines().collect();
+    let mut found = false;
+    // No two sections of CTDB share the name of one of our keys.
+    for line in lines.iter_mut().filter(|line| key(line) == key(new)) {
+        (*line, found) = (new, true);
+    }
+    if !found {
+        match lines.iter().position(|line| Some(line.trim()) == section) {
+            Some(at) => lines.insert(at + 1, new),
+            None => lines.extend(section.into_iter().chain([new])),
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_own_key_changes() {
+        for (old, new) in [
+            ("", "[cluster]\n@\n"),
+            ("[cluster]\n# cluster lock = x\n[b]\n", "[cluster]\n@\n# cluster lock = x\n[b]\n"),
+            ("[cluster]\n a = 1\n recovery lock=/x\n", "[cluster]\n a = 1\n@\n"),
+        ] {
+            let (line, section) = ("\tcluster lock = !h", Some("[cluster]"));
+            let new = new.replace('@', line);
+            assert_eq!(with(old, section, line), new);
+            assert_eq!(with(&new, section, line), new);
+        }
+        assert_eq!(with("A=1\nAB=1", None, "A=2"), "A=2\nAB=1\n");
+    }
+}

@@ -46,6 +46,10 @@ pub(crate) const CTDB_ROUND: Duration = Duration::from_millis(60);
 /// The pause between two looks at a CTDB that is starting or recovering.
 pub(crate) const CTDB_LOOK: Duration = Duration::from_millis(200);
 
+/// A node waits this long before it joins a running CTDB. Joining causes a recovery, which would
+/// otherwise prolong the outage that the node's failure has just caused.
+pub(crate) const CTDB_REJOIN: Duration = Duration::from_secs(3);
+
 /// How long ctdbd may take to end in order.
 pub(crate) const CTDB_SHUTDOWN: Duration = Duration::from_secs(5);
 

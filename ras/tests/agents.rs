@@ -343,3 +343,17 @@ fn every_agent_passes_the_common_tester_and_has_valid_meta_data() {
         assert_eq!(told.filter(|node| node.text().is_some_and(frozen)).count(), 1, "{agent}");
     }
 }
+
+#[test]
+fn ctdb_refuses_wrong_parameters_and_a_cluster_manager_without_locks() {
+    let Some(node) = Node::new("ctdb", &[]) else { return };
+    let socket = ("socket", "/nonexistent/ctdbd.socket");
+    node.call("ctdb", "validate-all", &[("dead_time", "5s")]).is(SUCCESS);
+    for wrong in [("dead_time", "1s"), ("dead_time", "2500ms"), ("smb_conf", "a"), ("lock", "a")] {
+        node.call("ctdb", "validate-all", &[wrong]).is(ERR_CONFIGURED);
+    }
+    let not_installed = 5;
+    node.call("ctdb", "start", &[socket]).is(not_installed);
+    node.call("ctdb", "monitor", &[socket]).is(NOT_RUNNING);
+    node.call("ctdb", "stop", &[socket]).is(SUCCESS);
+}

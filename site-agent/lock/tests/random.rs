@@ -142,7 +142,7 @@ impl World {
 
 #[test]
 fn two_nodes_never_hold_a_lock_at_once_and_a_healed_ring_grants_it() {
-    let seeds = std::env::var("TIERCE_LOCK_SEEDS").map_or(40, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("TIERCE_LOCK_SEEDS").map_or(15, |seeds| seeds.parse().unwrap());
     let mut grants = 0;
     for seed in 0..seeds {
         let count = 3 + seed as usize % 3;

@@ -69,3 +69,32 @@ fn group(pid: i32) -> Option<i32> {
     let (state, group, threads) = (*fields.first()?, fields.get(2)?, *fields.get(17)?);
     group.parse().ok().filter(|group| *group > 1 && (state != "Z" || threads != "1"))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::os::unix::process::CommandExt as _;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn two_families_on_one_machine_end_separately() {
+        // One child leaves the process group, and the other one loses the mark.
+        let script = "s='echo; exec sleep 60'; setsid sh -c \"$s\" & \
+                      prlimit --rss=unlimited: sh -c \"$s\" & wait";
+        let families = ["a", "b"].map(|name| {
+            let family = Family::of(&format!("{name}{}", Pid::this())).unwrap();
+            let mut start = Command::new("prlimit");
+            start.args([&format!("--rss={}:", family.mark), "sh", "-c", script]);
+            let mut child = start.process_group(0).stdout(Stdio::piped()).spawn().unwrap();
+            child.stdout.take().unwrap().read_exact(&mut [0; 2]).unwrap();
+            (family, child)
+        });
+        for (mut family, mut child) in families {
+            assert_eq!(family.members().unwrap().len(), 3);
+            while family.kill().unwrap().is_some() {}
+            assert!(!child.wait().unwrap().success());
+        }
+    }
+}

@@ -17,7 +17,7 @@ use super::instance::{Instance, now};
 use super::watch::Watch;
 use crate::call::{Call, Failure, Result};
 use crate::files;
-use crate::limits::{CTDB_ROUND, ONE_QUESTION};
+use crate::limits::{CTDB_REJOIN, CTDB_ROUND, ONE_QUESTION};
 use crate::process::own_session;
 
 fn failed<E: Display>(who: &str) -> impl Fn(E) -> Failure {
@@ -41,6 +41,9 @@ async fn run(it: &Instance, call: &Call) -> Result<Infallible> {
     let mut gate = it.gate(call).await?;
     it.cover(call, &mut gate, &mut pool)?;
     it.configure(dead)?;
+    if it.standing().await?.holder.is_some() {
+        sleep(CTDB_REJOIN).await;
+    }
     let started = timeout_at(call.deadline, start_ctdbd(it)).await;
     let (ctdb, me, pid) = started.map_err(failed("ctdbd did not start; see its log"))??;
     let watch = RefCell::new(Watch::new(me, dead, now()));

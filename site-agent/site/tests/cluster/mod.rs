@@ -4,6 +4,7 @@ mod adopt;
 mod alerts;
 mod cables;
 mod changes;
+mod ctdb;
 mod daily;
 mod guard;
 mod guest_dumps;

@@ -283,3 +283,28 @@ fn one_seed_is_one_run() {
     };
     assert_eq!(run(), run());
 }
+
+#[test]
+fn the_page_on_infiniband_has_the_simulators_figures() {
+    let row = |latency: (u64, u64)| {
+        let mut times = [const { Vec::new() }; 3];
+        for seed in 1..=21 {
+            let mut w = formed(Plan { seed, latency, ..Plan::quiet(3) });
+            let node = NodeId(1 + seed as u32 % 3);
+            // Each third message is a safe one.
+            for column in [0, 0, 1] {
+                w.submit(node, 100);
+                w.run_for(400 * MS);
+                times[column].push(w.nodes[&node].took / 1_000);
+            }
+            w.crash(NodeId(2));
+            times[2].push(until(&mut w, &ids(&[1, 3])));
+        }
+        let [agreed, safe, death] = times.map(|times| times.into_iter().max().unwrap_or(0));
+        format!("| {} to {} µs | {agreed} µs | {safe} µs | {death} ms |\n", latency.0, latency.1)
+    };
+    let table = [(1, 3), (10, 30), (50, 150)].map(row).concat();
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/evidence/infiniband.md");
+    let page = std::fs::read_to_string(page).unwrap_or_default();
+    assert!(page.contains(&table), "docs/evidence/infiniband.md must have these rows:\n{table}");
+}

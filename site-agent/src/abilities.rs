@@ -25,7 +25,7 @@ pub(crate) fn attributes(config: &Config, unused: &[String]) -> [(String, Option
     let serves = config.tickets.iter().filter(|t| {
         let in_cluster = config.cluster.is_some() && !unused.contains(&t.name);
         let has_data = t.data.is_some() && config.cluster.is_none();
-        in_cluster || has_data || !t.resources.is_empty() || t.has_endpoint()
+        in_cluster || has_data || t.is_root() || !t.resources.is_empty() || t.has_endpoint()
     });
     let serves: Vec<_> = serves.map(|t| t.name.as_str()).collect();
     let fences: Vec<_> = config.fences.iter().map(|f| f.site.as_str()).collect();

@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::agent;
 use crate::config::{Config, ConfigError};
 use crate::node_process::{NodeProcess, stop_orphan};
-use crate::runner;
+use crate::{agent, early, runner};
 
 /// Exit codes, as everywhere in Tierce.
 const ERROR: u8 = 1;
@@ -68,6 +67,16 @@ pub enum AgentCommand {
         #[arg(long, default_value = "/etc/tierce/agent.toml")]
         config: PathBuf,
     },
+    /// Waits until this machine may mount its root file system. The initramfs runs this command.
+    #[command(hide = true)]
+    Early {
+        /// Fail after this many seconds. With 0, wait without a limit.
+        #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+        timeout: u64,
+        /// Run the keeper, which starts the guard and the early agent.
+        #[arg(long, conflicts_with = "timeout")]
+        keep: bool,
+    },
     /// Closes the gate of each service address that has no lease. It runs at boot, before the
     /// network is up.
     Shut {
@@ -93,6 +102,13 @@ pub fn run(args: AgentArgs) -> ExitCode {
             Err(e) => bad_config(&path, &e),
         },
         AgentCommand::StopNode { config } => stop_node(&config),
+        AgentCommand::Early { timeout, keep } => {
+            let timeout = (timeout > 0).then(|| Duration::from_secs(timeout));
+            let done = if keep { early::keep() } else { early::wait(timeout) };
+            let Err(e) = done else { return ExitCode::SUCCESS };
+            let inspect = "tierce status; cat /run/tierce/early/log";
+            refuse(&e, "root is not mounted", inspect, "never mount it by hand; `exit` waits again")
+        }
         AgentCommand::Shut { config } => shut(&config),
     }
 }
@@ -103,6 +119,10 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
     let config = match Config::load(&path) {
         Ok(config) => config,
         Err(e) => return bad_config(&path, &e),
+    };
+    let _successor = match early::take_over(&config, || agent::lock(&config.data).is_ok()) {
+        Ok(lock) => lock,
+        Err(e) => return fail(&e, "the agent was not started", "docs/early-start.md"),
     };
     // First of all: two agents of one site must never run.
     let _lock = match agent::lock(&config.data) {

@@ -10,6 +10,7 @@
 //! | [`config`] | the file: read, checked, its digest |
 //! | `cli` | the command line of the daemon |
 //! | `node_process` | starts and watches the node process of a site with many nodes |
+//! | `early` | holds the boot until this machine may mount its root file system |
 //! | [`primary`] | the resource agent that promotes a node's copy of a ticket's data |
 //! | `agent` | the main loop between member and runner |
 //! | [`runner`] | everything that happens on this node because of orders |
@@ -35,6 +36,7 @@ mod cli;
 pub mod config;
 mod control;
 mod copy_facts;
+mod early;
 mod facts;
 mod format;
 mod health;

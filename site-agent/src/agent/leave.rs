@@ -25,6 +25,11 @@ const LOOK: Duration = Duration::from_millis(50);
 const MEMBER_ENDS: Duration = Duration::from_secs(2);
 
 impl Agent {
+    /// Whether the early agent follows this one. It keeps the root ticket.
+    pub(super) fn has_keeper(&self) -> bool {
+        self.shared.config().root_ticket().is_some()
+    }
+
     /// Gives all tickets up and closes the session.
     pub(super) fn begin_leaving(&mut self) {
         if self.leave_by.is_some() {

@@ -13,12 +13,14 @@
 //! - `standby`, `uplink`, `report_listener` and `follow`: a site of many nodes.
 //! - `power`: switches off other sites' machines.
 //! - `copies`: this site's copies of the tickets' data.
+//! - `boot`: what a machine with a root ticket waits for.
 //! - `failed`: failed starts.
 //! - `publish`: tells the other sites about faults.
 //! - `trouble`: alarms and dumps.
 //! - `losses`: many tickets lost at once.
 //! - `leave`: how the agent ends.
 
+mod boot;
 mod certificate;
 mod copies;
 mod decided;
@@ -296,6 +298,7 @@ impl Agent {
                     Heard::End if self.turn.is_some() => {
                         self.turn.iter_mut().for_each(standby::Acting::end_soon);
                     }
+                    Heard::End if self.has_keeper() => return End::AtOnce { asked: true },
                     Heard::End if self.leave_by.is_some() => return End::AtOnce { asked: false },
                     Heard::End => self.begin_leaving(),
                     Heard::Reload => match self.reload().await {
@@ -319,7 +322,7 @@ impl Agent {
                     }
                     LoopRequest::Stop { release, reply } => {
                         let _ = reply.send(());
-                        if !release {
+                        if !release || self.has_keeper() {
                             return End::AtOnce { asked: true };
                         }
                         self.begin_leaving();

@@ -251,6 +251,7 @@ pub(super) async fn start(
     tokio::spawn(control::serve(listener, shared.clone()));
     tokio::spawn(super::publish::publish(shared.clone()));
     tokio::spawn(super::copies::supervise(shared.clone()));
+    tokio::spawn(super::boot::explain(shared.clone()));
     tokio::spawn(crate::heap::trim());
     tokio::spawn(super::publish::inspect(shared.clone()));
     let known = Arc::downgrade(&shared);

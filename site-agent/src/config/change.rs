@@ -27,6 +27,8 @@ impl Config {
         must(self.metrics == new.metrics, "metrics", restart);
         must(self.recorder == new.recorder, "recorder", restart);
         must(self.guard == new.guard, "guard", restart);
+        let root = |c: &Config| c.root_ticket().map(|ticket| ticket.name.clone());
+        must(root(self) == root(new), "the root ticket", "reboot the machine");
         // The node process judges changes of its own settings.
         must(self.cluster() == new.cluster(), "cluster", restart);
         must(self.node == new.node, "node", restart);

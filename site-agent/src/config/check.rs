@@ -78,6 +78,7 @@ pub fn check(config: &Config) -> Vec<Finding> {
     c.fences(config);
     c.alerts(config);
     c.tickets(config);
+    c.root(config);
     c.found.sort_by_key(|f| f.level);
     c.found
 }

@@ -25,6 +25,7 @@ mod names;
 mod nodes;
 mod order;
 mod place;
+mod root;
 pub(crate) mod speakers;
 mod tickets;
 pub mod types;
@@ -39,6 +40,7 @@ pub use invited::InvitedFile;
 pub use keys::check_keys;
 pub use nodes::{NODE_SOCKET, node_keys};
 pub use place::nearest;
+pub(crate) use root::ROOT_DATA;
 use serde::de::DeserializeOwned;
 pub use tierce_wire::units::{Span, SpanError};
 pub use types::{
@@ -142,7 +144,7 @@ impl Config {
 }
 
 /// Settings in use, beside the data.
-const IN_USE: &str = "in-use.toml";
+pub(crate) const IN_USE: &str = "in-use.toml";
 
 /// The text of a file, within [`MAX_FILE_BYTES`].
 pub fn read_text(path: &Path) -> Result<String, ConfigError> {

@@ -59,6 +59,9 @@ impl Config {
 
     /// Fills in the defaults that depend on other keys.
     pub(super) fn complete(&mut self) {
+        if self.root_ticket().is_some() {
+            self.guard.spawn.get_or_insert(false);
+        }
         if self.data.as_os_str().is_empty() {
             self.data = "/var/lib/tierce".into();
             self.control.get_or_insert_with(|| "/run/tierce/control.sock".into());

@@ -208,7 +208,7 @@ impl Checker {
                 self.warn(&place, what, "lower it, or choose a slower profile");
             }
         }
-        if t.resources.is_empty() && !t.has_endpoint() && !self.cluster {
+        if t.resources.is_empty() && !t.has_endpoint() && !t.is_root() && !self.cluster {
             self.say(
                 Level::Info,
                 place,

@@ -226,6 +226,9 @@ pub struct TicketConfig {
     /// ignore this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,
+    /// This machine mounts its root file system only while it holds the ticket. See
+    /// [early-start.md](early-start.md). Default: false.
+    pub root: Option<bool>,
     /// The database that follows the ticket. It is promoted before the resources start.
     pub data: Option<Box<DataConfig>>,
     /// The resources, in the order in which they start.

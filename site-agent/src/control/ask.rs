@@ -529,7 +529,9 @@ impl Client<'_> {
             return Err(busy());
         }
         begun.await.map_err(|_| answer::ended())?;
-        let text = if release {
+        let text = if self.shared.config().root_ticket().is_some() {
+            "the agent ends; the agent of the initramfs keeps the root ticket".to_owned()
+        } else if release {
             "the agent gives its tickets up and ends".to_owned()
         } else {
             "the agent ends; what runs is stopped by the guard when the lease ends".to_owned()

@@ -131,6 +131,7 @@ impl Service {
                         return driver.act(action, context.env, permit, timeout).await;
                     }
                     (Work::Data(_), _) => return Verdict::NotRunning,
+                    (Work::Root, _) => return super::root::act(action),
                     (Work::Cluster(cluster), _) => {
                         return cluster::act(&cluster, &place, action, held, timeout).await;
                     }

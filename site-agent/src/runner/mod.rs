@@ -42,6 +42,7 @@ mod pacemaker;
 pub(crate) mod primaries;
 mod processes;
 mod readiness;
+mod root;
 mod service;
 mod settings;
 mod stop_ticket;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use tierce_dns::{Prepared, Sight};
 use tierce_executor::{Action, Context, Executor, Status};
 use tierce_guard_link::{GuardLink, News};
+use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{SessionId, Term, TicketId};
 use tierce_ticket::message::Readiness;
 use tierce_ticket::time::HolderTime;
@@ -29,11 +30,12 @@ use super::nodes::Nodes;
 use super::pacemaker::PacemakerPlace;
 use super::processes::{Owner, Process};
 use super::readiness::Checks;
-use super::settings::Setting;
+use super::settings::{Setting, Work};
 use super::stop_ticket::left_over;
 use super::watched::Watched;
 use super::{Ask, Mailbox, RunnerEvent, RunnerOptions, RunnerOrder};
 use crate::config::TicketConfig;
+use crate::early;
 
 /// A ticket that has something to run here.
 pub(super) struct Full {
@@ -56,6 +58,15 @@ pub(super) struct Full {
     pub(super) due: Option<HolderTime>,
     /// When an action of it ended last.
     pub(super) acted_at: HolderTime,
+}
+
+impl Full {
+    /// Whether root may be mounted under this ticket, and the site's lease still covers it.
+    fn keeps_root(&self) -> bool {
+        self.setting.specs.contains(&Work::Root)
+            && self.own_deadline.is_none()
+            && early::may_be_mounted()
+    }
 }
 
 /// Where the update of a ticket's names stands.
@@ -377,7 +388,12 @@ impl Service {
                 Some(index) => self.step(now, index, Input::Run(term)),
                 None => self.run_bare(ticket, term),
             },
-            RunnerOrder::Stop { ticket, name, term, by, .. } => match self.find(ticket, &name) {
+            RunnerOrder::Stop { ticket, name, term, by, why } => match self.find(ticket, &name) {
+                // The guard must get renewals until the reboot, also from an agent that is new.
+                Some(index) if why == StopReason::Handover && self.full[index].keeps_root() => {
+                    early::request_reboot();
+                    self.step(now, index, Input::Run(term));
+                }
                 Some(index) => self.step(now, index, Input::Stop { term, by }),
                 None => self.stop_bare(ticket, term),
             },

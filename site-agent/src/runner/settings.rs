@@ -32,6 +32,8 @@ pub(crate) enum Work {
     Resource(ResourceSpec),
     /// All that the cluster of the site's nodes runs under the ticket.
     Cluster(Cluster),
+    /// This machine's root file system.
+    Root,
 }
 
 impl Work {
@@ -40,6 +42,7 @@ impl Work {
             Self::Data(_) => "primary",
             Self::Resource(spec) => &spec.id,
             Self::Cluster(_) => "cluster",
+            Self::Root => "root",
         }
     }
 
@@ -50,6 +53,7 @@ impl Work {
             Self::Resource(spec) => spec.agent.to_string(),
             Self::Cluster(Cluster::Nodes(socket)) => socket.display().to_string(),
             Self::Cluster(Cluster::Pacemaker { .. }) => "pacemaker".to_owned(),
+            Self::Root => "initramfs".to_owned(),
         }
     }
 }
@@ -73,6 +77,7 @@ impl Setting {
     /// Whether the runner has anything to do for it; most of many tickets have not.
     pub(crate) fn has_work(ticket: &TicketConfig) -> bool {
         !ticket.resources.is_empty()
+            || ticket.is_root()
             || ticket.data.is_some()
             || !ticket.gates.is_empty()
             || ticket.address.is_some()
@@ -170,10 +175,21 @@ impl Setting {
                 restarts: limits::RESTARTS,
             });
         }
+        if ticket.is_root() {
+            specs.push(Work::Root);
+            parts.push(PartPlan {
+                name: "the root file system".to_owned(),
+                start_timeout: limits::START_TIMEOUT,
+                stop_timeout: stop_budget,
+                monitor_timeout: limits::MONITOR_TIMEOUT,
+                monitor_interval: None,
+                restarts: 0,
+            });
+        }
         let plan = Plan {
             parts,
             endpoints,
-            guarded: guard && (dependents || unwatched) && loss != Loss::Freeze,
+            guarded: guard && (dependents || unwatched || ticket.is_root()) && loss != Loss::Freeze,
             forbidden,
             stop_budget,
         };

@@ -89,6 +89,8 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     for (work, plan) in setting.specs.iter().zip(&setting.plan.parts).rev() {
         let spec = match work {
             Work::Resource(spec) => spec,
+            // Also before the mount: a frozen agent may allow it when it wakes.
+            Work::Root => return Err(still(work.id(), super::root::MOUNTED.to_owned())),
             Work::Data(data) => {
                 let driver = Driver::new(config, name, data);
                 let demoted = driver.run(&CopyStep::Demote, setting.plan.stop_budget).await;

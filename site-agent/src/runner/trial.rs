@@ -120,6 +120,7 @@ impl Trial {
                     }
                 }
                 Work::Cluster(_) => {}
+                Work::Root => return Err("a root file system has no trial start".to_owned()),
             }
         }
         Ok(trial)

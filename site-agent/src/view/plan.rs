@@ -113,7 +113,9 @@ impl Scene {
             return (d, format!("the last start that {to} told of"), StepKind::KnownStart);
         }
         let in_file = self.config.ticket(t.name.as_str());
-        if here && in_file.is_none_or(|c| c.resources.is_empty() && c.data.is_none()) {
+        if here
+            && in_file.is_none_or(|c| c.resources.is_empty() && c.data.is_none() && !c.is_root())
+        {
             return (Duration::ZERO, "nothing runs under it here".to_owned(), StepKind::KnownStart);
         }
         (

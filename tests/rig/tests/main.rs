@@ -1,6 +1,7 @@
 //! The rig and its lab keep their word.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
+mod early;
 mod guest;
 mod hostile;
 mod lab;

@@ -31,6 +31,8 @@ pub enum Stopping {
     AtBudget,
     /// Ten times as long.
     Beyond,
+    /// Never, like a root file system. The guard resets the node.
+    ByReset,
 }
 
 /// One node of one site, or an arbitrator's.

@@ -30,6 +30,8 @@ impl World {
                     Stopping::Within => self.lots.below(budget),
                     Stopping::AtBudget => budget,
                     Stopping::Beyond => 10 * budget,
+                    Stopping::ByReset if self.nodes[i].running.contains_key(ticket) => return,
+                    Stopping::ByReset => 0,
                 };
                 self.push(
                     self.now + took,
@@ -91,6 +93,9 @@ impl World {
         for t in due {
             note!(self, "{:<6} guard kills ticket {t}", self.nodes[i].name);
             self.nodes[i].running.remove(&t);
+            if matches!(self.nodes[i].stopping, Stopping::ByReset) {
+                return self.power_off(i);
+            }
         }
     }
 

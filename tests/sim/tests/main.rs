@@ -6,6 +6,7 @@ mod duties;
 mod hostile;
 mod membership;
 mod replay;
+mod root;
 mod scenarios;
 mod schedule;
 mod signatures;

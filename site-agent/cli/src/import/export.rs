@@ -224,6 +224,7 @@ fn lost(t: &TicketConfig) -> Vec<(&'static str, &'static str)> {
             "booth waits for no proof that the old site is down, only for its times",
         ),
         (loss, "loss-policy", "write it into the rsc_ticket constraint"),
+        (t.root == Some(true), "root", "booth does not run before root is mounted"),
         (t.data.is_some(), "data", "booth knows no data: use a promotable clone in Pacemaker"),
         (
             t.gates.len() > 1,

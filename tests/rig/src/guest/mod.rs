@@ -7,6 +7,7 @@
 //! A [`Plan`] describes a guest, and [`Plan::boot`] starts it. A reset ends the [`Guest`]; booting
 //! the same plan again is its next boot. An emulated boot costs seconds of CPU time. So a test with
 //! guests has `guest` in its name, and most are ignored: `tests/run guests` runs them all.
+//! `TIERCE_CONSOLES=1` shows their consoles meanwhile.
 
 mod image;
 mod running;
@@ -17,7 +18,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 pub use image::{Image, Kernel};
-pub use running::{End, Guest, How};
+pub use running::{End, Guest, How, SHELL};
 
 use crate::error::Result;
 use crate::net::Namespace;
@@ -106,6 +107,7 @@ impl Lan {
 pub struct Plan {
     name: String,
     image: Image,
+    initramfs: Option<PathBuf>,
     memory_mib: u32,
     arguments: Vec<String>,
     disks: Vec<PathBuf>,
@@ -119,12 +121,21 @@ impl Plan {
         Self {
             name: name.to_owned(),
             image,
+            initramfs: None,
             memory_mib: 256,
             arguments: Vec::new(),
             disks: Vec::new(),
             watchdog: None,
             network: None,
         }
+    }
+
+    /// Boots this initramfs in place of the image. It must load its modules and set its address.
+    /// [`Plan::boot`] then waits for no shell: see [`Guest::wait_for_shell`].
+    #[must_use]
+    pub fn initramfs(mut self, path: &Path) -> Self {
+        self.initramfs = Some(path.to_owned());
+        self
     }
 
     /// Sets the memory. It must hold the image twice, beside 100 MiB for the kernel.
@@ -199,10 +210,15 @@ impl Plan {
             lan.space.place(&mut qemu)?;
             script.push(format!("ifconfig eth0 {} netmask 255.255.255.0", Lan::address(*number)));
         }
-        script.push(running::SHELL.to_owned());
+        if let Some(initramfs) = &self.initramfs {
+            qemu.arg("-initrd").arg(initramfs);
+            return Guest::start(qemu, dir);
+        }
+        script.push(SHELL.to_owned());
         let archive = dir.path().join("initramfs");
         self.image.write(&script.join("\n"), &archive)?;
         qemu.arg("-initrd").arg(archive);
-        Guest::start(qemu, dir)
+        let guest = Guest::start(qemu, dir)?;
+        guest.wait_for_shell().map(|()| guest)
     }
 }

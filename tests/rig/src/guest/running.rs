@@ -18,8 +18,8 @@ use crate::machine::die_with_us;
 use crate::proc::cpu_of;
 
 /// Runs one quoted command for each line on the second serial port. An answer is the command's
-/// output, the byte [`STATUS`], and a line with the exit status.
-pub(super) const SHELL: &str = r#"exec 3<>/dev/ttyS1; stty raw -echo <&3; printf '\0360\n' >&3
+/// output, the byte 0x1e, and a line with the exit status.
+pub const SHELL: &str = r#"exec 3<>/dev/ttyS1; stty raw -echo <&3; printf '\0360\n' >&3
 while IFS= read -r line <&3; do
 	eval "line=$line"; (eval "$line") </dev/null >&3 2>&3 3>&-; printf '\036%s\n' $? >&3
 done"#;
@@ -112,8 +112,19 @@ impl Guest {
         let shell = Mutex::new(Shell { port: BufReader::new(shell), unread: 0 });
         let guest = Self { qemu, shell, monitor, seen, _dir: dir };
         guest.order("qmp_capabilities")?;
-        guest.ask("the guest boots", "")?;
         Ok(guest)
+    }
+
+    /// Waits until the guest has started [`SHELL`]. Call it once, and only for a guest with an
+    /// initramfs of its own.
+    pub fn wait_for_shell(&self) -> Result<()> {
+        self.ask("the guest boots", "").map(drop)
+    }
+
+    /// Types a line on the console.
+    pub fn type_line(&self, line: &str) -> Result<()> {
+        let typed = self.qemu.0.stdin.as_ref().and_then(|mut keys| writeln!(keys, "{line}").ok());
+        typed.ok_or_else(|| late(&self.seen, line))
     }
 
     /// Runs a shell command in a subshell, and returns what it wrote to both outputs, trimmed.
@@ -263,14 +274,19 @@ fn late(seen: &Shared, what: &str) -> RigError {
 /// started it.
 fn spawn(mut command: Command, seen: Shared) -> std::io::Result<Qemu> {
     let (console, writer) = std::io::pipe()?;
-    command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
+    command.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer);
     die_with_us(&mut command);
     let (tell, started) = mpsc::channel();
     std::thread::spawn(move || {
-        let _ = tell.send(command.spawn().map(Qemu));
+        let qemu = command.spawn().map(Qemu);
+        let shown = std::env::var_os("TIERCE_CONSOLES").and(qemu.as_ref().ok().map(|q| q.0.id()));
+        let _ = tell.send(qemu);
         drop(command);
         for line in BufReader::new(console).split(b'\n').map_while(std::io::Result::ok) {
             let line = String::from_utf8_lossy(&line).trim_end().to_owned();
+            if let Some(guest) = shown {
+                eprintln!("{} guest {guest}: {line}", Mono::now());
+            }
             seen.get().console.push((Mono::now(), line));
         }
         seen.get().closed += 1;

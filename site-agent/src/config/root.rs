@@ -1,0 +1,97 @@
+//! The rules for a file with a root ticket (docs/early-start.md).
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use super::check::Checker;
+use super::types::{Config, TicketConfig};
+
+/// Where the initramfs mounts the machine's own disk.
+pub(crate) const ROOT_DATA: &str = "/var/lib/tierce";
+/// The fence agents that the initramfs has.
+const FENCE_AGENTS: [&str; 2] = ["fence_tierce_ipmi", "fence_tierce_redfish"];
+
+impl TicketConfig {
+    pub(crate) fn is_root(&self) -> bool {
+        self.root == Some(true)
+    }
+}
+
+impl Config {
+    /// The ticket that this machine needs to mount its root file system.
+    pub(crate) fn root_ticket(&self) -> Option<&TicketConfig> {
+        self.tickets.iter().find(|ticket| ticket.is_root())
+    }
+}
+
+impl Checker {
+    pub(super) fn root(&mut self, c: &Config) {
+        let Some(t) = c.root_ticket() else { return };
+        let place = format!("[[ticket]] {}, root", t.name);
+        let resort = c.guard.last_resort.as_deref().and_then(|word| word.split(':').next());
+        let runs_more =
+            !t.resources.is_empty() || !t.gates.is_empty() || t.data.is_some() || t.has_endpoint();
+        let mut addresses = c.members.iter().flat_map(|member| &member.addresses);
+        let mut devices = c.fences.iter().flat_map(|fence| &fence.devices);
+        let mut paths = [&c.pki, &c.ca, &c.guard.socket].into_iter().flatten();
+        let rules = [
+            (
+                resort == Some("watchdog"),
+                "only a watchdog takes root away from a machine that hangs",
+                "set last-resort = \"watchdog\" in [guard]",
+            ),
+            (
+                self.timing.watchdog.as_secs() > 0,
+                "a watchdog's timeout is at least one second",
+                "choose a slower profile",
+            ),
+            (
+                c.guard.spawn != Some(true) && c.guard.program.is_none(),
+                "the initramfs starts the only guard",
+                "remove spawn and program from [guard]",
+            ),
+            (
+                t.loss_policy.as_deref() == Some("fence"),
+                "a machine that loses this ticket must reset",
+                "set loss-policy = \"fence\"",
+            ),
+            (
+                c.members.len() >= 3,
+                "the holder needs a majority while the other machine reboots",
+                "add an arbitrator",
+            ),
+            (c.cluster.is_none(), "the site must be one machine", "remove nodes and [cluster]"),
+            (
+                c.tickets.len() == 1 && !runs_more,
+                "the agent of the initramfs can start and stop nothing else",
+                "remove other tickets and this ticket's tables; let init start the services",
+            ),
+            (
+                c.data == Path::new(ROOT_DATA) && paths.all(|path| path.starts_with(ROOT_DATA)),
+                "the initramfs has only the machine's own disk, at /var/lib/tierce",
+                "remove data, pki, ca and the guard's socket",
+            ),
+            (
+                addresses.all(|address| address.parse::<SocketAddr>().is_ok()),
+                "the agent of the initramfs resolves no host names",
+                "give the members IP addresses",
+            ),
+            (
+                devices.all(|device| FENCE_AGENTS.contains(&device.agent.as_str())),
+                "the initramfs lacks this file's fence agent",
+                "use fence_tierce_ipmi or fence_tierce_redfish",
+            ),
+        ];
+        for (_, what, next) in rules.into_iter().filter(|(holds, ..)| !holds) {
+            self.error(&place, what, next);
+        }
+        if t.regrant.as_deref().is_none_or(|word| word == "lapse") {
+            let what = "a paused virtual machine would write to root after its lease";
+            self.warn(&place, what, "on virtual machines, set regrant = \"fenced\"");
+        }
+        if !c.alerts.is_empty() {
+            let what = "a machine that waits in its initramfs sends no alerts";
+            self.warn(&place, what, "watch the arbitrator's metrics, too");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Holds the boot until root may be mounted, and tells the console why.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::process::Child;
+use std::time::{Duration, Instant};
+
+use super::{FILES, LOOK, Note, identity, keeper, may_be_mounted, own_file};
+use crate::config::Config;
+
+/// The console repeats what it waits for, because somebody may connect to it later.
+const REPEAT: Duration = Duration::from_mins(1);
+
+/// Returns `Ok` only when this site holds the ticket and the guard watches it.
+pub(crate) fn wait(timeout: Option<Duration>) -> Result<(), String> {
+    if !Path::new(FILES).exists() {
+        return Err("this command runs only in an initramfs: docs/early-start.md".to_owned());
+    }
+    let config = Config::load(&own_file()).map_err(|e| e.to_string())?;
+    let (Some(ticket), Some(identity)) = (config.root_ticket(), identity(&config)) else {
+        return Err(format!("{} has no ticket with `root = true`", own_file().display()));
+    };
+    let (site, ticket) = (&config.site, &ticket.name);
+    let mut keeper = start(&identity).map_err(|e| format!("the keeper did not start: {e}"))?;
+    let begun = Instant::now();
+    let (mut said, mut said_at) = (String::new(), begun);
+    while !Note::Allowed.exists() {
+        if keeper.as_mut().is_some_and(|keeper| !matches!(keeper.try_wait(), Ok(None))) {
+            return Err(format!("the keeper has ended:\n{}", keeper::last_words()));
+        }
+        if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
+            return Err(format!("{site} did not get ticket {ticket} in time: {said}"));
+        }
+        let waits = Note::Waits.read();
+        if !waits.is_empty() && (waits != said || said_at.elapsed() >= REPEAT) {
+            println!("tierce: {site} waits for ticket {ticket}: {waits}");
+            (said, said_at) = (waits, Instant::now());
+        }
+        std::thread::sleep(LOOK);
+    }
+    if Note::Reboot.exists() {
+        return Err(format!("{site} must give ticket {ticket} up; reboot this machine"));
+    }
+    // Another machine may have written to blocks that this one has read while it waited.
+    fs::write("/proc/sys/vm/drop_caches", "1").map_err(|e| format!("dropping caches: {e}"))?;
+    println!("tierce: {site} holds ticket {ticket}: root may be mounted");
+    Ok(())
+}
+
+/// Starts the keeper, unless an earlier call has done so.
+fn start(identity: &str) -> io::Result<Option<Child>> {
+    if !Path::new(Note::DIR).exists() {
+        DirBuilder::new().recursive(true).mode(0o700).create(Note::DIR)?;
+        Note::Unmounted.open()?;
+    }
+    if may_be_mounted() || Note::Keeper.lock().is_none() {
+        return Ok(None);
+    }
+    fs::write(Note::Identity.path(), identity)?;
+    super::tell("the agent starts");
+    keeper::named("@tierce-keeper")?.args(["early", "--keep"]).spawn().map(Some)
+}

@@ -65,9 +65,9 @@ impl Duel {
                 let name = format!("{n}-{}", Mono::now().0);
                 let held = echo.round().iter().position(|who| who.contains(&n)).and_then(|a| {
                     let mut holder = Client::connect(public(a), LINGER).ok()?.log_in().ok()?;
-                    Some((holder.open_exclusive(&name).ok()?, holder))
+                    Some((a, holder.open_exclusive(&name).ok()?, holder))
                 });
-                let Some((file, mut holder)) = held else { continue };
+                let Some((address, file, mut holder)) = held else { continue };
                 let ended = Arc::new(OnceLock::new());
                 let (shared, opened) = (Arc::clone(&ended), Instant::now());
                 threads.spawn(move || {
@@ -81,7 +81,8 @@ impl Duel {
                 });
                 let its_turn = || {
                     let waits = || !self.contested.load(SeqCst) && ended.get().is_none();
-                    while waits() && !over.load(SeqCst) {
+                    // A holder whose address has moved would notice that only by its timeout.
+                    while waits() && !over.load(SeqCst) && echo.round()[address].contains(&n) {
                         sleep(PAUSE);
                     }
                     goes_on(&ended)

@@ -32,9 +32,9 @@ impl Freeze {
     /// the others take over.
     fn random(random: &mut Random) -> Self {
         let mut below = |n: u64| random.next_u64() % n;
-        let (least, most) = match below(10) {
-            0..7 => (50, 800),
-            7..9 => (800, 4_000),
+        let (least, most) = match below(20) {
+            0..15 => (50, 400),
+            15..19 => (400, 4_000),
             _ => (4_000, LONGEST.as_millis() as u64),
         };
         Self {
@@ -151,10 +151,10 @@ fn on_cluster(
         let done = plan.try_for_each(|freeze| {
             let (victim, begun) = ((leader + freeze.after_leader) % NODES, Instant::now());
             let mut act = || -> tierce_rig::Result<()> {
+                samba.wait("a client writes", || duels[victim].is_armed().then_some(()))?;
                 for bits in &answered {
                     bits.store(0, SeqCst);
                 }
-                samba.wait("a client writes", || duels[victim].is_armed().then_some(()))?;
                 samba.signal(victim, freeze.whom, SIGSTOP);
                 duels[victim].contested.store(true, SeqCst);
                 sleep(freeze.length);

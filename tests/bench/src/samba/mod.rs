@@ -41,7 +41,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 1_000)]
     freezes: usize,
     /// The number of clusters that share the freezes.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     jobs: u64,
     /// Seed of the freezes.
     #[arg(long)]

@@ -103,7 +103,7 @@ pub(super) fn site_change(table: &mut Table) -> anyhow::Result<()> {
     until(PATIENCE, || send("grant", 0)).with_context(|| failed("the grant"))?;
     silence(&heads, || Ok(()))?.with_context(|| failed("the first start"))?;
     let moved = silence(&heads, || send("move", 1).map(drop).with_context(|| failed("the move")))?;
-    table.row("site.move", "ms", moved, None).bar(ms(WATCH));
+    table.row("site.move", "ms", moved, None).bar(ms(WATCH)).note("the bar only asks for an end");
     sleep(CALM);
     let lost = silence(&heads, || Ok(machines(1).try_for_each(|n| sites.node(n).power_off())?))?;
     table.row("site.power-off", "ms", lost, None).bar(ms(WATCH)).note("profile lan");

@@ -10,7 +10,6 @@ const NEGOTIATE: u16 = 0;
 const SESSION_SETUP: u16 = 1;
 const TREE_CONNECT: u16 = 3;
 const CREATE: u16 = 5;
-const CLOSE: u16 = 6;
 const WRITE: u16 = 9;
 const HEADER: usize = 64;
 const PENDING: u32 = 0x103;
@@ -87,11 +86,6 @@ impl Client {
     pub fn write(&mut self, file: &Handle, data: &[u8]) -> io::Result<()> {
         let write = record(16, &[(0, 49), (2, 112), (4, data.len() as u64)]);
         self.ask(WRITE, &[&write, &file.0, &[0; 16], data]).map(drop)
-    }
-
-    /// Closes a file.
-    pub fn close(&mut self, file: &Handle) -> io::Result<()> {
-        self.ask(CLOSE, &[&record(8, &[(0, 24)]), &file.0]).map(drop)
     }
 
     fn ask(&mut self, command: u16, body: &[&[u8]]) -> io::Result<Vec<u8>> {

@@ -286,6 +286,8 @@ impl Service {
         let own = primitive(doc, parent, &self.name, &agent, parameters, every);
         if is_ctdb {
             start_timeout(doc, own, &self.name, "90s");
+            // A stall during the start fails it. That must not bar the node for ever.
+            pairs(doc, own, "meta_attributes", &self.name, [("failure-timeout", "60s")]);
         }
         if let Some(ticket) = ticket {
             tie(doc, &top, ticket);

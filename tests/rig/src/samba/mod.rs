@@ -29,7 +29,8 @@ use crate::{Machine, Programs, Result, RigError, sites, until};
 pub const NEEDS: &[&str] = &["/usr/sbin/ctdbd", "/usr/sbin/smbd", "/usr/sbin/ethtool"];
 /// CTDB on all nodes of a site, as a CIB has it. The clone's id is `files`.
 pub const CLONE: &str = r#"<clone id="files">
-<primitive id="ctdb" class="ocf" provider="tierce" type="ctdb"><operations>
+<primitive id="ctdb" class="ocf" provider="tierce" type="ctdb"><meta_attributes id="ctdb-meta">
+<nvpair id="ctdb-again" name="failure-timeout" value="60s"/></meta_attributes><operations>
 <op id="ctdb-start" name="start" interval="0" timeout="120s"/>
 <op id="ctdb-stop" name="stop" interval="0" timeout="60s"/>
 <op id="ctdb-monitor" name="monitor" interval="2s" timeout="60s"/>

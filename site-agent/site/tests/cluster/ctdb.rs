@@ -7,7 +7,11 @@ use nix::sys::signal::Signal::SIGSTOP;
 use tierce_rig::samba::{CLONE, Client, Echo, Kind, NEEDS, NODES, PATIENCE, Samba, Whom, public};
 use tierce_rig::{Programs, may_run, until};
 
-const TIE: &str = r#"<constraints><rsc_ticket id="t" rsc="files" ticket="nas" loss-policy="stop"/></constraints>"#;
+const TIE: &str = concat!(
+    "<constraints>",
+    r#"<rsc_ticket id="t" rsc="files" ticket="nas" loss-policy="stop"/>"#,
+    "</constraints>"
+);
 const CUT: &str =
     "nft 'add table ip cut; add chain ip cut in { type filter hook input priority 0; }
     add rule ip cut in tcp dport 4379 drop; add rule ip cut in tcp sport 4379 drop'";

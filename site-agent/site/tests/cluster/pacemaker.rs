@@ -169,6 +169,12 @@ fn a_lease_ends_in_time_while_pacemaker_is_busy_with_another_service() {
     });
     // The ticket is back before Pacemaker takes commands on every node.
     wait(&sites, "the slow service is told to stop", || sites.keep_busy(0, false));
+    // A busy Pacemaker probes nothing. Without the probe, the site cannot confirm its last stop.
+    wait(&sites, "both nodes have probed the service", || {
+        let status = sites.shell(machines(0).start, "cibadmin --query --scope status")?;
+        let probed = status.matches("<lrm_resource id=\"web\"").count();
+        (probed == Manager::Pacemaker.nodes(0).len()).then_some(())
+    });
     sites.keep_busy(0, true).unwrap();
     move_to(&sites, 0);
     assert!(at(&sites, 0).is_some(), "{}", sites.tails());

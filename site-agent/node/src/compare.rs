@@ -250,8 +250,8 @@ impl fmt::Display for Finding {
             ),
             Self::Untied { resources, ticket, .. } => write!(
                 f,
-                "{} would run without the ticket {ticket}, also while another site runs it; put \
-                 the rsc_ticket back",
+                "{} would run without the ticket {ticket}, also while another site runs it; keep \
+                 its rsc_ticket, with the same role and loss-policy",
                 list(resources)
             ),
             Self::Free { resources } => write!(

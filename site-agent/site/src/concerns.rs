@@ -218,7 +218,8 @@ impl Look<'_> {
             if !tickets.iter().any(|known| known == ticket) {
                 self.found.push((
                     format!("{id} names the unknown ticket {ticket}, so its resources never start"),
-                    "add the ticket to agent.toml, or correct the constraint: tierce cib show"
+                    "add the ticket to agent.toml; or correct the output of tierce cib show, and \
+                     apply it with tierce cluster push --force"
                         .to_owned(),
                 ));
             }

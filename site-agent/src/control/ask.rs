@@ -156,8 +156,8 @@ impl Client<'_> {
                     format!("there is no ticket {n} in the ledger, although agent.toml has it"),
                     "nothing has changed",
                     "tierce sites",
-                    "the site that is first in the alphabet creates tickets: connect it, and put \
-                     the ticket into its file, too",
+                    "just after a join, try again; otherwise connect the site that is first in the \
+                     alphabet, and put the ticket into its file: that site creates tickets",
                 )));
             }
             tokio::time::sleep(PUBLISH_PAUSE).await;

@@ -86,7 +86,9 @@ fn push(socket: &Path, old: &Document, mut new: Document) -> Result<(), Failure>
             let what = "somebody else has changed the configuration at the same time";
             return refuse(codes::RETRY, what, "repeat the command");
         } else if let Some(id) = starts_untied(&finding, &new) {
-            let next = format!("first: pcs resource disable {id}; then set {FORCE}=1");
+            let next = format!(
+                "only if you are deleting it: first pcs resource disable {id}, then set {FORCE}=1"
+            );
             return refuse(codes::UNSAFE, &finding.to_string(), &next);
         } else if !force {
             let next = format!("if you mean it, set {FORCE}=1, or use tierce cluster push --force");

@@ -489,7 +489,6 @@ fn write_record(doc: &mut Document, status: NodeId, places: &mut Places, record:
     if found.is_none() {
         places.resources.insert((record.node.clone(), record.rsc.clone()), entry);
     }
-    let key = format!("{}_{}_{}", record.rsc, record.task, record.interval);
     let failed = record.rc != record.target_rc && record.ended != Some(Ended::Pending);
     let id = if failed && record.task != "stop" && record.interval > 0
         || failed && record.task == "monitor"
@@ -498,7 +497,7 @@ fn write_record(doc: &mut Document, status: NodeId, places: &mut Places, record:
     } else if record.interval == 0 && record.task != "monitor" {
         format!("{}_last_0", record.rsc)
     } else {
-        key.clone()
+        key(record)
     };
     let last = doc
         .element(entry)
@@ -509,20 +508,35 @@ fn write_record(doc: &mut Document, status: NodeId, places: &mut Places, record:
     let call = places.calls.entry(record.node.clone()).or_insert(0);
     *call = (*call).max(last) + 1;
     let call = *call;
-    // An older entry of the same name gives way.
-    let old = doc.element(entry).children_named("lrm_rsc_op").filter(|o| o.id() == Some(&id));
+    remove_operation(doc, entry, &record.task, record.interval);
+    // The stop that follows replaces the last action, so a failure gets a second entry. Its reason,
+    // its on-fail and its failure-timeout need that. A cancelled action has not failed.
+    let is_cancelled = record.ended == Some(Ended::Failed);
+    if failed && !is_cancelled && matches!(&*record.task, "start" | "promote") {
+        write_entry(doc, entry, &format!("{}_last_failure_0", record.rsc), call, record);
+    }
+    write_entry(doc, entry, &id, call, record);
+}
+
+fn key(record: &Record) -> String {
+    format!("{}_{}_{}", record.rsc, record.task, record.interval)
+}
+
+/// Writes one `lrm_rsc_op`, in place of an older one with that id.
+fn write_entry(doc: &mut Document, entry: NodeId, id: &str, call: i64, record: &Record) {
+    let old = doc.element(entry).children_named("lrm_rsc_op").filter(|o| o.id() == Some(id));
     let old: Vec<NodeId> = old.map(tierce_cib::xml::Element::node_id).collect();
     for o in old {
         doc.remove(o);
     }
-    remove_operation(doc, entry, &record.task, record.interval);
     let op = doc.create(entry, "lrm_rsc_op");
-    doc.set(op, "id", &id);
-    doc.set(op, "operation_key", &key);
+    doc.set(op, "id", id);
+    doc.set(op, "operation_key", &key(record));
     doc.set(op, "operation", &record.task);
     let key = format!("-1:0:{}:xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", record.target_rc);
     let probe = record.task == "monitor" && record.interval == 0;
-    let as_codes_say = if failed && !probe { Ended::Failed } else { Ended::Done };
+    let as_codes_say =
+        if record.rc != record.target_rc && !probe { Ended::Failed } else { Ended::Done };
     let status_word = record.ended.unwrap_or(as_codes_say).word();
     doc.set(op, "transition-key", &key);
     doc.set(op, "transition-magic", &format!("{status_word}:{};{key}", record.rc));

@@ -77,7 +77,11 @@ impl Task {
                 let ended = self.underway.ended(call);
                 if let Some((rsc, task)) = &ended {
                     let Ending { rc, took, reason, .. } = &ending;
-                    tracing::debug!(rsc, task, rc, took, reason, "an action has ended");
+                    if *rc == 0 || task == "monitor" {
+                        tracing::debug!(rsc, task, rc, took, reason, "an action has ended");
+                    } else {
+                        tracing::warn!(rsc, task, rc, took, reason, "an action has failed");
+                    }
                 }
                 if let Some((rsc, task)) = ended.filter(|_| ending.rc == 0) {
                     ticket_resources::ended(&self.file.folder, &rsc, &task);

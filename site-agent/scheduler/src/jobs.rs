@@ -120,7 +120,10 @@ impl Operation {
         let (node, rsc) = (record.node.clone(), record.rsc.clone());
         let op = format!("{}_{}", record.task, record.interval);
         let mut changes = vec![Change::Result(Box::new(record))];
-        if let Some(add) = self.failure.filter(|_| !ending.blameless && !self.succeeded(ending)) {
+        // A degraded resource still works, so it must not reach its migration-threshold.
+        let degraded = matches!((self.record.target_rc, ending.rc), (0, 190) | (8, 191));
+        let failed = !ending.blameless && !degraded && !self.succeeded(ending);
+        if let Some(add) = self.failure.filter(|_| failed) {
             changes.push(Change::CountFailure { node, rsc, op, now: ending.now, add: Some(add) });
         }
         changes

@@ -56,6 +56,7 @@ pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<(String, 
     look.nodes();
     look.fencing();
     look.failures();
+    look.degraded();
     look.maintenance();
     look.dumps();
     look.alerts();
@@ -282,6 +283,27 @@ impl Look<'_> {
                     &format!("repair it, then: crm_resource --cleanup --resource {id}"),
                 );
             }
+        }
+    }
+
+    /// Resources whose newest result on some node is "degraded".
+    fn degraded(&mut self) {
+        let mut all: BTreeMap<&str, (Vec<&str>, Option<&str>)> = BTreeMap::new();
+        for node in self.nodes.iter().filter(|node| is_up(self.doc, node)) {
+            let histories = state(self.doc, node).into_iter().flat_map(Element::descendants);
+            for history in histories.filter(|e| e.name() == "lrm_resource") {
+                let call = |op: &Element<'_>| op.attr("call-id")?.parse::<i64>().ok();
+                if let (Some(id), Some(op)) = (history.id(), history.children().max_by_key(call))
+                    && matches!(op.attr("rc-code"), Some("190" | "191"))
+                {
+                    all.entry(id).or_insert((Vec::new(), op.attr("exit-reason"))).0.push(node);
+                }
+            }
+        }
+        for (id, (nodes, why)) in all {
+            let why = why.filter(|why| !why.is_empty()).unwrap_or("its agent gives no reason");
+            let what = format!("{id} is degraded on {}: {why}", nodes.join(", "));
+            self.found.push((what, format!("repair it on {}; no cleanup is needed", nodes[0])));
         }
     }
 

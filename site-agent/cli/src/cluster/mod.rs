@@ -247,6 +247,11 @@ fn failures(cib: &Document) -> Vec<String> {
         let last = |e: &Element<'_>| e.id().is_some_and(|id| id.ends_with("_last_failure_0"));
         for failed in node.descendants().filter(last) {
             let word = |name| failed.attr(name).unwrap_or_default();
+            // The history also keeps surprises there: a probe that finds it running, or "degraded".
+            if matches!((word("interval"), word("rc-code")), ("0", "0" | "8") | (_, "190" | "191"))
+            {
+                continue;
+            }
             let rsc = failed.id().and_then(|id| id.strip_suffix("_last_failure_0"));
             let reason = match word("exit-reason") {
                 "" => format!("it returned {}", word("rc-code")),
@@ -341,6 +346,7 @@ mod tests {
         let cib = r#"<cib><status><node_state uname="n1"><lrm><lrm_resources><lrm_resource id="web">
 <lrm_rsc_op id="web_last_0" operation="stop" rc-code="0"/>
 <lrm_rsc_op id="web_last_failure_0" operation="start" rc-code="1" exit-reason="no disk"/>
+<lrm_rsc_op id="db_last_failure_0" operation="monitor" interval="0" rc-code="0"/>
 </lrm_resource></lrm_resources></lrm></node_state></status></cib>"#;
         let cib = Document::parse(cib.to_owned()).unwrap();
         assert_eq!(failures(&cib), ["start of web on n1: no disk"]);

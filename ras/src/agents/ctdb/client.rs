@@ -3,6 +3,7 @@
 //! The `ctdb` tool would cost a process for each question, and the keeper asks many each second.
 //! CTDB's packets are 32-bit words in the machine's byte order. smbd uses the same protocol.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
@@ -64,10 +65,15 @@ impl Ctdb {
 
     /// The flags that node `at` has for node `of`. A node that cannot be asked is disconnected.
     pub(super) async fn flags(&mut self, at: u32, of: u32) -> io::Result<u32> {
+        Ok(self.nodes(at).await?.remove(&of).unwrap_or(DISCONNECTED))
+    }
+
+    /// The flags that node `at` has for each node.
+    pub(super) async fn nodes(&mut self, at: u32) -> io::Result<BTreeMap<u32, u32>> {
         let (_, data) = self.control(at, Control::Nodes).await?.unwrap_or_default();
         // After the count, each node has its number, its flags, and seven words of address.
         let (nodes, _) = data.get(1..).unwrap_or_default().as_chunks::<9>();
-        Ok(nodes.iter().find(|node| node[0] == of).map_or(DISCONNECTED, |node| node[1]))
+        Ok(nodes.iter().map(|node| (node[0], node[1])).collect())
     }
 
     /// Says what a leader says when it resigns. The local node then tries to take the lock.

@@ -29,6 +29,17 @@ pub(super) fn addresses(path: &Path) -> Result<Vec<IpAddr>> {
     words.filter(|word| !word.starts_with('#')).map(address).collect()
 }
 
+/// The public addresses. A node's own address is refused, because the gate would cut the node off.
+pub(super) fn pool(folder: &Path) -> Result<Vec<IpAddr>> {
+    let path = folder.join("public_addresses");
+    let (pool, nodes) = (addresses(&path)?, addresses(&folder.join("nodes"))?);
+    if let Some(own) = pool.iter().find(|it| nodes.contains(it) || it.is_loopback()) {
+        let why = format!("{}: {own} is a node's own address; remove it", path.display());
+        return Err(Failure::new(Code::NotInstalled, why));
+    }
+    Ok(pool)
+}
+
 /// Sets keys by these lines, and leaves the rest of the file as it is.
 pub(super) fn set(path: &Path, section: Option<&str>, lines: &[String]) -> Result<()> {
     let old = read(path)?;
@@ -72,6 +83,16 @@ fn with(text: &str, section: Option<&str>, new: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_own_address_of_a_node_is_never_gated_or_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("nodes"), "# 10.0.0.2\n10.0.0.1\n").unwrap();
+        for (address, fits) in [("10.0.0.2", true), ("10.0.0.1", false), ("::1", false)] {
+            fs::write(dir.path().join("public_addresses"), format!("{address}/24 eth0")).unwrap();
+            assert_eq!(pool(dir.path()).is_ok(), fits, "{address}");
+        }
+    }
 
     #[test]
     fn only_the_own_key_changes() {

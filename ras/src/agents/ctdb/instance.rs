@@ -87,7 +87,7 @@ impl Instance {
     }
 
     pub(super) fn pool(&self) -> Result<Vec<IpAddr>> {
-        config::addresses(&self.config_dir.join("public_addresses"))
+        config::pool(&self.config_dir)
     }
 
     /// Sets the gate up. One process does so at a time, because it takes several steps.

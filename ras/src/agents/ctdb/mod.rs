@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tierce_gate::Gate;
 use tierce_lock::wire::{HELPER, Name};
+use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Agent;
@@ -67,7 +68,8 @@ node. It does the same when ctdbd hangs, when the node is cut off, and when the 
 
 /// The flags with which a node stays in CTDB, but gets no address.
 const IDLE: [(u32, &str); 4] =
-    [(0x20, "STOPPED"), (8, "BANNED"), (4, "DISABLED"), (2, "UNHEALTHY")];
+    [(0x20, "STOPPED"), (8, "BANNED"), (4, "DISABLED"), (UNHEALTHY, "UNHEALTHY")];
+const UNHEALTHY: u32 = 2;
 /// Those with which it takes no part in recoveries either.
 const INACTIVE: u32 = 0x28;
 
@@ -134,12 +136,20 @@ impl Agent for CtdbAgent {
     async fn ready(&self, _: &Call) -> Result<()> {
         let refuse = |why: String| Err(Failure::new(Code::NotInstalled, why));
         self.0.dead_time().await?;
-        for name in ["ctdbd", "smbd", HELPER] {
+        for name in ["ctdbd", "smbd", "smbcontrol", "testparm", HELPER] {
             program(name)?;
         }
         let folder = &self.0.config_dir;
         if !self.0.smb_conf.is_file() {
             return refuse(format!("{} is missing; set smb_conf", self.0.smb_conf.display()));
+        }
+        // Without CTDB, each smbd would give out locks on the shared files by itself.
+        // A clustered registry cannot be read yet, so no answer is no fault.
+        let mut ask = Command::new("testparm");
+        ask.args(["-s", "-l", "--parameter-name=clustering"]).arg(&self.0.smb_conf);
+        if ask.kill_on_drop(true).output().await?.stdout.trim_ascii() == b"No" {
+            let file = self.0.smb_conf.display();
+            return refuse(format!("{file} must set clustering = yes; check it with testparm"));
         }
         if self.0.pool()?.is_empty() {
             let folder = folder.display();
@@ -164,6 +174,12 @@ fn is_kept(call: &Call) -> Result<bool> {
 impl CtdbAgent {
     async fn listens(&self) -> bool {
         Ctdb::connect(&self.0.socket).await.is_ok()
+    }
+
+    async fn smbd_answers(&self) -> Result<bool> {
+        let mut ping = Command::new("smbcontrol");
+        ping.arg("--configfile").arg(&self.0.smb_conf).args(["--timeout=2", "smbd", "ping"]);
+        Ok(ping.kill_on_drop(true).output().await?.status.success())
     }
 
     /// Lets ctdbd end in order, as far as the ticket leaves time for that.
@@ -212,7 +228,8 @@ impl CtdbAgent {
         let me = ctdb.ask(Control::Number).await?;
         let flags = ctdb.flags(HERE, me).await?;
         if flags & INACTIVE == 0 {
-            if self.0.standing().await?.holder.is_none() {
+            let standing = self.0.standing().await?;
+            if standing.holder.is_none() {
                 return fail("CTDB has no leader, so it serves nobody");
             }
             if ctdb.ask(Control::RecoveryMode).await? != 0 {
@@ -220,6 +237,16 @@ impl CtdbAgent {
             }
             if ctdb.ask(Control::RunState).await? <= STARTUP {
                 return fail("CTDB has not finished its start");
+            }
+            // The failure lets another site take over. Without one, CTDB had better keep trying.
+            if flags == UNHEALTHY
+                && standing.ticket.is_some()
+                && ctdb.nodes(HERE).await?.values().all(|flags| *flags != 0)
+            {
+                return Err(Failure::error("no node of CTDB is healthy; see CTDB's log"));
+            }
+            if !self.smbd_answers().await? {
+                return Err(Failure::error("smbd does not answer; see its log"));
             }
         }
         let degraded = |why| Ok(Health::Degraded { promoted: false, why });

@@ -4,14 +4,12 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use nix::sys::signal::Signal::SIGSTOP;
+use tierce_cib::xml::Document;
 use tierce_rig::samba::{CLONE, Client, Echo, Kind, NEEDS, NODES, PATIENCE, Samba, Whom, public};
 use tierce_rig::{Programs, may_run, until};
+use tierce_site::concerns::{self, Manager};
 
-const TIE: &str = concat!(
-    "<constraints>",
-    r#"<rsc_ticket id="t" rsc="files" ticket="nas" loss-policy="stop"/>"#,
-    "</constraints>"
-);
+const TIE: &str = r#"<rsc_ticket id="t" rsc="files" ticket="nas" loss-policy="stop"/>"#;
 const CUT: &str =
     "nft 'add table ip cut; add chain ip cut in { type filter hook input priority 0; }
     add rule ip cut in tcp dport 4379 drop; add rule ip cut in tcp sport 4379 drop'";
@@ -53,29 +51,74 @@ fn takeover(samba: &Samba, victim: usize, name: &str, fault: impl FnOnce()) {
     samba.wait("the old daemons end", ended).unwrap();
 }
 
-#[test]
-fn a_node_that_hangs_or_is_cut_off_or_has_no_ticket_answers_nobody() {
-    if !may_run(NEEDS) {
-        return;
-    }
-    let samba = &Samba::boot(Kind::Tierce, "token-ms = 2000").unwrap();
+/// Configures this clone under a ticket, which lapses after `test`.
+fn under_a_ticket<T>(samba: &Samba, clone: &str, test: impl FnOnce() -> T) -> T {
     let program = |name| Programs::folder().unwrap().path(name).unwrap().display().to_string();
     let (tierce, node) = (program("tierce"), program("tierce-site-node"));
     let hold = &format!("'{node}' ask site.toml ticket nas hold 1 8000");
-    let frozen = std::thread::scope(|threads| {
+    std::thread::scope(|threads| {
         let (_holding, ended) = channel::<()>();
         threads.spawn(move || {
             while ended.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
                 let _ = samba.shell(0, hold);
             }
         });
-        samba.configure(CLONE).unwrap();
+        samba.configure(clone).unwrap();
         let tie = format!(
-            "{hold} && cibadmin -Q | sed 's|<constraints/>|{TIE}|' >tied.xml &&
+            "{hold} && cibadmin -Q |
+            sed 's|<constraints/>|<constraints>{TIE}</constraints>|' >tied.xml &&
             '{tierce}' cluster push --yes tied.xml"
         );
         samba.wait("the clone needs the ticket", || samba.shell(0, &tie).ok()).unwrap();
+        test()
+    })
+}
 
+#[test]
+fn a_samba_that_runs_but_does_not_serve_is_reported() {
+    if !may_run(NEEDS) {
+        return;
+    }
+    let samba = &Samba::boot(Kind::Tierce, "token-ms = 2000").unwrap();
+    let cib = || samba.shell(0, "cibadmin -Q").unwrap();
+    let is_degraded = || {
+        let all = concerns::of(&Document::parse(cib()).unwrap(), Manager::Tierce, &[]);
+        all.iter().any(|(what, _)| what.contains("is degraded") && what.contains("DISABLED"))
+    };
+    let fails = |why| samba.wait(why, || cib().contains(why).then_some(())).unwrap();
+    let clone = CLONE.replace(r#""2s" timeout="60s""#, r#""1s" timeout="8s""#);
+    under_a_ticket(samba, &clone, || {
+        samba.healthy().unwrap();
+        for (line, degraded) in [("ctdb disable", true), ("ctdb enable", false)] {
+            samba.shell(1, line).unwrap();
+            samba.wait(line, || (is_degraded() == degraded).then_some(())).unwrap();
+        }
+        assert!(!cib().contains("fail-count"), "{}", cib());
+
+        samba.shell(2, "kill -STOP $(cat /run/samba/smbd.pid)").unwrap();
+        fails("smbd does not answer");
+
+        let alone =
+            "sed -i 's/clustering.*/clustering = no/' /etc/samba/smb.conf; ctdb shutdown; :";
+        samba.shell(1, alone).unwrap();
+        fails("must set clustering = yes");
+
+        let sick = "f=/etc/ctdb/events/legacy/20.sick.script
+            printf '#!/bin/sh\\n[ $1 != monitor ]' >$f; chmod +x $f; ctdb setvar MonitorInterval 1";
+        for n in [0, 2] {
+            samba.wait("the script is there", || samba.shell(n, sick).ok()).unwrap();
+        }
+        fails("no node of CTDB is healthy");
+    });
+}
+
+#[test]
+fn a_node_that_hangs_or_is_cut_off_or_has_no_ticket_answers_nobody() {
+    if !may_run(NEEDS) {
+        return;
+    }
+    let samba = &Samba::boot(Kind::Tierce, "token-ms = 2000").unwrap();
+    let frozen = under_a_ticket(samba, CLONE, || {
         let leader = samba.healthy().unwrap();
         takeover(samba, leader, "hung", || samba.signal(leader, Whom::Ctdbd, SIGSTOP));
 

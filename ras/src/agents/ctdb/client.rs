@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 
 use tierce_lock::wire::{MAX_LINE, Name, Request, Standing};
@@ -37,6 +38,7 @@ pub(super) enum Control {
     Pid = 30,
     Number = 35,
     Shutdown = 36,
+    Addresses = 90,
     Nodes = 91,
     RunState = 138,
 }
@@ -74,6 +76,22 @@ impl Ctdb {
         // After the count, each node has its number, its flags, and seven words of address.
         let (nodes, _) = data.get(1..).unwrap_or_default().as_chunks::<9>();
         Ok(nodes.iter().map(|node| (node[0], node[1])).collect())
+    }
+
+    /// The public addresses that the local node may get.
+    pub(super) async fn addresses(&mut self) -> io::Result<Vec<IpAddr>> {
+        let (_, data) = self.control(HERE, Control::Addresses).await?.unwrap_or_default();
+        // After the count, each address has its node, and a `sockaddr_in` or `sockaddr_in6`.
+        let (all, _) = data.get(1..).unwrap_or_default().as_chunks::<8>();
+        let address = |one: &[u32; 8]| {
+            let raw = bytes(&one[1..]);
+            match i32::from(u16::from_ne_bytes(*raw.first_chunk()?)) {
+                nix::libc::AF_INET => Some(IpAddr::from(*raw[4..].first_chunk::<4>()?)),
+                nix::libc::AF_INET6 => Some(IpAddr::from(*raw[8..].first_chunk::<16>()?)),
+                _ => None,
+            }
+        };
+        Ok(all.iter().filter_map(address).collect())
     }
 
     /// Says what a leader says when it resigns. The local node then tries to take the lock.

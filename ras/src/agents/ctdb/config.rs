@@ -3,14 +3,16 @@
 use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::net::IpAddr;
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
 use crate::call::{Code, Failure, Result};
 use crate::files::cannot;
 
-/// A missing file is an empty one, as it is for CTDB.
+/// A missing file is an empty one, as it is for CTDB. Each byte becomes one character, so that
+/// comments in any encoding survive.
 fn read(path: &Path) -> Result<String> {
-    match fs::read_to_string(path) {
+    match fs::read(path).map(|bytes| bytes.into_iter().map(char::from).collect()) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
         text => text.map_err(|error| cannot(path, &error)),
     }
@@ -49,9 +51,10 @@ pub(super) fn set(path: &Path, section: Option<&str>, lines: &[String]) -> Resul
         let beside = path.with_extension("new~");
         let mut file = fs::File::create(&beside)?;
         if let Ok(before) = fs::metadata(&path) {
+            fchown(&file, Some(before.uid()), Some(before.gid()))?;
             file.set_permissions(before.permissions())?;
         }
-        file.write_all(new.as_bytes())?;
+        file.write_all(&new.chars().map(|c| c as u8).collect::<Vec<_>>())?;
         file.sync_all()?;
         fs::rename(beside, path)
     };
@@ -92,6 +95,17 @@ mod tests {
             fs::write(dir.path().join("public_addresses"), format!("{address}/24 eth0")).unwrap();
             assert_eq!(pool(dir.path()).is_ok(), fits, "{address}");
         }
+    }
+
+    #[test]
+    fn a_file_keeps_its_owner_and_its_comments_in_any_encoding() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, b"# B\xfcro B\xc3\xbcro\n").unwrap();
+        let _ = fchown(&file, Some(1), None); // only root can
+        let owner = fs::metadata(&file).unwrap().uid();
+        set(file.path(), None, &["A=1".to_owned()]).unwrap();
+        assert_eq!(fs::read(&file).unwrap(), b"# B\xfcro B\xc3\xbcro\nA=1\n");
+        assert_eq!(fs::metadata(&file).unwrap().uid(), owner);
     }
 
     #[test]

@@ -99,8 +99,13 @@ impl Instance {
     }
 
     /// Puts new public addresses under the gate and into `pool`, and notes them for the stop.
-    pub(super) fn cover(&self, call: &Call, gate: &mut Gate, pool: &mut Vec<IpAddr>) -> Result<()> {
-        for address in self.pool()? {
+    pub(super) fn cover(
+        call: &Call,
+        gate: &mut Gate,
+        pool: &mut Vec<IpAddr>,
+        new: Vec<IpAddr>,
+    ) -> Result<()> {
+        for address in new {
             if !pool.contains(&address) {
                 gate.protect(address)?;
                 pool.push(address);
@@ -111,11 +116,10 @@ impl Instance {
         Ok(())
     }
 
-    /// Kills the processes, removes the public addresses, and verifies both.
-    pub(super) async fn end(&self, call: &Call, by: Instant) -> Result<()> {
+    /// Kills the processes, removes the noted addresses and `pool`, and verifies both.
+    pub(super) async fn end(&self, call: &Call, mut pool: Vec<IpAddr>, by: Instant) -> Result<()> {
         let mut family = self.family()?;
-        let mut pool = config::addresses(&call.file("pool"))?;
-        pool.extend(self.pool().unwrap_or_default());
+        pool.extend(config::addresses(&call.file("pool"))?);
         loop {
             let left = match (family.kill()?, remove(&pool)?) {
                 (None, None) => return files::remove(&call.file("pool")),
@@ -130,22 +134,31 @@ impl Instance {
     }
 }
 
-/// Removes these addresses from all interfaces, and returns one that was still there.
-fn remove(pool: &[IpAddr]) -> Result<Option<IpAddr>> {
+/// Interface, address and prefix length of each of these addresses that this node has.
+pub(super) fn assigned(pool: &[IpAddr]) -> Result<Vec<(String, IpAddr, u8)>> {
     let ip = |address: Option<SockaddrStorage>| {
         let v4 = address?.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
         v4.or(address?.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip())))
     };
-    let mut found = None;
+    let mut found = Vec::new();
     for one in getifaddrs().map_err(std::io::Error::from)? {
         let Some(address) = ip(one.address).filter(|it| pool.contains(it)) else { continue };
         let prefix = ip(one.netmask).map_or(0, |mask| match mask {
             IpAddr::V4(mask) => mask.to_bits().count_ones(),
             IpAddr::V6(mask) => mask.to_bits().count_ones(),
         });
+        found.push((one.interface_name, address, prefix as u8));
+    }
+    Ok(found)
+}
+
+/// Removes these addresses from all interfaces, and returns one that was still there.
+fn remove(pool: &[IpAddr]) -> Result<Option<IpAddr>> {
+    let mut found = None;
+    for (interface, address, prefix) in assigned(pool)? {
         let mut vip = Vip::open()?;
-        let link = vip.link(&one.interface_name)?;
-        vip.delete(link, address, prefix as u8)?;
+        let link = vip.link(&interface)?;
+        vip.delete(link, address, prefix)?;
         found = Some(address);
     }
     Ok(found)

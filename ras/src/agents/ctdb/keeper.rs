@@ -13,6 +13,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::client::{Control, Ctdb, DISCONNECTED, Node, STARTUP};
+use super::config;
 use super::instance::{Instance, now};
 use super::watch::Watch;
 use crate::call::{Call, Failure, Result};
@@ -31,7 +32,7 @@ pub(super) async fn keep(it: &Instance, call: &Call) -> Result<()> {
     let _lock = lock.ok_or_else(|| Failure::error("another keeper runs already"))?;
     let Err(why) = run(it, call).await;
     let _ = files::write(&call.file("log"), &why.why);
-    it.end(call, Instant::now() + ONE_QUESTION).await
+    it.end(call, Vec::new(), Instant::now() + ONE_QUESTION).await
 }
 
 async fn run(it: &Instance, call: &Call) -> Result<Infallible> {
@@ -39,7 +40,7 @@ async fn run(it: &Instance, call: &Call) -> Result<Infallible> {
     let dead = it.dead_time().await?;
     let mut pool = Vec::new();
     let mut gate = it.gate(call).await?;
-    it.cover(call, &mut gate, &mut pool)?;
+    Instance::cover(call, &mut gate, &mut pool, it.pool()?)?;
     it.configure(dead)?;
     if it.standing().await?.holder.is_some() {
         sleep(CTDB_REJOIN).await;
@@ -47,7 +48,8 @@ async fn run(it: &Instance, call: &Call) -> Result<Infallible> {
     let started = timeout_at(call.deadline, start_ctdbd(it)).await;
     let (ctdb, me, pid) = started.map_err(failed("ctdbd did not start; see its log"))??;
     let watch = RefCell::new(Watch::new(me, dead, now()));
-    let keeper = Keeper { it, me, watch, fuse: RefCell::new(Fuse::new()?) };
+    let keeper =
+        Keeper { it, me, watch, listed: RefCell::default(), fuse: RefCell::new(Fuse::new()?) };
     keeper.fuse.borrow_mut().tie(pid)?;
     let mut node = it.node().await?;
     let ended = tokio::select! {
@@ -89,6 +91,8 @@ struct Keeper<'a> {
     it: &'a Instance,
     me: u32,
     watch: RefCell<Watch>,
+    /// The public addresses that ctdbd has last listed.
+    listed: RefCell<Vec<IpAddr>>,
     /// Kills ctdbd and smbd if the keeper cannot.
     fuse: RefCell<Fuse>,
 }
@@ -116,7 +120,7 @@ impl Keeper<'_> {
         ctdb.ask(Control::HearLeader).await.map_err(failed("ctdbd"))?;
         loop {
             let asked = now();
-            ctdb.ask(Control::Number).await.map_err(failed("ctdbd"))?;
+            self.listed.replace(ctdb.addresses().await.map_err(failed("ctdbd"))?);
             self.note(|watch| watch.ctdbd_said(asked, ctdb.announced.take()))?;
             if self.watch.borrow_mut().poll_election() {
                 ctdb.call_election(self.me).await.map_err(failed("ctdbd"))?;
@@ -168,10 +172,13 @@ impl Keeper<'_> {
         gate: &mut Gate,
         pool: &mut Vec<IpAddr>,
     ) -> Result<Infallible> {
+        let nodes = config::addresses(&self.it.config_dir.join("nodes"))?;
         let mut open = Duration::ZERO;
         loop {
-            // This follows `ctdb reloadips`. The monitor reports a file with a mistake.
-            let _ = self.it.cover(call, gate, pool);
+            // This follows `ctdb reloadips` and `ctdb addip`.
+            let mut listed = self.listed.take();
+            listed.retain(|address| !nodes.contains(address));
+            let _ = Instance::cover(call, gate, pool, listed);
             let until = self.judge()?;
             self.fuse.borrow_mut().renew(Deadline::after(self.watch.borrow().lease()))?;
             match gate.renew_many(pool, Deadline(until.as_nanos() as u64)) {

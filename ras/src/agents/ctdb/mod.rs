@@ -22,7 +22,7 @@ use crate::files;
 use crate::limits::{CTDB_LOOK, CTDB_ROUND, CTDB_SHUTDOWN, MAX_DEAD_TIME, MIN_DEAD_TIME};
 use crate::process::leave_behind;
 use client::{Control, Ctdb, HERE, STARTUP};
-use instance::{Instance, now, program};
+use instance::{Instance, assigned, now, program};
 
 const ABOUT: About = About {
     name: "ctdb",
@@ -105,6 +105,13 @@ impl Agent for CtdbAgent {
         if !is_kept(call)? {
             self.ready(call).await?;
             self.stop(call).await?;
+            if let Some((interface, address, _)) = assigned(&self.0.pool()?)?.first() {
+                let why = format!(
+                    "{interface} has the public address {address} already; remove it \
+                     there, or from public_addresses"
+                );
+                return Err(Failure::new(Code::NotInstalled, why));
+            }
             let mut keeper = leave_behind(call, "keep")?;
             while !is_kept(call)? && keeper.try_wait()?.is_none() {
                 sleep(CTDB_ROUND).await;
@@ -115,8 +122,10 @@ impl Agent for CtdbAgent {
     }
 
     async fn stop(&self, call: &Call) -> Result<()> {
+        // Where no CTDB has run, an address in its file belongs to somebody else.
+        let listed = if self.listens().await { self.0.pool().ok() } else { None };
         self.shut_down(call).await;
-        self.0.end(call, call.deadline).await?;
+        self.0.end(call, listed.unwrap_or_default(), call.deadline).await?;
         if self.listens().await {
             return Err(Failure::error("a ctdbd that this agent did not start still runs; end it"));
         }
@@ -128,7 +137,12 @@ impl Agent for CtdbAgent {
             return self.settle(call, |_| true).await;
         }
         if self.listens().await {
-            return Err(Failure::error("ctdbd runs without this agent; disable the service ctdb"));
+            let why = "ctdbd runs without this agent; disable the service ctdb".to_owned();
+            // A probe must say that it runs, so that a site without the ticket stops it.
+            return match call.interval {
+                None => Ok(Health::Degraded { promoted: false, why }),
+                Some(_) => Err(Failure::error(why)),
+            };
         }
         Ok(Health::Stopped)
     }
@@ -154,6 +168,13 @@ impl Agent for CtdbAgent {
         if self.0.pool()?.is_empty() {
             let folder = folder.display();
             return refuse(format!("{folder}/public_addresses names no address to guard; add one"));
+        }
+        if config::addresses(&folder.join("nodes"))?.is_empty() {
+            return refuse(format!("{}/nodes names no node; list them there", folder.display()));
+        }
+        if !folder.join("events/legacy/10.interface.script").exists() {
+            let next = "ctdb event script enable legacy 10.interface";
+            return refuse(format!("CTDB would assign no public address; run: {next}"));
         }
         if folder.join("events/legacy/50.samba.script").exists() {
             let next = "ctdb event script disable legacy 50.samba";

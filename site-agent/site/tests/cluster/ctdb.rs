@@ -110,6 +110,13 @@ fn a_samba_that_runs_but_does_not_serve_is_reported() {
         }
         fails("no node of CTDB is healthy");
     });
+
+    // Somebody starts CTDB without the ticket.
+    let stopped = || daemons(samba, 1).is_empty().then_some(());
+    samba.wait("Samba has ended", stopped).unwrap();
+    samba.shell(1, "ctdbd >/dev/null 2>&1").unwrap();
+    assert!(stopped().is_none());
+    samba.wait("the site stops it", stopped).unwrap();
 }
 
 #[test]
@@ -128,6 +135,9 @@ fn a_node_that_hangs_or_is_cut_off_or_has_no_ticket_answers_nobody() {
 
         // Node 0 renews the ticket.
         let frozen = samba.healthy().unwrap().max(1);
+        samba.shell(0, "ctdb addip 10.8.0.99/24 pub0; ctdb addip fd00::99/64 pub0").unwrap();
+        let covered = "nft list ruleset | grep 10.8.0.99 && nft list ruleset | grep fd00::99";
+        samba.wait("the gate has the new addresses", || samba.shell(0, covered).ok()).unwrap();
         samba.node(frozen).hang(true).unwrap();
         takeover(samba, frozen, "frozen", || samba.signal(frozen, Whom::All, SIGSTOP));
         frozen
@@ -136,7 +146,8 @@ fn a_node_that_hangs_or_is_cut_off_or_has_no_ticket_answers_nobody() {
         let stopped = || {
             let addresses = samba.shell(n, "ip -o address").ok()?;
             let has = |a| addresses.contains(&format!(" {}/", public(a)));
-            (daemons(samba, n).is_empty() && !(0..NODES).any(has)).then_some(())
+            (daemons(samba, n).is_empty() && !(0..NODES).any(has) && !addresses.contains("99/24"))
+                .then_some(())
         };
         samba.wait("Samba ends with the ticket", stopped).unwrap();
     }

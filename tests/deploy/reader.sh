@@ -19,7 +19,7 @@ systemctl() (
 	case "$*" in
 	"enable --now "*) shift 2 ;;
 	"restart "*) shift ;;
-	"disable --now "*) return ;; # nothing has started them
+	"disable --now "* | "mask "*) return ;; # nothing has started them
 	*) return 1 ;;
 	esac
 	for unit; do

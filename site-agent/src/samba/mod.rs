@@ -16,6 +16,8 @@ pub(crate) use read::{Reader, servers};
 pub const ATTRIBUTE: &str = "tierce.samba";
 /// Begins the attribute of a site that cannot read Samba's files.
 pub const UNREAD: &str = "unread: ";
+/// Is in the attribute of a site whose node has no SID, because Samba has never run there.
+pub const NO_SID: &str = "sid=e3b0c442";
 
 /// The records of a database.
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -45,12 +47,15 @@ pub struct Part {
 
 const SERVER: &[&str] =
     &["netbios name", "workgroup", "realm", "security =", "server role", "passdb backend"];
+const ACCESS: &[&str] =
+    &["valid users", "invalid users", "admin users", "read list", "write list", "hosts "];
 const MAPS: &[&str] = &["winbindd_idmap.tdb", "idmap2.tdb", "autorid.tdb", "group_mapping.tdb"];
 
 /// Everything that is compared.
 pub const PARTS: &[Part] = &[
     Part { word: "server", what: "the server's name or domain", source: Source::Global(SERVER) },
     Part { word: "idmap", what: "the idmap settings", source: Source::Global(&["idmap config"]) },
+    Part { word: "access", what: "the allowed users or hosts", source: Source::Global(ACCESS) },
     Part { word: "shares", what: "the shares", source: Source::Shares },
     Part {
         word: "sid",
@@ -162,10 +167,11 @@ mod tests {
     fn the_order_of_shares_and_local_settings_do_not_count() {
         let of = |text| digests(text, |_| Ok(Records::new())).unwrap();
         let one = of("[global]\ninterfaces = a\n[a]\npath = /a\n[b]\npath = /b");
+        assert!(one.contains(NO_SID));
         assert!(one.len() <= tierce_ticket::limits::ATTRIBUTE_VALUE_BYTES);
         assert_eq!(one, of("[global]\ninterfaces = b\n[B]\npath = /b\n[a]\npath = /a"));
-        let other = of("[global]\nrealm = X\n[a]\npath = /b\n[b]\npath = /a");
-        assert_eq!(differences(&one, &other), ["server", "shares"]);
+        let other = of("[global]\nrealm = X\nhosts deny = ALL\n[a]\npath = /b\n[b]\npath = /a");
+        assert_eq!(differences(&one, &other), ["server", "access", "shares"]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Compares the digests that the sites have published of their Samba servers.
 
-use tierce_agent::samba::{ATTRIBUTE, PARTS, Part, Source, UNREAD};
+use tierce_agent::samba::{ATTRIBUTE, NO_SID, PARTS, Part, Source, UNREAD};
 use tierce_wire::control::TicketView;
 
 use super::Found;
@@ -52,7 +52,11 @@ pub(super) fn compare(ticket: &TicketView, sites: &[&str]) -> Vec<Found> {
             };
             Found::bad("samba", format!("{name}: {first} and {site} differ in {}", part.what), next)
         }));
-        if found.len() == before {
+        if model.contains(NO_SID) && digests.contains(NO_SID) {
+            let what =
+                format!("{name}: {first} and {site} report no SID, so no database is compared");
+            found.push(Found::weak("samba", what, "start Samba on all nodes of one site"));
+        } else if found.len() == before {
             let same =
                 format!("{name}: {first} and {site} have the same SID, users, ids and shares");
             found.push(Found::good("samba", same));
@@ -79,5 +83,7 @@ mod tests {
         assert_eq!(publish("a", "unread: why").grade, Grade::Bad);
         assert!(publish("a", "sid=2 users=1").next.starts_with("copy secrets.tdb from b to a"));
         assert_eq!(publish("a", "sid=1 users=1").grade, Grade::Good);
+        publish("a", NO_SID);
+        assert_eq!(publish("b", NO_SID).grade, Grade::Weak);
     }
 }

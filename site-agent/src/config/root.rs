@@ -2,12 +2,15 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use super::check::Checker;
 use super::types::{Config, TicketConfig};
 
 /// Where the initramfs mounts the machine's own disk.
 pub(crate) const ROOT_DATA: &str = "/var/lib/tierce";
+/// The lease of the example and of the tests.
+const BOOT_LEASE: Duration = Duration::from_secs(30);
 /// The fence agents that the initramfs has.
 const FENCE_AGENTS: [&str; 2] = ["fence_tierce_ipmi", "fence_tierce_redfish"];
 
@@ -27,7 +30,7 @@ impl Config {
 impl Checker {
     pub(super) fn root(&mut self, c: &Config) {
         let Some(t) = c.root_ticket() else { return };
-        let place = format!("[[ticket]] {}, root", t.name);
+        let place = format!("[[ticket]] {}", t.name);
         let resort = c.guard.last_resort.as_deref().and_then(|word| word.split(':').next());
         let runs_more =
             !t.resources.is_empty() || !t.gates.is_empty() || t.data.is_some() || t.has_endpoint();
@@ -74,7 +77,7 @@ impl Checker {
             (
                 addresses.all(|address| address.parse::<SocketAddr>().is_ok()),
                 "the agent of the initramfs resolves no host names",
-                "give the members IP addresses",
+                "give each member an IP address with a port",
             ),
             (
                 devices.all(|device| FENCE_AGENTS.contains(&device.agent.as_str())),
@@ -88,6 +91,10 @@ impl Checker {
         if t.regrant.as_deref().is_none_or(|word| word == "lapse") {
             let what = "a paused virtual machine would write to root after its lease";
             self.warn(&place, what, "on virtual machines, set regrant = \"fenced\"");
+        }
+        if self.timing.promise < BOOT_LEASE {
+            let what = "a short lease can end during the boot, which resets the machine";
+            self.warn(&place, what, "copy `timing` from the example early-start.toml");
         }
         if !c.alerts.is_empty() {
             let what = "a machine that waits in its initramfs sends no alerts";

@@ -11,7 +11,8 @@ check() {
 # would mount root without the ticket. /usr/lib/dracut/dracut.conf.d/50-tierce.conf adds them.
 
 installkernel() {
-	hostonly='' instmods ext4 '=drivers/watchdog'
+	# Intel's watchdog appears only behind lpc_ich or i2c_i801.
+	hostonly='' instmods ext4 '=drivers/watchdog' lpc_ich i2c_i801 ipmi_si ipmi_watchdog
 }
 
 install() {

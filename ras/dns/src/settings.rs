@@ -91,10 +91,6 @@ impl Settings {
         if self.addrs.len() > MAX_ADDRESSES {
             return invalid(format!("more than {MAX_ADDRESSES} addresses for {}", self.name));
         }
-        if let Some(n) = (0..self.addrs.len()).find(|n| self.addrs[..*n].contains(&self.addrs[*n]))
-        {
-            return invalid(format!("{} has the address {} twice", self.name, self.addrs[n]));
-        }
         // RFC 2181, section 8.
         if i32::try_from(self.ttl).is_err() {
             return invalid(format!("a TTL has at most {} seconds", i32::MAX));

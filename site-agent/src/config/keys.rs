@@ -213,7 +213,6 @@ mod tests {
             ("/bin/sh", "/none", "/none is missing"),
             ("root", "rooot", "no user rooot"),
             ("/dev/null", "/none", "/none is missing"),
-            ("'::1'", "'::1', '::1'", "twice"),
             ("= 5", "= 4294967295", "TTL"),
         ] {
             let text = super::super::SOUND.to_owned() + &[alert, name].concat().replace(old, new);

@@ -14,8 +14,9 @@ use crate::row::{Table, ms};
 
 /// A silence of this length counts as one without an end.
 pub(super) const WATCH: Duration = Duration::from_secs(55);
+/// A client dials this often. A longer wait for a lost SYN would add to each outage.
 const PAUSE: Duration = Duration::from_millis(100);
-/// A client tries again after this time.
+/// A client waits this long for smbd's answer.
 const ATTEMPT: Duration = Duration::from_millis(500);
 /// An address is watched for at least this long. Its silence may begin well after the fault.
 const AT_LEAST: Duration = Duration::from_secs(15);
@@ -25,12 +26,14 @@ fn watch(address: usize) -> Option<Duration> {
     let begun = Instant::now();
     let (mut last, mut longest) = (begun, Duration::ZERO);
     while last < begun + AT_LEAST {
-        if Client::connect(public(address), ATTEMPT).is_ok() {
+        let dialled = Instant::now();
+        let stream = Client::dial(public(address), PAUSE);
+        if stream.and_then(|stream| Client::negotiate(stream, ATTEMPT)).is_ok() {
             (longest, last) = (longest.max(last.elapsed()), Instant::now());
         } else if last.elapsed() > WATCH {
             return None;
         }
-        sleep(PAUSE);
+        sleep(PAUSE.saturating_sub(dialled.elapsed()));
     }
     Some(longest)
 }

@@ -48,7 +48,16 @@ fn wide(text: &str) -> Vec<u8> {
 impl Client {
     /// Connects and negotiates. This and each later step fails after `patience`.
     pub fn connect(address: Ipv4Addr, patience: Duration) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&(address, 445).into(), patience)?;
+        Self::negotiate(Self::dial(address, patience)?, patience)
+    }
+
+    /// The first half of [`Self::connect`]. The server's kernel answers it.
+    pub fn dial(address: Ipv4Addr, patience: Duration) -> io::Result<TcpStream> {
+        TcpStream::connect_timeout(&(address, 445).into(), patience)
+    }
+
+    /// The second half, which smbd answers.
+    pub fn negotiate(stream: TcpStream, patience: Duration) -> io::Result<Self> {
         stream.set_read_timeout(Some(patience))?;
         let mut client = Self { stream, sent: 0, ids: [0; 12] };
         let (one_dialect, guid) = ((2, 1), (12, crate::Random::any_seed()));

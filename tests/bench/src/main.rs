@@ -20,6 +20,7 @@ mod holes;
 mod membership;
 mod moves;
 mod overlap;
+mod report;
 mod row;
 mod samba;
 mod scale;
@@ -29,14 +30,13 @@ mod switchover;
 mod tenants;
 
 use std::ops::Deref;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 use clap::{Parser, Subcommand, ValueEnum};
 use tierce_rig::tidy_on_signals;
 
 use ground::Ground;
+use report::Report;
 use row::Table;
 
 /// Figures of real processes.
@@ -79,12 +79,8 @@ enum Bench {
 /// Options of `failover`.
 #[derive(Clone, Debug, clap::Args)]
 struct Failover {
-    /// Exit with 1 when a bar is missed; a part that breaks always does so.
-    #[arg(long)]
-    check: bool,
-    /// Rows as JSON lines go here, too.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    report: Report,
     /// Runs of each timed fault and of the move.
     #[arg(long, default_value_t = 20)]
     runs: usize,
@@ -197,9 +193,5 @@ fn failover_bench(options: Failover) -> anyhow::Result<bool> {
         }
     }
     println!("{}\n", run.facts);
-    print!("{table}");
-    if let Some(path) = &run.options.json {
-        std::fs::write(path, table.json(&run.facts)?).context("writing the rows")?;
-    }
-    Ok(!broken && (!run.options.check || table.all_met()))
+    Ok(run.options.report.finish(&table, &table.json(&run.facts)?)? && !broken)
 }

@@ -11,14 +11,13 @@ mod patroni;
 mod times;
 mod verdict;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use clap::ValueEnum;
 use tierce_rig::{own_mounts, tidy_on_signals};
 
 use crate::ground::{Ground, must_be_root};
+use crate::report::Report;
 use crate::row::Table;
 
 /// What has not happened by then needs an operator.
@@ -27,12 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(90);
 /// Options of `data`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Exit with 1 when a bar is missed; a part that breaks always does so.
-    #[arg(long)]
-    check: bool,
-    /// Rows as JSON lines go here, too.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    report: Report,
     /// Only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
@@ -102,9 +97,5 @@ pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
         }
     }
     println!("{}; seed {}\n", ground.facts, ground.seed);
-    print!("{table}");
-    if let Some(path) = &options.json {
-        std::fs::write(path, table.json(&ground.facts)?).context("writing the rows")?;
-    }
-    Ok(!broken && (!options.check || table.all_met()))
+    Ok(options.report.finish(&table, &table.json(&ground.facts)?)? && !broken)
 }

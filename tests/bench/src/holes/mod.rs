@@ -20,10 +20,10 @@ mod writes;
 
 use std::path::PathBuf;
 
-use anyhow::Context as _;
 use tierce_rig::{own_mounts, tidy_on_signals};
 
 use crate::ground::{Ground, must_be_root};
+use crate::report::Report;
 use crate::row::{Table, ms};
 use lab::{Common, Figure};
 use list::{HOLES, Hole, Pace, Peer};
@@ -31,18 +31,14 @@ use list::{HOLES, Hole, Pace, Peer};
 /// Options of `holes`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Exit with 1 when two sites of ours ever ran at once, or a scenario did nothing.
-    #[arg(long)]
-    check: bool,
+    #[command(flatten)]
+    report: Report,
     /// Only these holes, by number.
     #[arg(long, value_name = "N", value_delimiter = ',')]
     only: Vec<u8>,
     /// Runs of each scenario.
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// Rows as JSON lines go here, too.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
     /// The table between the markers of this page is replaced by this run's.
     #[arg(long, value_name = "FILE")]
     markdown: Option<PathBuf>,
@@ -80,14 +76,11 @@ pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
     let outcomes = all(common, &holes)?;
     let table = report(&outcomes, options.runs);
     println!("{}\n", ground.facts);
-    print!("{table}");
-    if let Some(path) = &options.json {
-        std::fs::write(path, table.json(&ground.facts)?).context("writing the rows")?;
-    }
+    let passed = options.report.finish(&table, &table.json(&ground.facts)?)?;
     if let Some(page) = page {
         page.write(&ground.facts, &outcomes)?;
     }
-    Ok(!options.check || table.all_met())
+    Ok(passed)
 }
 
 /// Both products at once, and what takes long beside the rest: all wait for most of their time.

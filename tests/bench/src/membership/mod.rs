@@ -19,7 +19,6 @@ mod corosync;
 #[path = "../../../../site-agent/membership/tests/lab/mod.rs"]
 mod lab;
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -29,6 +28,7 @@ use tierce_rig::{Mono, Random, tidy_on_signals};
 
 use crate::facts::Facts;
 use crate::ground::must_be_root;
+use crate::report::Report;
 use crate::row::{Table, quantile};
 use corosync::Corosync;
 use lab::{Daemon, Load, Site, Tierce, value};
@@ -49,12 +49,8 @@ const IDLE: Duration = Duration::from_secs(30);
 /// Options of `membership`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Exit with 1 when a bar is missed; a part that breaks always does so.
-    #[arg(long)]
-    check: bool,
-    /// Rows as JSON lines go here, too.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    report: Report,
     /// Faults of each kind.
     #[arg(long, default_value_t = 5)]
     runs: usize,
@@ -122,11 +118,7 @@ pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
         }
     }
     println!("{facts}\n");
-    print!("{table}");
-    if let Some(path) = &options.json {
-        std::fs::write(path, table.json(&facts)?).context("writing the rows")?;
-    }
-    Ok(!broken && (!options.check || table.all_met()))
+    Ok(options.report.finish(&table, &table.json(&facts)?)? && !broken)
 }
 
 /// The same on a site of ours and, where it is there, on the peer's.

@@ -7,7 +7,6 @@ mod freezes;
 mod load;
 mod outage;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -17,6 +16,7 @@ use tierce_rig::tidy_on_signals;
 
 use crate::facts::Facts;
 use crate::ground::must_be_root;
+use crate::report::Report;
 use crate::row::Table;
 
 /// Stock CTDB starts no recovery for ten seconds after the last one.
@@ -25,12 +25,8 @@ const CALM: Duration = Duration::from_secs(11);
 /// Options of `samba`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Exit with 1 when a bar is missed; a part that breaks always does so.
-    #[arg(long)]
-    check: bool,
-    /// Rows as JSON lines go here, too.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    report: Report,
     /// Only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
@@ -155,9 +151,6 @@ pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
             broken = true;
         }
     }
-    print!("{facts}\n\n{table}");
-    if let Some(path) = &options.json {
-        std::fs::write(path, table.json(&facts)?).context("writing the rows")?;
-    }
-    Ok(!broken && (!options.check || table.all_met()))
+    println!("{facts}\n");
+    Ok(options.report.finish(&table, &table.json(&facts)?)? && !broken)
 }

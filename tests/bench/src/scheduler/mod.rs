@@ -16,6 +16,7 @@ use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_scheduler::{Prepared, schedule};
 
+use crate::report::Report;
 use crate::row::Table;
 pub(crate) use cost::{CostArgs, tell};
 use cost::{Tool, own};
@@ -31,12 +32,8 @@ const NODES: usize = 32;
 /// Options of `scheduler`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Exit with 1 when a bar is missed.
-    #[arg(long)]
-    check: bool,
-    /// Rows as JSON lines go here, too.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    report: Report,
     /// Only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
@@ -97,11 +94,7 @@ pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
             }
         }
     }
-    print!("{table}");
-    if let Some(path) = &options.json {
-        std::fs::write(path, table.lines()?).context("writing the rows")?;
-    }
-    Ok(!options.check || table.all_met())
+    options.report.finish(&table, &table.lines()?)
 }
 
 /// Where the shared cases are.

@@ -13,7 +13,6 @@
 mod ours;
 mod pacemaker;
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -22,6 +21,7 @@ use tierce_rig::{rss_kib_of, tidy_on_signals, until};
 
 use crate::facts::Facts;
 use crate::ground::must_be_root;
+use crate::report::Report;
 use crate::row::{Table, ms};
 
 const NODES: usize = 3;
@@ -33,12 +33,8 @@ const MANY: usize = 100;
 /// Options of `site`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Exit with 1 when a bar is missed; a part that breaks always does so.
-    #[arg(long)]
-    check: bool,
-    /// Rows as JSON lines go here, too.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    report: Report,
     /// Machines that lose their power.
     #[arg(long, default_value_t = 6)]
     runs: usize,
@@ -93,11 +89,7 @@ pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
         .bar(60.0)
         .note(format!("all processes of a node, {MANY} resources in the site"));
     println!("{facts}\n");
-    print!("{table}");
-    if let Some(path) = &options.json {
-        std::fs::write(path, table.json(&facts)?).context("writing the rows")?;
-    }
-    Ok(!options.check || table.all_met())
+    options.report.finish(&table, &table.json(&facts)?)
 }
 
 fn service(id: &str) -> String {

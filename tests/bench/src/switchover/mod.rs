@@ -25,7 +25,6 @@ mod field;
 mod names;
 mod speaker;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -35,6 +34,7 @@ use tierce_rig::{Mono, Random, tidy_on_signals};
 
 use crate::facts::Facts;
 use crate::ground::must_be_root;
+use crate::report::Report;
 use crate::row::{Table, ms, quantile};
 use field::{Core, Field, SITES, Setting, Switch, Way};
 pub(crate) use speaker::{SpeakerArgs, speak};
@@ -54,12 +54,8 @@ const LEASE: Duration = Duration::from_millis(300);
 /// Options of `switchover`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Exit with 1 when a bar is missed; a part that breaks always does so.
-    #[arg(long)]
-    check: bool,
-    /// Rows as JSON lines go here, too.
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    report: Report,
     /// Switches of each kind.
     #[arg(long, default_value_t = 20)]
     runs: usize,
@@ -129,11 +125,7 @@ pub(crate) fn bench(options: Options) -> anyhow::Result<bool> {
         }
     }
     println!("{facts}\n");
-    print!("{table}");
-    if let Some(path) = &run.options.json {
-        std::fs::write(path, table.json(&facts)?).context("writing the rows")?;
-    }
-    Ok(!broken && (!run.options.check || table.all_met()))
+    Ok(run.options.report.finish(&table, &table.json(&facts)?)? && !broken)
 }
 
 impl Run {

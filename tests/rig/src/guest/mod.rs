@@ -34,6 +34,15 @@ fn has_virtualization() -> bool {
     processor.split_whitespace().any(|flag| matches!(flag, "vmx" | "svm"))
 }
 
+/// Tells a kernel the rate of the time stamp counter, which it shares with the host. A kernel that
+/// measures the rate on a busy host can be far off, and then so is its clock.
+fn counter_rate() -> Option<String> {
+    let processor = std::fs::read_to_string("/proc/cpuinfo").ok()?;
+    let bogomips = processor.lines().find(|line| line.starts_with("bogomips"))?;
+    let twice_mhz: f64 = bogomips.rsplit(' ').next()?.parse().ok()?;
+    Some(format!("tsc_early_khz={:.0}", twice_mhz * 500.0))
+}
+
 /// Arguments for every kernel of a guest. They leave out what costs an emulator time, and they turn
 /// a panic into a reset.
 pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off rodata=off \
@@ -123,7 +132,7 @@ impl Plan {
             image,
             initramfs: None,
             memory_mib: 256,
-            arguments: Vec::new(),
+            arguments: counter_rate().into_iter().collect(),
             disks: Vec::new(),
             watchdog: None,
             network: None,

@@ -170,6 +170,14 @@ fn a_guest_resets_before_another_one_mounts_its_root() {
     pair.fsck().unwrap();
 }
 
+#[test]
+fn a_guest_that_sees_the_other_ones_disk_does_not_go_on() {
+    let Some(pair) = Pair::new("initramfs-tools") else { return };
+    let paris = pair.plan(0).disk(&pair.own_disk(1)).boot().unwrap();
+    said(&paris, "root is not mounted: two disks have the label tierce-state");
+    said(&paris, "this shell has no ticket");
+}
+
 fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|value| value.parse().unwrap())
 }

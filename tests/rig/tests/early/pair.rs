@@ -125,20 +125,25 @@ impl Pair {
 
     /// Switches a machine on, with more words for its kernel.
     pub(super) fn boot(&self, site: usize, arguments: &str) -> Guest {
+        self.plan(site).argument(arguments).boot().unwrap()
+    }
+
+    pub(super) fn own_disk(&self, site: usize) -> PathBuf {
+        self.dir.path().join(format!("{}.img", SITES[site]))
+    }
+
+    pub(super) fn plan(&self, site: usize) -> Plan {
         let number = site as u8 + 1;
         Plan::new(SITES[site], guest::Image::new())
             .initramfs(&self.dir.path().join("initramfs"))
             .memory_mib(1024)
-            .disk(&self.dir.path().join(format!("{}.img", SITES[site])))
+            .disk(&self.own_disk(site))
             .disk(&self.root())
             .watchdog(Watchdog::Hardware)
             .network(&self.lan, number)
             .argument(&format!("ip={}:::255.255.255.0::eth0:off", Lan::address(number)))
             // With a value for `panic`, initramfs-tools opens no shell.
             .argument("root=/dev/vdb ro nohibernate net.ifnames=0 systemd.show_status=0 panic=")
-            .argument(arguments)
-            .boot()
-            .unwrap()
     }
 
     /// The first boot, as in docs/early-start.md. Paris has mounted root at its end.

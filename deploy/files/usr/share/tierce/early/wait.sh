@@ -28,6 +28,12 @@ until [ -b $disk ]; do
 	[ $((tries += 1)) -le 60 ] || fail "no disk has the label tierce-state"
 	sleep 1
 done
+# With the other machine's disk, both machines would be the same site, and both could mount root.
+uuid=$(blkid -p -o value -s UUID $disk)
+for other in $(blkid -c /dev/null -t LABEL=tierce-state -o value -s UUID); do
+	[ "$other" = "$uuid" ] ||
+		fail "two disks have the label tierce-state; hide the other machine's disk from this one"
+done
 if [ ! -e $state/agent.toml ]; then
 	mkdir -p $state
 	mount -t "$(blkid -p -o value -s TYPE $disk)" $disk $state || fail "$disk does not mount"

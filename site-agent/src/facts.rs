@@ -147,7 +147,12 @@ impl Facts {
                 "the cluster does not know this member's store".to_owned()
             }
             Standing::Unformed => "this member has no cluster yet".to_owned(),
-            Standing::Confirming => "no other member has answered since the restart".to_owned(),
+            Standing::Confirming if self.peers.is_empty() => {
+                "no other member has answered since the restart".to_owned()
+            }
+            Standing::Confirming => {
+                "after a restart, it waits up to one lease for all members to answer".to_owned()
+            }
             Standing::Out(alarm) => alarm.to_string(),
             Standing::TakingPart => {
                 let missing = self.missing().join(", ");

@@ -52,12 +52,13 @@ table() {
 		printf '%s\n' '[ticket.address]' "ip = '$SERVICE'" "interface = 'lo'" "gate = 'required'"
 }
 
+# The client keeps its connection while a standby refuses it. A new one costs several processes.
 write() {
+	local one="insert into t default values returning extract(epoch from clock_timestamp()),
+		('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int, id \watch 0.02
+		select from pg_sleep(${PAUSE:-0.05}) \g /dev/null"
 	while :; do
-		as psql -AtXq 2>/dev/null <<-'END' || true
-			insert into t default values returning extract(epoch from clock_timestamp()),
-				('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int, id \watch 0.02
-		END
+		yes "$one" | as psql -AtXq 2>/dev/null || true
 		sleep "${PAUSE:-0.05}"
 	done
 }

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::disk::unmount_below;
 use crate::error::{Result, RigError};
-use crate::limits::{LOG_TAIL, LOOK};
+use crate::limits::{LOG_TAIL, LONGEST_PAUSE, LOOK};
 use crate::machine::alive;
 
 /// Where [`directory_in`] may make directories that a signal removes.
@@ -21,16 +21,21 @@ const PLACES: [&str; 2] = ["/tmp", "/dev/shm"];
 const PREFIX: &str = "tierce-rig-";
 
 /// Looks until there is something, or `within` has gone.
+///
+/// A look may start programs, and must not starve the daemons that it waits for. So a slow look
+/// is followed by a longer pause, of at most a tenth of the wait so far.
 pub fn until<T>(within: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let begun = Instant::now();
     loop {
+        let asked = Instant::now();
         if let Some(found) = look() {
             return Some(found);
         }
         if begun.elapsed() >= within {
             return None;
         }
-        std::thread::sleep(LOOK);
+        let pause = (asked.elapsed() * 8).min(begun.elapsed() / 10);
+        std::thread::sleep(pause.clamp(LOOK, LONGEST_PAUSE));
     }
 }
 

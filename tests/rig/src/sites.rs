@@ -46,8 +46,8 @@ const BOOT: &str = "cd \"$1\" || exit 1
 mkdir -p data; ln -sfn \"$1/data\" /run/data
 # What the kernel of a real machine does when its guard resets it, but for the new start.
 : > /run/tierce/sysrq
-(while [ ! -s /run/tierce/sysrq ]; do sleep 0.05; done; echo \"the guard resets this machine\"; \
-    kill -9 -1) >> node.log 2>&1 &
+tail -f -s 0.05 /run/tierce/sysrq | ([ -n \"$(head -c 1)\" ] && \
+    echo \"the guard resets this machine\" && kill -9 -1) >> node.log 2>&1 &
 [ -e booted ] && sleep \"$2\"; touch booted
 (while [ -e two-services ]; do \"$0/tierce-site-node\" run site.toml; sleep 0.2; \
     done) >> node.log 2>&1 &

@@ -245,9 +245,17 @@ fn of_two_halves_of_a_site_the_arbitrator_lets_one_go_on() {
             }
         });
     };
+    // A verdict can come sooner than a question is answered, so the logs are the witness.
+    let waits = |n: usize| {
+        let log = std::fs::read_to_string(sites.file(n, "agent.log")).unwrap();
+        log.matches(r#""quorate":false"#).count()
+    };
+    let before = [first, first + 1].map(|n| (n, waits(n)));
     cut(true);
     let sides = || [quorate(first), quorate(first + 1) && quorate(first + 2)];
-    wait(&sites, "neither goes on without a verdict", || (sides() == [false; 2]).then_some(()));
+    wait(&sites, "neither goes on without a verdict", || {
+        before.iter().all(|(n, count)| waits(*n) > *count).then_some(())
+    });
     wait(&sites, "one half goes on", || (sides()[0] != sides()[1]).then_some(()));
     wait(&sites, "with the service", || sites.places("web").first().copied());
     cut(false);

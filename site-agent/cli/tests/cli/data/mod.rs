@@ -90,7 +90,6 @@ impl Scenario {
     /// the verdict must be "ok", too.
     fn wait_for(&self, site: usize, states: [CopyState; 2]) {
         self.wait(site, &format!("the copies are {states:?}"), || {
-            std::thread::sleep(Duration::from_millis(50));
             let status = self.cluster.status(site)?;
             let now = status.tickets.first()?.copies.iter().map(|copy| copy.state);
             let healthy = states.contains(&Primary)
@@ -101,7 +100,6 @@ impl Scenario {
 
     fn wait_for_status(&self, site: usize, words: &str) -> String {
         self.wait(site, words, || {
-            std::thread::sleep(Duration::from_millis(100));
             Some(self.tierce(site, "status").1).filter(|said| said.contains(words))
         })
     }

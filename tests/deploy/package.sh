@@ -169,10 +169,10 @@ test_services() {
 # Before there is a network: what the unit does, done by an initramfs that dracut has made.
 test_early() {
 	mkdir /mnt/early
-	inside dracut --force --gzip --no-kernel --no-hostonly --modules "base tierce tierce-dump" \
+	inside dracut --force --no-compress --no-kernel --no-hostonly --modules "base tierce tierce-dump" \
 		/tmp/early.img 0 >/mnt/said 2>&1 ||
 		fail "dracut: $(cat /mnt/said)"
-	zcat "$ROOT/tmp/early.img" | (cd /mnt/early && cpio --extract --quiet)
+	(cd /mnt/early && cpio --extract --quiet) <"$ROOT/tmp/early.img"
 	unshare --net sh -c 'chroot /mnt/early sh -c ". /usr/lib/dracut/hooks/pre-udev/10-shut.sh" &&
 		nft list table inet tierce' \
 		>/mnt/said 2>&1 || fail "out of an initramfs: $(cat /mnt/said)"

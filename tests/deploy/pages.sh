@@ -45,10 +45,26 @@ fi
 # A page that names /srv/shared gets one folder there on all machines, as a cluster file system.
 if grep -q /srv/shared "$@"; then mkdir $lab/shared; fi
 
+# The package is installed once, into a layer that all machines have.
+mkdir -p /mnt/installed/{root,new,work}
+# shellcheck disable=SC2016 # words for that shell
+env -i -C /mnt/installed PATH=/usr/sbin:/usr/bin:/sbin:/bin unshare --mount sh -ec '
+	mount -t overlay overlay -o lowerdir=/,upperdir=new,workdir=work root
+	mount -t tmpfs none root/run
+	mount -t proc none root/proc
+	mount --rbind /dev root/dev
+	cp "$1" root/tmp/tierce.deb
+	rm -f root/var/lib/man-db/auto-update # nobody reads the index of manual pages here
+	chroot root dpkg -i /tmp/tierce.deb' sh "$package" >$lab/said 2>&1 || {
+	cat $lab/said
+	exit 1
+}
+
 make_machine() { # make_machine NAME ADDRESS
 	local root=$lab/$1/root
 	mkdir -p "$root" "$lab/$1/new" "$lab/$1/work"
-	mount -t overlay overlay -o "lowerdir=/,upperdir=$lab/$1/new,workdir=$lab/$1/work" "$root"
+	mount -t overlay overlay "$root" \
+		-o "lowerdir=/mnt/installed/new:/,upperdir=$lab/$1/new,workdir=$lab/$1/work"
 	mount -t tmpfs none "$root/run"
 	mkdir "$root/run/lock"
 	systemd-tmpfiles --root "$root" --create --prefix /run/postgresql
@@ -61,9 +77,7 @@ make_machine() { # make_machine NAME ADDRESS
 	ip -n "$1" link set eth0 up
 	ip -n "$1" link set lo up
 	ip -n "$1" route add default via 10.0.0.254
-	cp "$package" "$root/tmp/tierce.deb"
-	rm -f "$root/var/lib/man-db/auto-update" # nobody reads the index of manual pages here
-	rm -f "$root/etc/resolv.conf"            # its server is out of reach, and lookups would wait
+	rm -f "$root/etc/resolv.conf" # its server is out of reach, and lookups would wait
 	# The service's name, and its page for probes.
 	echo 10.0.0.100 web.example >>"$root/etc/hosts"
 	mkdir -p "$root/var/www/html"
@@ -95,10 +109,6 @@ mkdir -p $lab/home/root
 # The tour has two machines of its own, which belong to no cluster of the tutorial.
 while read -r -u 3 machine address bmc; do
 	make_machine "$machine" "$address"
-	on "$machine" dpkg -i /tmp/tierce.deb >"$lab/said" 2>&1 || {
-		cat "$lab/said"
-		exit 1
-	}
 	case $bmc in 10.*)
 		ip address add "$bmc/24" dev lan
 		"${reader%/*}/bmc.sh" "$lab/$machine" "$bmc" &

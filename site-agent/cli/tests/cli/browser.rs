@@ -132,7 +132,9 @@ impl Browser {
     pub(crate) fn complaints(&self) -> Vec<String> {
         let log = self.post("/se/log", &json!({ "type": "browser" }));
         let lines = log.as_array().unwrap().iter();
-        lines.map(|line| line["message"].as_str().unwrap().to_owned()).collect()
+        let all = lines.map(|line| line["message"].as_str().unwrap().to_owned());
+        // The browser's own start page complains if the machine has no network.
+        all.filter(|message| !message.starts_with("chrome://")).collect()
     }
 
     /// Keeps a picture of the page for people, in the folder for tests' files of the build.

@@ -173,8 +173,9 @@ fn a_guest_resets_before_another_one_mounts_its_root() {
 #[test]
 fn a_guest_that_sees_the_other_ones_disk_does_not_go_on() {
     let Some(pair) = Pair::new("initramfs-tools") else { return };
+    std::fs::copy(pair.own_disk(0), pair.own_disk(1)).unwrap(); // a clone has the same UUID
     let paris = pair.plan(0).disk(&pair.own_disk(1)).boot().unwrap();
-    said(&paris, "root is not mounted: two disks have the label tierce-state");
+    said(&paris, "root is not mounted: 2 disks have the label tierce-state");
     said(&paris, "this shell has no ticket");
 }
 

@@ -29,11 +29,14 @@ until [ -b $disk ]; do
 	sleep 1
 done
 # With the other machine's disk, both machines would be the same site, and both could mount root.
-uuid=$(blkid -p -o value -s UUID $disk)
-for other in $(blkid -c /dev/null -t LABEL=tierce-state -o value -s UUID); do
-	[ "$other" = "$uuid" ] ||
-		fail "two disks have the label tierce-state; hide the other machine's disk from this one"
+set +f
+disks=0
+for device in $(blkid -c /dev/null -t LABEL=tierce-state -o device); do
+	set -- "/sys/class/block/${device##*/}/holders"/*
+	[ -e "$1" ] || disks=$((disks + 1)) # a path of a multipath disk has a holder
 done
+[ $disks -eq 1 ] ||
+	fail "$disks disks have the label tierce-state; this machine must see only its own"
 if [ ! -e $state/agent.toml ]; then
 	mkdir -p $state
 	mount -t "$(blkid -p -o value -s TYPE $disk)" $disk $state || fail "$disk does not mount"

@@ -246,16 +246,21 @@ fn of_two_halves_of_a_site_the_arbitrator_lets_one_go_on() {
         });
     };
     // A verdict can come sooner than a question is answered, so the logs are the witness.
-    let waits = |n: usize| {
-        let log = std::fs::read_to_string(sites.file(n, "agent.log")).unwrap();
-        log.matches(r#""quorate":false"#).count()
-    };
-    let before = [first, first + 1].map(|n| (n, waits(n)));
+    let log = |n: usize| std::fs::read_to_string(sites.file(n, "agent.log")).unwrap();
+    let before = [first, first + 1].map(|n| (n, log(n).len()));
     cut(true);
     let sides = || [quorate(first), quorate(first + 1) && quorate(first + 2)];
-    wait(&sites, "neither goes on without a verdict", || {
-        before.iter().all(|(n, count)| waits(*n) > *count).then_some(())
+    // Each line begins with its time.
+    let (lost, regained) = wait(&sites, "both halves wait, and one gets a verdict", || {
+        let [a, b] = before.map(|(n, from)| log(n).split_off(from));
+        let views = |quorate: bool| {
+            let word = format!(r#""quorate":{quorate}"#);
+            [&a, &b].map(|log| log.lines().find(|line| line.contains(&word)).map(str::to_owned))
+        };
+        let [a, b] = views(false);
+        Some((a?.max(b?), views(true).into_iter().flatten().min()?))
     });
+    assert!(lost < regained, "a half went on while the other had quorum{}", sites.tails());
     wait(&sites, "one half goes on", || (sides()[0] != sides()[1]).then_some(()));
     wait(&sites, "with the service", || sites.places("web").first().copied());
     cut(false);

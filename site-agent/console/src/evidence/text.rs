@@ -98,6 +98,10 @@ fn phases(out: &mut String, r: &Report) {
             if p.passed { "ok" } else { "FAILED" }
         );
     }
+    if counted {
+        let more = r.phases[0].allowance_ms;
+        let _ = writeln!(out, "allowance for a busy machine: {more:.0} ms beyond \"at most\"");
+    }
     for p in r.phases.iter().filter(|p| !p.layers.is_empty()) {
         let _ = writeln!(out, "\n{}, after", plain(&p.name));
         for l in &p.layers {

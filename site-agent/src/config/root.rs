@@ -90,7 +90,8 @@ impl Checker {
         }
         if t.regrant.as_deref().is_none_or(|word| word == "lapse") {
             let what = "a paused virtual machine would write to root after its lease";
-            self.warn(&place, what, "on virtual machines, set regrant = \"fenced\"");
+            let next = "on virtual machines, set regrant = \"fenced\" and add fence devices";
+            self.warn(&place, what, next);
         }
         if self.timing.promise < BOOT_LEASE {
             let what = "a short lease can end during the boot, which resets the machine";

@@ -8,11 +8,15 @@ set -eu
 # Our programs need none of cargo's libraries. Each process of a test would search their folders.
 unset LD_LIBRARY_PATH
 
-if [ "$(id -u)" -eq 0 ]; then
+if unshare --mount --net true 2>/dev/null; then
 	exec unshare --mount --net sh -euc '
 		mount --mkdir -t tmpfs -o mode=700 tierce /run/tierce
 		ip link set lo up
 		exec "$@"' sh "$@"
+fi
+if [ "$(id -u)" -eq 0 ]; then
+	# Root without namespaces has only one runtime folder, so its tests take turns.
+	exec flock --close "$0" "$@"
 fi
 XDG_RUNTIME_DIR=$(mktemp -d -p /dev/shm)
 export XDG_RUNTIME_DIR

@@ -114,8 +114,8 @@ fn the_last_resort_kill_ends_a_daemon_of_a_frozen_node() {
     }
     let sites = Sites::start(&plan(0, Manager::Tierce)).unwrap();
     let script = "#!/bin/sh\ncase $1 in\n\
-                  start) env -i setsid tail -f /dev/null </dev/null >/dev/null 2>&1 & touch \
-                  /run/on;;\n\
+                  start) ln -sf /bin/sleep /run/daemon\n\
+                  env -i setsid /run/daemon 1h </dev/null >/dev/null 2>&1 & touch /run/on;;\n\
                   stop) exec sleep 1000;;\nstatus) test -e /run/on || exit 3;;\nesac";
     for n in machines(0).chain(machines(1)) {
         let line = format!(
@@ -127,7 +127,7 @@ fn the_last_resort_kill_ends_a_daemon_of_a_frozen_node() {
     let tie = r#"<rsc_ticket id="d-web" rsc="d" ticket="web" loss-policy="stop"/>"#;
     let (sites, _) = serve(sites, r#"<primitive id="d" class="lsb" type="d"/>"#, tie);
     let runs =
-        |n: &usize| sites.node(*n).machine().processes().iter().any(|(_, name)| name == "tail");
+        |n: &usize| sites.node(*n).machine().processes().iter().any(|(_, name)| name == "daemon");
     let place = wait(&sites, "the daemon runs", || machines(0).find(runs));
     std::thread::sleep(Duration::from_secs(2));
     for n in machines(0) {

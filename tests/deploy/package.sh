@@ -192,8 +192,10 @@ running() { pgrep -a -f '^/usr/bin/tierce-|^sleep 1000'; }
 term() { inside tierce tickets show web -o json | grep -o '"term": *[0-9]*' | head -1 || true; }
 
 test_upgrade() {
-	local before
-	inside /tmp/tierce-agent run --config /tmp/london.toml >/mnt/london 2>&1 &
+	local before london
+	unshare --pid --fork --root "$ROOT" --mount-proc env -i PATH=/usr/sbin:/usr/bin \
+		sh -c '/tmp/tierce-agent run --config /tmp/london.toml; exit' >/mnt/london 2>&1 &
+	london=$!
 	inside /etc/init.d/tierce-arbitrator start >/dev/null
 	inside /etc/init.d/tierce-agent start >/dev/null
 	# All members have to meet first.
@@ -208,6 +210,9 @@ test_upgrade() {
 		fail "nobody is told that older programs run: $(cat /mnt/said)"
 	[ "$(running) $(term)" = "$before" ] ||
 		fail "an upgrade changes what runs: $before; $(running) $(term)"
+	# London would take the ticket during the removal, and write to this system's /run.
+	pkill -KILL --parent "$london" || fail "london has ended: $(cat /mnt/london)"
+	wait "$london" 2>/dev/null || true
 }
 
 test_remove() {

@@ -22,7 +22,7 @@ crate::keywords! {
 }
 
 /// One member as the ledger knows it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MemberInfo {
     /// Name, the same as in its certificate.
     pub name: MemberName,
@@ -36,7 +36,7 @@ pub struct MemberInfo {
 }
 
 /// A configuration: voters, learners and the timing that all of them keep.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Configuration {
     /// Identity of the cluster; never changes.
     pub cluster: ClusterId,
@@ -88,7 +88,10 @@ impl Configuration {
 
     /// Numbers of the voters.
     pub fn voter_ids(&self) -> BTreeSet<MemberId> {
-        self.voters.keys().copied().collect()
+        // `collect` would sort a copy of them first, and each step of a member asks several times.
+        let mut ids = BTreeSet::new();
+        ids.extend(self.voters.keys());
+        ids
     }
 
     /// All members, voters first.

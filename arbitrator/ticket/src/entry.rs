@@ -18,7 +18,7 @@ use crate::limits;
 use crate::signature::{MemberKey, Signed};
 
 /// One entry of the ledger.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Entry {
     /// Position, from 1 (the founding configuration).
     pub index: LogIndex,
@@ -41,7 +41,7 @@ impl Entry {
 }
 
 /// What an entry decides.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Payload {
     /// A new leader's first entry (R7).
     Noop,
@@ -95,7 +95,7 @@ crate::keywords! {
 }
 
 /// The policy of one ticket.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Policy {
     /// Who starts a takeover.
@@ -147,7 +147,7 @@ pub enum FenceTarget {
 }
 
 /// A voter's durable commitment never to promise the target again (R2, R3).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FenceVote {
     /// Who votes.
     pub voter: MemberId,
@@ -158,7 +158,7 @@ pub struct FenceVote {
 }
 
 /// Where an attribute belongs.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Scope {
     /// To a site as a whole.
     Site(MemberName),
@@ -187,7 +187,7 @@ pub type Note = String;
 
 /// One decision.
 #[allow(missing_docs)] // the fields are the protocol's own words; each variant says what they do
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Op {
     /// A site's agent begins a session. With `supersedes`, the tickets of that session (which must
     /// be open and of the same site) are handed over within the site, terms unchanged.

@@ -14,11 +14,11 @@ use crate::ids::{
 use crate::limits::MAX_RELEASES;
 
 /// The public key of one store.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PublicKey(pub [u8; 32]);
 
 /// A signature, in two halves because serde reads arrays of up to 32 items.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Signature(pub [[u8; 32]; 2]);
 
 impl fmt::Debug for PublicKey {
@@ -44,7 +44,7 @@ pub trait Scheme: fmt::Debug + Send + Sync {
 }
 
 /// A public key and its owner.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MemberKey {
     /// The owner's number.
     pub member: MemberId,
@@ -59,7 +59,7 @@ pub struct MemberKey {
 /// What a member signs. Each statement names a session, term or member number. The ledger never
 /// reuses these, so a statement cannot be replayed.
 #[allow(missing_docs)] // the fields repeat those of the operations
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Statement {
     /// The signer opens a session. `after` is the last session that it opened with a signature.
     Open { incarnation: Incarnation, supersedes: Option<SessionId>, after: Option<SessionId> },
@@ -87,7 +87,7 @@ impl Statement {
 }
 
 /// A statement with its signature.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Signed {
     /// The signer.
     pub by: MemberId,

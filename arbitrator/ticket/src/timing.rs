@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::rules;
 
 /// Lease times of a cluster. All durations are real durations, whole microseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Timing {
     /// T: for how long a voter promises, from receipt, on its own clock.
     #[serde(deserialize_with = "crate::bounded::duration")]

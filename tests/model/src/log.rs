@@ -20,7 +20,7 @@ use crate::digest::digester;
 pub struct Log {
     registries: Vec<Arc<Registry>>,
     events: Vec<Arc<[Event]>>,
-    entries: Vec<Entry>,
+    entries: Vec<Arc<Entry>>,
     digest: u64,
     /// Sessions ever opened.
     pub sessions: Vec<SessionId>,
@@ -36,12 +36,12 @@ impl Log {
     pub fn new(founding: Configuration) -> Self {
         Self {
             registries: vec![Arc::new(Registry::new(founding.clone()))],
-            entries: vec![Entry {
+            entries: vec![Arc::new(Entry {
                 index: LogIndex(1),
                 raft_term: RaftTerm(0),
                 wall_ms: 0,
                 payload: Payload::Configuration(Box::new(founding)),
-            }],
+            })],
             events: vec![Arc::from([])],
             digest: 0,
             sessions: Vec::new(),
@@ -64,8 +64,8 @@ impl Log {
         &self.registries[applied - 1]
     }
     /// The entries: what members begin with where each has its own ledger.
-    pub fn entries(&self) -> &[Entry] {
-        &self.entries
+    pub fn entries(&self) -> Vec<Entry> {
+        self.entries.iter().map(|e| Entry::clone(e)).collect()
     }
     /// The registry after all.
     pub fn newest(&self) -> &Registry {
@@ -95,13 +95,13 @@ impl Log {
         (self.digest, self.len()).hash(&mut h);
         for e in &*events {
             self.note(e);
-            format!("{e:?}").hash(&mut h);
+            e.hash(&mut h);
         }
         if let Payload::Configuration(c) = &entry.payload {
-            format!("{:?} {:?}", c.voter_ids(), c.timing).hash(&mut h);
+            (c.voter_ids(), c.timing).hash(&mut h);
         }
         self.digest = h.finish();
-        self.entries.push(entry);
+        self.entries.push(Arc::new(entry));
         self.registries.push(Arc::new(registry));
         self.events.push(Arc::clone(&events));
         events

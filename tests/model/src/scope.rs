@@ -302,7 +302,7 @@ impl Scope {
         let ledgers = self.on_ledger.then(|| {
             // The arbitrator leads at first: it lives on when the holder does not.
             let leader = self.voters() as usize - 1;
-            Arc::new(Cluster::founded(log.entries(), members.len(), leader))
+            Arc::new(Cluster::founded(&log.entries(), members.len(), leader))
         });
         let mut w = World {
             members,

@@ -451,7 +451,7 @@ impl World {
         let mut h = digester();
         let clock = self.node.as_ref().map_or(0, |n| n.clock);
         match msg {
-            Msg::Command(op) => format!("{op:?}").hash(&mut h),
+            Msg::Command(op) => (4, op).hash(&mut h),
             Msg::Pull { sent, .. } => (2, clock - sent).hash(&mut h),
             Msg::Remaining { remaining, sent } => {
                 (3, clock - sent, remaining.left, remaining.term).hash(&mut h);

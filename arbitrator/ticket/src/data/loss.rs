@@ -40,7 +40,7 @@ crate::keywords! {
 }
 
 /// The acknowledged writes that a promotion loses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Loss {
     /// How much of the log.
     pub amount: Amount,
@@ -59,7 +59,7 @@ impl fmt::Display for Loss {
 }
 
 /// Why a copy may not be promoted.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[allow(missing_docs)] // the messages document the variants
 pub enum Unfit {
     #[error("it has not reported its copy")]

@@ -218,7 +218,7 @@ impl DataOp {
 }
 
 /// What an operation did.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)] // the fields repeat those of the operations
 pub enum DataEvent {
     /// The allowed loss was set, or the data was removed.
@@ -236,7 +236,7 @@ pub enum DataEvent {
 }
 
 /// Why an operation had no effect.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[allow(missing_docs)] // the messages document the variants
 pub enum DataSkip {
     #[error("the ticket has no data")]

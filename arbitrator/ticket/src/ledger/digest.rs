@@ -11,7 +11,6 @@ use super::follower::Incoming;
 use super::leader::Leading;
 use super::progress::{Mode, Progress};
 use super::{Durability, Ledger, State};
-use crate::entry::{Entry, Payload};
 use crate::ids::LogIndex;
 use crate::time::VoterTime;
 
@@ -48,7 +47,7 @@ impl Ledger {
         let waits = |t: VoterTime| now.since(t) < settings.change_wait;
         voters_changed_at.is_some_and(waits).hash(into);
         (log.covered(), log.base(), log.raft_term_at(log.base())).hash(into);
-        log.between(LogIndex(0), log.last_index()).for_each(|e| digest_of_entry(e, into));
+        log.between(LogIndex(0), log.last_index()).for_each(|e| e.hash(into));
         durability.digest(into);
         if let Some(Incoming { identity, bytes }) = incoming {
             (identity, bytes).hash(into);
@@ -99,17 +98,6 @@ impl Durability {
         for (n, covers) in pending {
             (n.saturating_sub(*durable), covers).hash(into);
         }
-    }
-}
-
-/// An entry as bytes: payloads are nested too deep to hash them by hand.
-fn digest_of_entry(entry: &Entry, into: &mut impl Hasher) {
-    let Entry { index, raft_term, wall_ms, payload } = entry;
-    (index, raft_term, wall_ms).hash(into);
-    match payload {
-        Payload::Noop => 0_u8.hash(into),
-        Payload::Batch(ops) if ops.is_empty() => 1_u8.hash(into),
-        other => postcard::to_allocvec(other).unwrap_or_default().hash(into),
     }
 }
 

@@ -6,7 +6,7 @@ use crate::ids::{MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
 
 /// The state did not allow the operation. This happens to honest leaders, for example in a race.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[allow(missing_docs)] // the messages document the variants
 pub enum Skip {
     #[error("{0} is not a site of this cluster")]
@@ -85,7 +85,7 @@ pub enum Skip {
 }
 
 /// What an entry claims without the signature that it needs (R21). No honest leader writes this.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[allow(missing_docs)] // the messages document the variants
 pub enum Forgery {
     #[error("the opening of a session")]

@@ -229,7 +229,7 @@ impl Ticket {
 }
 
 /// What applying an entry did; the same on every member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)] // the fields repeat those of the operations
 pub enum Event {
     ConfigurationChanged {

@@ -150,6 +150,6 @@ pub(super) fn digest_of_entry(entry: &Entry, h: &mut impl Hasher) {
     match &entry.payload {
         Payload::Noop => 0_u8.hash(h),
         Payload::Configuration(c) => c.voters.keys().for_each(|v| v.hash(h)),
-        Payload::Batch(ops) => format!("{ops:?}").hash(h),
+        Payload::Batch(ops) => ops.hash(h),
     }
 }

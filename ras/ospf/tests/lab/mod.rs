@@ -171,7 +171,7 @@ impl Lab {
         while !reached() {
             let log = || std::fs::read_to_string(self.path("log")).unwrap_or_default();
             assert!(begun.elapsed() < SOON, "not in time: {what}; the router's log:\n{}", log());
-            std::thread::sleep(Duration::from_micros(300));
+            std::thread::sleep(Duration::from_micros(300).max(begun.elapsed() / 50));
         }
     }
 }

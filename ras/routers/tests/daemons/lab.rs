@@ -72,7 +72,7 @@ pub(crate) fn eventually(what: &str, mut is: impl FnMut() -> bool) -> Duration {
     let begun = Instant::now();
     while !is() {
         assert!(begun.elapsed() < PATIENCE, "not in time: {what}");
-        std::thread::sleep(Duration::from_micros(300));
+        std::thread::sleep(Duration::from_micros(300).max(begun.elapsed() / 50));
     }
     begun.elapsed()
 }

@@ -97,12 +97,13 @@ impl Program {
         1 + self.faults.iter().map(|f| f.phases()).sum::<usize>()
     }
 
-    /// The command that does the same once more.
-    pub fn again(&self) -> String {
+    /// The command that does the same once more. `lab` is the path of `tierce-lab`, because
+    /// README's first command builds no `tierce`.
+    pub fn again(&self, lab: &str) -> String {
         let (profile, seed) = (self.profile, self.seed);
         if !self.drill {
             let data = if self.store == Store::Postgresql { " --data postgresql" } else { "" };
-            return format!("tierce demo{data} --profile {profile} --seed {seed}");
+            return format!("{lab} demo{data} --profile {profile} --seed {seed}");
         }
         let mut line = "tierce drill run lab".to_owned();
         for fault in &self.faults {
@@ -139,10 +140,10 @@ mod tests {
             aim: Expectations::default(),
         };
         assert_eq!(program.phases(), 8);
-        assert_eq!(program.again(), "tierce demo --profile metro-fast --seed 7");
+        assert_eq!(program.again("./lab"), "./lab demo --profile metro-fast --seed 7");
         program.faults = vec![Fault::Cut, Fault::ArbitratorLost];
         program.drill = true;
         assert_eq!(program.phases(), 4);
-        assert!(program.again().contains("--fault cut --fault arbitrator-lost"));
+        assert!(program.again("./lab").contains("--fault cut --fault arbitrator-lost"));
     }
 }

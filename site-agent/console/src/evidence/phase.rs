@@ -193,8 +193,9 @@ impl PhaseReport {
     pub fn say(&self, timeline: &Timeline) {
         let mark = if self.passed { "ok" } else { "FAILED" };
         let mut text = format!(
-            "{mark}: {:.0} ms without service (predicted {:.0}, at most {:.0}), {} serves, term {}",
-            self.rto_ms, self.predicted_ms, self.most_ms, self.site, self.term
+            "{mark}: {:.0} ms without service (predicted {:.0}, at most {:.0} + {:.0} allowance), \
+             {} serves, term {}",
+            self.rto_ms, self.predicted_ms, self.most_ms, self.allowance_ms, self.site, self.term
         );
         if let Some(Writes { lost: Some(lost @ 1..), lost_ms, .. }) = self.writes {
             let _ = write!(text, "; writes lost: {lost} (RPO {lost_ms:.0} ms)");

@@ -115,7 +115,7 @@ impl Score {
         for (i, p) in self.parts.iter().enumerate() {
             let start = if i == 0 { ": " } else { ", " };
             let _ = if p.of > 0.0 {
-                write!(out, "{start}{} {:.0}/{:.0}", p.name, p.points, p.of)
+                write!(out, "{start}{} {}/{}", p.name, p.points, p.of)
             } else {
                 write!(out, "{start}{} n/a", p.name)
             };
@@ -251,6 +251,7 @@ mod tests {
         // One of two in time; half blind; half and wholly late: a quarter is left of deviation.
         assert_eq!(points, [40.0, 10.0, 15.0, 10.0, 5.0, 1.3]);
         assert_eq!(score.total, 81);
+        assert!(score.line().ends_with("observability 5/10, deviation 1.3/5"), "{}", score.line());
         let (phases, blind) = ([phase(110.0)], [("a".to_owned(), true)]);
         assert_eq!(Score::new(&grounds(&phases, &blind)).total, 99);
     }

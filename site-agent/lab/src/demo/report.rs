@@ -41,7 +41,7 @@ pub(super) fn judged(c: &Conductor, program: &Program, stopped_early: Option<Str
     r.timing = timing(c);
     r.stopped_early = stopped_early;
     (r.datagrams_carried, r.datagrams_cut) = c.net.relay.counts();
-    r.again = program.again();
+    r.again = program.again(&std::env::args_os().next().unwrap_or_default().to_string_lossy());
     r.close(&c.timeline);
     r.score = Some(score(&r));
     r.conclude(program.phases());

@@ -9,6 +9,7 @@ esac
 
 # Clippy compiles them, so `tests/run` need not check their types a second time for the lints.
 # No lint keeps a test from running.
+unset CLIPPY_ARGS
 clippy=${1%rustc}clippy-driver
 if [ -x "$clippy" ]; then set -- "$clippy" "$@" --cap-lints warn; fi
 

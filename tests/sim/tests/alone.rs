@@ -15,8 +15,8 @@ use tierce_ticket::member::{Input, Member, Standing};
 const WEB: TicketId = TicketId(1);
 const DB: TicketId = TicketId(2);
 
-fn seeds() -> impl Iterator<Item = u64> {
-    let count = std::env::var("TIERCE_DISASTERS").map_or(20, |n| n.parse().expect("a number"));
+fn seeds(usual: u64) -> impl Iterator<Item = u64> {
+    let count = std::env::var("TIERCE_DISASTERS").map_or(usual, |n| n.parse().expect("a number"));
     (0..count).inspect(|seed| eprintln!("seed {seed}"))
 }
 
@@ -108,7 +108,7 @@ fn whole(w: &mut World) {
 
 #[test]
 fn a_pair_keeps_its_services_through_cuts_and_the_loss_of_the_other_site() {
-    for seed in seeds() {
+    for seed in seeds(20) {
         let mut w = frozen(seed, 0);
         refused(&mut w, 1, force("web"), "leave --force out");
         for cut in [&[(0, 1)][..], &[(1, 0)], &[(0, 1), (1, 0)]] {
@@ -132,7 +132,7 @@ fn a_pair_keeps_its_services_through_cuts_and_the_loss_of_the_other_site() {
 
 #[test]
 fn after_a_forced_grant_the_older_term_stops_at_once_and_other_tickets_stay() {
-    for seed in seeds() {
+    for seed in seeds(20) {
         let mut w = cut_pair(seed);
         refused(&mut w, 1, grant("web", "b"), "--force");
         w.risked.insert(WEB);
@@ -152,7 +152,7 @@ fn after_a_forced_grant_the_older_term_stops_at_once_and_other_tickets_stay() {
 
 #[test]
 fn a_holder_that_returns_after_a_forced_grant_does_not_start() {
-    for seed in seeds() {
+    for seed in seeds(20) {
         let mut w = frozen(seed, 0);
         w.power_off(0);
         pause(&mut w, 2_000..4_000);
@@ -171,7 +171,7 @@ fn a_holder_that_returns_after_a_forced_grant_does_not_start() {
 
 #[test]
 fn a_holder_that_reboots_alone_waits_for_the_other_site_or_for_force() {
-    for seed in seeds() {
+    for seed in seeds(20) {
         let mut w = cut_pair(seed);
         reboot(&mut w, 0);
         w.run_for(5_000);
@@ -192,7 +192,7 @@ fn a_holder_that_reboots_alone_waits_for_the_other_site_or_for_force() {
 #[test]
 fn a_holder_that_is_alone_revokes_and_the_other_site_forces_without_an_overlap() {
     // With seed 56, site a renews after it has heard the new leader and before it has its ledger.
-    for seed in seeds().chain([56]) {
+    for seed in seeds(20).chain([56]) {
         let mut w = cut_pair(seed);
         let revoke = |t| Command::LocalRevoke { name: ticket(t) };
         refused(&mut w, 1, revoke("web"), "at a:");
@@ -214,7 +214,7 @@ fn a_holder_that_is_alone_revokes_and_the_other_site_forces_without_an_overlap()
 
 #[test]
 fn when_both_sites_force_the_greater_term_wins_and_a_repeat_raises_it() {
-    for seed in seeds() {
+    for seed in seeds(20) {
         let mut w = cut_pair(seed);
         w.risked.insert(WEB);
         let (sites, winner) = if seed % 2 == 0 { (&[1, 0][..], 1) } else { (&[0, 1, 0][..], 0) };
@@ -232,7 +232,7 @@ fn when_both_sites_force_the_greater_term_wins_and_a_repeat_raises_it() {
 
 #[test]
 fn a_pair_becomes_whole_after_any_order_of_cuts_reboots_and_forced_grants() {
-    for seed in seeds() {
+    for seed in seeds(20) {
         let mut w = cut_pair(seed);
         w.risked.insert(WEB); // nobody forces db: it never runs twice
         for _ in 0..30 {
@@ -335,7 +335,7 @@ fn recover(w: &mut World, last: usize, old: &[usize]) {
 #[test]
 fn random_disasters_give_no_smaller_term_and_two_holders_only_in_the_named_case() {
     let (mut runs_in_all, mut named, mut twice) = (0, 0, 0);
-    for seed in seeds() {
+    for seed in seeds(300) {
         let (sites, arbitrators) = [(2, 1), (3, 0), (3, 2), (2, 1), (4, 1)][seed as usize % 5];
         let (mut w, all) =
             (World::with_ticket(seed, sites, arbitrators, Mode::Auto), sites + arbitrators);
@@ -382,7 +382,7 @@ fn random_disasters_give_no_smaller_term_and_two_holders_only_in_the_named_case(
 
 #[test]
 fn an_old_majority_that_reaches_the_survivor_stops_even_without_the_authority() {
-    for seed in seeds() {
+    for seed in seeds(20) {
         let mut w = World::with_ticket(seed, 2, 1, Mode::Auto);
         recover(&mut w, 1, &[0, 2]);
         for i in [0, 2] {
@@ -397,7 +397,7 @@ fn an_old_majority_that_reaches_the_survivor_stops_even_without_the_authority() 
 
 #[test]
 fn the_service_runs_on_while_the_lost_members_are_admitted_anew() {
-    for seed in seeds() {
+    for seed in seeds(20) {
         let mut w = World::with_ticket(seed, 2, 1, Mode::Auto);
         recover(&mut w, 1, &[0, 2]);
         w.log.clear();

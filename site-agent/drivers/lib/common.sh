@@ -42,13 +42,14 @@ as_user() {
 
 milliseconds() { now=$((${EPOCHREALTIME/[.,]/} / 1000)); }
 
-# Repeats a command until it succeeds, for about so many seconds.
+# Repeats a command until it succeeds, for about so many seconds. It slows down after the first
+# second, because fast tries take most of a processor from the server that they wait for.
 within() {
-	local end
-	milliseconds && end=$((now + $1 * 1000))
+	local end slow
+	milliseconds && end=$((now + $1 * 1000)) slow=$((now + 1000))
 	until "${@:2}"; do
 		milliseconds && ((now < end)) || return 1
-		sleep 0.02
+		if ((now < slow)); then sleep 0.02; else sleep 0.1; fi
 	done
 }
 

@@ -487,10 +487,10 @@ fn child_that_connects_and_says_nothing() {
     let [port, number, count] = order.split(' ').collect::<Vec<_>>()[..] else { return };
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
     setrlimit(Resource::RLIMIT_NOFILE, most, most).expect("as many files as there may be");
-    // From an address of its own: a pair of addresses has only so many ports.
-    let from = SockaddrIn::new(127, 0, 1, number.parse().expect("a number"), 0);
     let to = SockaddrIn::new(127, 0, 0, 1, port.parse().expect("a port"));
-    let open = |_| {
+    let open = |n: usize| {
+        // If one address had most of its ports in use, the kernel would search them for seconds.
+        let from = SockaddrIn::new(127, 1, n as u8, number.parse().expect("a number"), 0);
         let kind = (SockType::Stream, SockFlag::SOCK_NONBLOCK);
         let one = socket(AddressFamily::Inet, kind.0, kind.1, None).expect("a socket");
         setsockopt(&one, IpBindAddressNoPort, &true).expect("the port is chosen when it connects");

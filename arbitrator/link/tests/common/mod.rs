@@ -170,7 +170,11 @@ pub async fn stranger(
     tls.alpn_protocols = vec![alpn.to_vec()];
     let endpoint = quinn::Endpoint::client(loopback()).unwrap();
     let crypto = Arc::new(QuicClientConfig::try_from(tls).unwrap());
-    let config = quinn::ClientConfig::new(crypto);
+    let mut config = quinn::ClientConfig::new(crypto);
+    // So only the server's decision closes the connection, and not a slow test.
+    let mut transport = quinn::TransportConfig::default();
+    transport.keep_alive_interval(Some(Duration::from_millis(100)));
+    config.transport_config(Arc::new(transport));
     let conn = endpoint.connect_with(config, server, sni).unwrap().await;
     (endpoint, conn)
 }

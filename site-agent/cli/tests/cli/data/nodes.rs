@@ -288,7 +288,8 @@ fn the_primary_follows_patronis_election_and_loses_nothing() {
 
     // Patroni dies and leaves its primary running. Alone, Patroni would promote a second one.
     s.signal(1, &["patroni"], Signal::SIGKILL);
-    s.wait_for_writes(&[0]);
+    // Rome takes over instead if a race is lost: see the limits in docs/patroni-nodes.md.
+    assert_eq!(s.wait_for_writes(&[0, ROME, ROME + 1]), 0, "{}", s.story());
     assert_eq!(s.0.ticket(0, "db").unwrap().term, term, "{}", s.story());
     s.spawn(1, "boot", "boot.log");
     // If the leader of rome is rewound now, Patroni may elect the other member there.

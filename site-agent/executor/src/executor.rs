@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tierce_sys::process::{Keep, ProcessGroup, Runner};
 use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore, oneshot, watch};
 
+use crate::containment::{Containment, Observation, Reason, classify};
 use crate::limits::{KILL_WAIT, MAX_METADATA_BYTES, MAX_OUTPUT_BYTES, UNIT_POLL};
 use crate::metadata::Metadata;
 use crate::orphan::{Mark, Orphan};
@@ -148,6 +149,13 @@ impl Executor {
     /// An unreadable record may belong to any ticket.
     pub fn started(&self) -> (Vec<Started>, Vec<UnreadableRecord>) {
         Ran::all(&self.0.settings)
+    }
+
+    /// What ends the resource if its stop action does not.
+    pub fn containment(&self, spec: &ResourceSpec) -> Containment {
+        let is_unit = self.0.settings.unit(&spec.agent).is_some();
+        let observation = Observation { obstacle: Some(Reason::NoCgroups), is_unit, escape: None };
+        classify(&spec.agent, spec.contained, &observation)
     }
 
     /// Ends whatever runs or waits for this resource; the outcomes say so.

@@ -24,6 +24,7 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+pub mod containment;
 pub mod emergency;
 pub mod limits;
 pub mod tag;

@@ -131,6 +131,9 @@ pub struct Outcome {
     pub cancelled: bool,
     /// Processes remained that did not die of SIGKILL within `limits::KILL_WAIT`.
     pub unkillable: bool,
+    /// The stop action has not succeeded, but the empty cgroup of a contained resource proves the
+    /// stop.
+    pub killed: bool,
     /// Exit code of the agent, if it ran and exited.
     pub exit_code: Option<i32>,
     /// Signal that ended the agent, if one did.
@@ -155,6 +158,7 @@ impl Outcome {
             timed_out: false,
             cancelled: false,
             unkillable: false,
+            killed: false,
             exit_code: None,
             signal: None,
             duration: Duration::ZERO,

@@ -27,6 +27,8 @@ pub struct ResourceRecord {
     pub active: bool,
     /// The time for one stop action.
     pub stop_timeout: Duration,
+    /// See [`ResourceSpec::contained`].
+    pub contained: Option<bool>,
 }
 
 impl ResourceRecord {
@@ -40,6 +42,7 @@ impl ResourceRecord {
             promoted: false,
             active: true,
             stop_timeout: spec.timeouts.stop,
+            contained: spec.contained,
         }
     }
 
@@ -48,6 +51,7 @@ impl ResourceRecord {
         let mut spec = ResourceSpec::new(&self.id, &self.agent)?;
         spec.params.clone_from(&self.params);
         spec.timeouts.stop = self.stop_timeout;
+        spec.contained = self.contained;
         Ok(spec)
     }
 }

@@ -98,6 +98,8 @@ pub struct ResourceSpec {
     pub timeouts: Timeouts,
     /// Time between two recurring monitors.
     pub monitor_interval: Duration,
+    /// The operator's declaration that the end of its processes is the end of all its effects.
+    pub contained: Option<bool>,
 }
 
 impl ResourceSpec {
@@ -109,6 +111,7 @@ impl ResourceSpec {
             params: BTreeMap::new(),
             timeouts: Timeouts::default(),
             monitor_interval: Duration::from_secs(10),
+            contained: None,
         };
         this.check()?;
         Ok(this)
@@ -216,6 +219,8 @@ impl fmt::Display for Action {
 pub struct Context {
     /// Further environment, such as `TIERCE_TICKET` and `TIERCE_TERM`.
     pub env: BTreeMap<String, String>,
+    /// The tickets that cover the resource's start. A start without any gets no cgroup.
+    pub tickets: Vec<String>,
     /// Depth of a monitor (`OCF_CHECK_LEVEL`).
     pub check_level: Option<u32>,
     /// The monitor is a probe: asked before anything was started here.

@@ -191,6 +191,7 @@ fn described(
     let level = spec.params.remove("OCF_CHECK_LEVEL").and_then(|level| level.parse().ok());
     let context = Context {
         env: env.clone(),
+        tickets: Vec::new(),
         check_level: level,
         probe: action == Action::Monitor && record.interval == 0,
         timeout: Some(Duration::from_millis(operation.timeout)),

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-/// How long a grant, move or revoke is waited for (`--wait`): the slowest profile's lease and a
-/// start within its default timeout.
+/// The default deadline for each move of a drill.
 pub(crate) const WAIT: Duration = Duration::from_mins(2);
+/// The default wait for a grant, move or revoke. It allows for a chain of slow stops and starts.
+/// A stop or a start that fails ends the wait at once.
+pub(crate) const MOVE_WAIT: Duration = Duration::from_mins(15);
 /// The moves in one step of an evacuation. A site runs eight starts at a time, so a ninth service
 /// would be down while it waits.
 pub(crate) const MOVES_AT_ONCE: usize = 8;

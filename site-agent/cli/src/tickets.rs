@@ -21,7 +21,7 @@ use crate::client::Client;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::{ms, plain, when};
-use crate::limits::{HISTORY, WAIT};
+use crate::limits::{HISTORY, MOVE_WAIT};
 use crate::local;
 use crate::status;
 use crate::table::{Cell, Paint, Table};
@@ -31,14 +31,14 @@ use tierce_output::args::{duration, pair};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WaitArgs {
     /// How long to wait for the result. After this time the command exits with 124, and the change
-    /// continues [default: 2m].
+    /// continues [default: 15m].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
 }
 
 impl WaitArgs {
     fn limit(&self) -> Duration {
-        self.wait.unwrap_or(WAIT)
+        self.wait.unwrap_or(MOVE_WAIT)
     }
 
     fn ms(&self) -> u64 {

@@ -312,7 +312,7 @@ pub struct ResourceConfig {
     pub params: BTreeMap<String, String>,
     /// How long a start may take. Default: 20s.
     pub start_timeout: Option<Span>,
-    /// How long a stop may take. Default: the ticket's stop budget.
+    /// How long a stop may take while the site renews its lease. Default: 100s.
     pub stop_timeout: Option<Span>,
     /// How long a monitor may take. Default: 20s.
     pub monitor_timeout: Option<Span>,

@@ -18,6 +18,7 @@ use tierce_ticket::registry::{Hold, Registry, Ticket};
 use tierce_ticket::report::Fault;
 
 use crate::abilities::nothing_to_run;
+use crate::format::about;
 use crate::runner::{RunPhase, TicketRun, executor_settings};
 
 /// The fault of a ticket on this machine, if it has one.
@@ -34,7 +35,7 @@ pub(crate) fn fault_of(run: &TicketRun, missing: Option<&Missing>) -> Option<Fau
         }
         RunPhase::StopFailed => (Cause::StopFailed, reason()),
         RunPhase::Failed => (Cause::StartFailed, reason()),
-        RunPhase::Stopping => (Cause::NotRunning, "the site is stopping it".to_owned()),
+        RunPhase::Stopping => (Cause::NotRunning, stop_progress(run)),
         RunPhase::Starting => (Cause::Starting, down().next()?.id.clone()),
         RunPhase::Running => {
             if let Some(idle) = &run.idle {
@@ -54,6 +55,13 @@ pub(crate) fn fault_of(run: &TicketRun, missing: Option<&Missing>) -> Option<Fau
         RunPhase::Looking => return None,
     };
     Some(Fault::new(run.term, cause, reason))
+}
+
+/// The text has no running time, because the ledger records each change.
+fn stop_progress(run: &TicketRun) -> String {
+    let resource = run.resources.iter().find(|r| r.state == ResourceState::Stopping);
+    let (name, timeout) = (resource.map_or("it", |r| &r.id), about(run.stop_timeout));
+    format!("{name} is stopping, and a planned stop may take {timeout}")
 }
 
 /// Whether the service is likely to work at a site: it has no fault, its last start has not

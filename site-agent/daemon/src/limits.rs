@@ -110,7 +110,7 @@ pub const ALERT_BACKLOG: Duration = Duration::from_mins(1);
 pub const ALERT_PAUSE: Duration = Duration::from_secs(5);
 /// The fence devices of other sites are asked this often whether they work.
 pub const MONITOR_DEVICES: Duration = Duration::from_mins(1);
-/// Leaving in order takes at most the longest stop budget and this long.
+/// After its stops have ended or failed, a leaving agent waits for one stop budget and this long.
 pub const LEAVE_GRACE: Duration = Duration::from_secs(5);
 /// The member must answer a look within this time, or the service manager's watchdog is not fed.
 pub const MEMBER_ANSWERS: Duration = Duration::from_secs(2);

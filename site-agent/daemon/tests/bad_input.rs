@@ -358,7 +358,7 @@ fn lease_times_that_cannot_be_safe_keep_the_agent_from_starting_and_their_number
 
 // --- handlers and resources -----------------------------------------------------------------
 
-fn script(cluster: &Cluster, path: &str, body: &str) {
+pub(crate) fn script(cluster: &Cluster, path: &str, body: &str) {
     let path = cluster.path(path);
     fs::create_dir_all(path.parent().expect("a directory")).expect("made");
     fs::write(&path, format!("#!/bin/sh\n{body}\n")).expect("written");
@@ -366,7 +366,7 @@ fn script(cluster: &Cluster, path: &str, body: &str) {
 }
 
 /// The directory of a site's file, as the file itself names it.
-fn dir_in(text: &str) -> String {
+pub(crate) fn dir_in(text: &str) -> String {
     let line = text.lines().find_map(|l| l.strip_prefix("data = \"")).expect("a data directory");
     line.trim_end_matches('"').rsplit_once('/').expect("a path").0.to_owned()
 }
@@ -446,7 +446,10 @@ fn a_resource_that_does_not_stop_keeps_its_ticket_until_the_guard_ends_it_and_th
             let text = text
                 .replace("metro-fast", "lan")
                 .replace("ocf:heartbeat:Dummy", "ocf:test:stubborn")
-                .replace(&format!("params = {{ state = \"{dir}/rome.state\" }}\n"), "")
+                .replace(
+                    &format!("params = {{ state = \"{dir}/rome.state\" }}\n"),
+                    "stop-timeout = \"2s\"\n",
+                )
                 .replace(&format!("record:{dir}/rome.record"), "kill");
             format!("ocf-root = \"{dir}/ocf\"\n{text}")
         }

@@ -1,9 +1,52 @@
-//! The daemon refuses a move that would stop a healthy service in vain.
+//! Planned moves between single machines, and the moves that a failure causes.
 
 use serde_json::json;
 
-use crate::agent::asking::{formed, grant, move_to, must, text, ticket, until};
-use crate::agent::cluster::{SITES, may_run};
+use crate::agent::asking::{formed, grant, move_to, must, quorate, text, ticket, until};
+use crate::agent::cluster::{Cluster, SITES, may_run};
+use crate::bad_input::{dir_in, script};
+
+/// Paris serves. Its resource runs the shell commands `prelude` before each action.
+fn serve_at_paris(prelude: &str, change: impl Fn(String) -> String) -> Cluster {
+    let mut cluster = Cluster::new(|site, text| {
+        let text = text.replace("metro-fast", "lan");
+        if site != "paris" {
+            return text;
+        }
+        let root = format!("ocf-root = '{}/ocf'\n", dir_in(&text));
+        root + &change(text.replace("heartbeat:Dummy", "test:job"))
+    });
+    let body = format!(
+        "cd {}; {prelude}\ncase $1 in start) touch paris.state;; stop) rm -f paris.state;; \
+         monitor) [ -e paris.state ] || exit 7;; esac",
+        cluster.path("").display()
+    );
+    script(&cluster, "ocf/resource.d/test/job", &body);
+    for site in SITES {
+        cluster.start(site);
+    }
+    until(&cluster, "paris", "the cluster", quorate);
+    must(&cluster, "paris", &grant("paris", 20_000), "done");
+    cluster
+}
+
+#[test]
+fn a_move_and_a_shutdown_wait_for_a_stop_that_outlasts_the_lease() {
+    if !may_run() {
+        return;
+    }
+    let [paris, rome] = SITES;
+    let slow_stop = "[ $1 = stop -a -e paris.state ] && echo begun >>stops && sleep 9";
+    let mut cluster = serve_at_paris(slow_stop, |text| text);
+    let plan = must(&cluster, paris, &json!({"ask": "plan", "name": "web", "to": rome}), "plan");
+    must(&cluster, rome, &move_to(rome), "done");
+    assert!(plan.to_string().contains("within 100 s"), "{plan}");
+    must(&cluster, rome, &move_to(paris), "done");
+    assert_eq!(cluster.terminate(paris), Some(0), "{}", cluster.logs());
+    until(&cluster, rome, "rome takes over", |_| cluster.runs_at(rome));
+    assert_eq!(std::fs::read_to_string(cluster.path("stops")).unwrap(), "begun\nbegun\n");
+    assert_eq!(cluster.last_resort_of(paris), None);
+}
 
 #[test]
 fn a_move_to_an_unfit_site_needs_force_or_a_repair() {

@@ -25,7 +25,7 @@ use crate::client::Client;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::ms;
-use crate::limits::{MOVES_AT_ONCE, WAIT};
+use crate::limits::{MOVE_WAIT, MOVES_AT_ONCE};
 use crate::{Ctx, approve};
 
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
@@ -38,7 +38,7 @@ pub(crate) struct EvacuateArgs {
     /// Show the steps and their times, and change nothing.
     #[arg(long)]
     plan: bool,
-    /// Wait this long for each move [default: 2m].
+    /// Wait this long for each move [default: 15m].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
     /// Begin although another evacuation has not ended. If that one still runs, it ends after its
@@ -72,7 +72,7 @@ pub(crate) fn failback(
 fn run(ctx: &Ctx, client: &Client, args: &EvacuateArgs) -> Result<Exit, Failure> {
     let (wanted, site) = (&args.wanted, &args.wanted.site);
     let note = format!("{} {site}", if wanted.back { "return to" } else { "evacuation of" });
-    let evacuation = Evacuation { client, wanted, note, wait: args.wait.unwrap_or(WAIT) };
+    let evacuation = Evacuation { client, wanted, note, wait: args.wait.unwrap_or(MOVE_WAIT) };
     let (status, plan) = evacuation.plan()?;
     if !args.break_lock {
         lock::refuse(&status.evacuations)?;

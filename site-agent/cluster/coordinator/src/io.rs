@@ -129,6 +129,18 @@ pub enum Input {
         /// The term to release; a newer term is left alone. `None` releases any term.
         term: Option<u64>,
     },
+    /// Like [`Input::Release`], but the ticket stays granted and on standby until nothing runs
+    /// under it. So no `loss-policy` applies, unless the lease ends meanwhile.
+    Drain {
+        /// The caller's number, given back with [`Effect::Answer`].
+        number: u64,
+        /// The ticket.
+        ticket: String,
+        /// The term to release; a newer term is left alone.
+        term: u64,
+    },
+    /// Renews the lease of a ticket that is granted under this term. It never grants a ticket.
+    Extend(Held),
     /// The acting agent restarts a service under a term that it has released only to the nodes. It
     /// had stopped the service but kept the ticket.
     Reopen {

@@ -214,10 +214,9 @@ impl Node {
             Input::Status { number, changes } => self.status(number, changes),
             Input::RequestFencing { number, node } => self.request_fencing(clock, number, node),
             Input::Hold { number, held } => self.hold(number, &held),
-            Input::Release { number, ticket, term } => {
-                self.leases.released_at.insert(ticket.clone(), clock.since);
-                self.release(number, ticket, term);
-            }
+            Input::Extend(held) => self.extend(held),
+            Input::Release { number, ticket, term } => self.revoke(clock, number, ticket, term),
+            Input::Drain { number, ticket, term } => self.drain(clock, number, ticket, term),
             Input::Reopen { number, ticket, at } => self.reopen(number, &ticket, at, clock.since),
             Input::Agent(store) => self.agent(store),
             Input::Write { number, write } => self.write(number, &write),
@@ -532,13 +531,7 @@ impl Node {
             | Message::Forget) => self.told_of_agent(message, own, ring, sure),
             Message::Status(changes) => {
                 self.off(&changes);
-                let lost = self.lost(&changes);
-                self.replica.status(&changes, ring);
-                self.replica.status(&tickets::not_timed(&lost), ring);
-                if changes.iter().any(|change| matches!(change, Change::Ticket { .. })) {
-                    self.read_tickets();
-                }
-                for ticket in lost {
+                for ticket in self.apply_status(&changes, ring) {
                     self.control(clock, controller::Input::TicketLost { ticket });
                 }
                 // Quorum may have changed back while the message was in flight.

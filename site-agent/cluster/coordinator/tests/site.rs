@@ -2,6 +2,7 @@
 //! and nobody forgets what was acknowledged.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
+mod drain;
 mod fences;
 mod mistakes;
 mod push;

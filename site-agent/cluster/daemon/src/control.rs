@@ -141,6 +141,8 @@ pub async fn serve(site: Site, mut connection: Connection) -> io::Result<()> {
         TestDevices(_) => query(site, Ask::TryDevices),
         ReportStopped(call) => notify(site, Ask::Stopped(call.0)),
         HoldTickets(call) => hold(site, call),
+        ExtendLeases(call) => notify(site, Ask::Extend(call.0)),
+        DrainTicket(call) => change(site, |ack| Ask::Drain(call.ticket, call.term, ack)),
         ReleaseTicket(call) => change(site, |ack| Ask::Release(call.ticket, call.term, ack)),
         ReopenTicket(call) => change(site, |ack| Ask::Reopen(call.ticket, call.requested_at, ack)),
         ReloadSettings(call) => reload(site, call),

@@ -56,6 +56,10 @@ pub enum Ask {
     Uses(String, oneshot::Sender<TicketUse>),
     /// The site gives a ticket back. Answered when nothing runs under it any more.
     Release(String, Option<u64>, Ack),
+    /// The same as a planned stop, under this term.
+    Drain(String, u64, Ack),
+    /// Renews the leases of tickets that are still granted.
+    Extend(Vec<Held>),
     /// The agent asked at this time to use a released term again.
     Reopen(String, Duration, Ack),
     /// The site's agent has connected, with this channel. Answered with a number for its

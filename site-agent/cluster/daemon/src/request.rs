@@ -34,6 +34,8 @@ tierce_rpc::protocol! {
     TestDevices => Vec<Trial>,
     ReportStopped => (),
     HoldTickets => (),
+    ExtendLeases => (),
+    DrainTicket => (),
     ReleaseTicket => (),
     ReopenTicket => (),
     ReloadSettings => (),
@@ -134,6 +136,20 @@ pub struct ReportStopped(pub Vec<String>);
 /// Begins or extends these leases, up to the first refusal. Times are on `CLOCK_BOOTTIME`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HoldTickets(pub Vec<Held>);
+
+/// Extends these leases if their tickets are still granted. Times are on `CLOCK_BOOTTIME`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ExtendLeases(pub Vec<Held>);
+
+/// Like [`ReleaseTicket`], but the ticket stays on standby until its resources have stopped. The
+/// caller sends [`ExtendLeases`] meanwhile, and repeats this request if it times out.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DrainTicket {
+    /// The ticket's name.
+    pub ticket: String,
+    /// A newer term than this is left alone.
+    pub term: u64,
+}
 
 /// Releases a ticket. The response comes when nothing runs under it any more.
 #[derive(Debug, Serialize, Deserialize)]

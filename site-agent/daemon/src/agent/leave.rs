@@ -1,7 +1,7 @@
 //! The four ways in which an agent ends.
 //!
-//! - *In order*: the agent stops and releases its tickets and closes its session, within a time
-//!   limit. Another site can take over at once.
+//! - *In order*: the agent stops and releases its tickets and closes its session, as a planned
+//!   stop. Another site can take over at once.
 //! - *At once*: the agent stops nothing. The guard stops the services before the leases run out.
 //! - *Fatal*: the member cannot continue, for example because its disk failed. No lease will be
 //!   renewed, so the agent stops the services, with the guard as a backstop.
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{After, Agent, End};
 use crate::limits::LEAVE_GRACE;
-use crate::runner::{RunnerOrder, RunnerView, TicketRun};
+use crate::runner::{RunPhase, RunnerOrder, RunnerView, TicketRun};
 
 /// How often the agent checks whether everything has stopped.
 const LOOK: Duration = Duration::from_millis(50);
@@ -35,9 +35,8 @@ impl Agent {
         if self.leave_by.is_some() {
             return;
         }
-        let budget = self.longest_stop();
-        tracing::info!("leaving: tickets are released, for {budget:?} at the most");
-        self.leave_by = Some(Instant::now() + budget);
+        tracing::info!("leaving: the resources stop, and then the tickets are released");
+        self.leave_by = Some(Instant::now() + self.longest_stop());
         self.shared.state().leaving = true;
         self.report_readiness();
         self.give(Input::Leave);
@@ -51,13 +50,19 @@ impl Agent {
     }
 
     /// Whether leaving has finished or timed out.
-    pub(super) async fn has_left(&self, by: Instant) -> Option<End> {
+    pub(super) async fn has_left(&mut self, by: Instant) -> Option<End> {
         let read = self
             .shared
             .member
             .read(|m, _| m.holder().is_none_or(|h| h.has_left() || h.session().is_none()));
         let left = read.await.unwrap_or(true);
-        if left && !anything_runs(&self.shared.runner.view().await) {
+        let view = self.shared.runner.view().await;
+        // The resources' own timeouts bound this phase.
+        if view.tickets.values().any(|run| run.phase == RunPhase::Stopping) {
+            self.leave_by = Some(Instant::now() + self.longest_stop());
+            return None;
+        }
+        if left && !anything_runs(&view) {
             return Some(End::InOrder);
         }
         if Instant::now() < by {

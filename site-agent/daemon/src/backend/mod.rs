@@ -65,6 +65,12 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
     /// Lets the ticket's resources run, and returns when they do.
     async fn start(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError>;
 
+    /// Puts the ticket on standby and waits for its resources to stop, so that no `loss-policy`
+    /// applies. The caller renews the nodes' lease meanwhile, also after an error.
+    async fn drain(&self, _lease: &Held, _timeout: Duration) -> Result<Drained, BackendError> {
+        Ok(Drained::NeedsStop)
+    }
+
     /// Stops the ticket's resources. `Ok` proves that none runs on a node that this agent answers
     /// for. Term 0 stands for any term.
     async fn stop(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError>;
@@ -83,8 +89,9 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         previous: SiteObservation,
     ) -> Result<SiteObservation, BackendError>;
 
-    /// Passes renewed leases to a backend that [enforces](Self::enforces_leases) them.
-    async fn extend(&self, _leases: Vec<Held>) -> Result<(), BackendError> {
+    /// Passes renewed leases to a backend that [enforces](Self::enforces_leases) them. A lease in
+    /// `draining` never grants its ticket, because it may arrive after the release.
+    async fn extend(&self, _running: Vec<Held>, _draining: Vec<Held>) -> Result<(), BackendError> {
         Ok(())
     }
 
@@ -170,6 +177,15 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
     async fn runs_unmanaged(&self, _ticket: &str) -> bool {
         false
     }
+}
+
+/// The result of [`SiteBackend::drain`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Drained {
+    /// The nodes have given the ticket up, which proves that nothing runs.
+    Released,
+    /// Only [`SiteBackend::stop`] gives that proof.
+    NeedsStop,
 }
 
 /// How an agent comes to act for its site.

@@ -164,6 +164,12 @@ fn stuck(t: &Ticket) -> Option<String> {
     Some(format!("{} does not stop at {site}: {}", t.name, fault.reason))
 }
 
+/// What the holder has reported of its stop, as the end of a sentence.
+fn stop_progress(t: &Ticket, site: &MemberName) -> String {
+    let fault = t.fault_at(site).filter(|fault| fault.cause == Cause::NotRunning);
+    fault.map(|fault| format!(": {}", fault.reason)).unwrap_or_default()
+}
+
 /// Why clients do not find a service that runs at the goal's site, if so.
 async fn hidden(shared: &Shared, facts: &TicketFacts, goal: &Goal) -> Option<String> {
     let (Goal::Runs { to, .. }, Some(t)) = (goal, &facts.ticket) else { return None };
@@ -234,7 +240,8 @@ fn step_runs(
         ),
         Holding::Held { site, handover: Some(h), .. } if h.to.as_ref() == Some(to) => {
             WaitStep::Wait(format!(
-                "{site} stops the resources of {name} and then hands it to {to}"
+                "{site} stops the resources of {name} and then hands it to {to}{}",
+                stop_progress(t, site)
             ))
         }
         Holding::Held { site, handover: Some(_), .. } => over(
@@ -286,9 +293,10 @@ fn step_free(t: &Ticket, asked: Option<Term>) -> WaitStep {
         Holding::Held { site, forced_revoke: true, .. } => WaitStep::Wait(format!(
             "{name} is being revoked by force from {site}; the voters' promises on it run out"
         )),
-        Holding::Held { site, .. } => {
-            WaitStep::Wait(format!("{site} stops the resources of {name} and then releases it"))
-        }
+        Holding::Held { site, .. } => WaitStep::Wait(format!(
+            "{site} stops the resources of {name} and then releases it{}",
+            stop_progress(t, site)
+        )),
     }
 }
 

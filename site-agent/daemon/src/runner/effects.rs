@@ -21,7 +21,7 @@ use super::machine::{Action, Effect, Input, Telling, Verdict};
 use super::service::{DnsTrouble, Done, Full, Service};
 use super::settings::{Work, lock_path};
 use super::{RunPhase, RunnerEvent, clock, guard};
-use crate::backend::{BackendError, SiteBackend};
+use crate::backend::{BackendError, Drained, SiteBackend};
 use crate::data::CopyError;
 use crate::data::driver::{CopyRequest, Driver, Permit};
 use crate::processes::Owner;
@@ -111,6 +111,11 @@ impl Service {
         let stops = self.stops.clone();
         let lock_path = lock_path(executor.settings(), &name);
         let (backend, lease) = (self.backend.clone(), self.cluster_lease(index, term));
+        // The part's own timeout is the allowance for other work of the cluster.
+        let timeout = match action {
+            Action::Drain => timeout + self.monitor.stop_timeout(&name),
+            _ => timeout,
+        };
         let (copies, phase) = (self.mailbox.copies.clone(), self.full[index].machine.phase());
         let driver = match &work {
             Work::Data(data) => Some(Driver::new(&self.options.config, &name, data)),
@@ -125,7 +130,7 @@ impl Service {
                 // The guard's stop of the same ticket and ours take turns, within a bound.
                 let _turn = match action {
                     Action::Start | Action::Stop => turn(&lock_path, LOCK_WAIT).await,
-                    Action::Probe | Action::Monitor => None,
+                    Action::Probe | Action::Monitor | Action::Drain => None,
                 };
                 let spec = match (work, driver) {
                     (Work::Resource(spec), _) => spec,
@@ -144,7 +149,7 @@ impl Service {
                 let asked = match action {
                     Action::Probe | Action::Monitor => executor::Action::Monitor,
                     Action::Start => executor::Action::Start,
-                    Action::Stop => executor::Action::Stop,
+                    Action::Stop | Action::Drain => executor::Action::Stop,
                 };
                 let outcome = executor.run(&spec, asked, &context).await;
                 match (probe || action == Action::Stop) && executor.is_unusable(&spec, &outcome) {
@@ -448,7 +453,9 @@ async fn act_on_copy(
         Action::Probe | Action::Monitor => driver.position(time).await.map(|copy| {
             if copy.role == CopyRole::Primary { Verdict::Ok } else { Verdict::NotRunning }
         }),
-        Action::Stop => driver.run(&CopyStep::Demote, time).await.map(|_| Verdict::Ok),
+        Action::Stop | Action::Drain => {
+            driver.run(&CopyStep::Demote, time).await.map(|_| Verdict::Ok)
+        }
         Action::Start => {
             let until = Instant::now() + time;
             let permit = tokio::time::timeout(time, copy).await;
@@ -472,6 +479,10 @@ async fn act_on_cluster(
 ) -> Verdict {
     let result = match action {
         Action::Start => backend.start(lease, timeout).await.map(|()| Verdict::Ok),
+        Action::Drain => backend.drain(lease, timeout).await.map(|drained| match drained {
+            Drained::Released => Verdict::NotRunning,
+            Drained::NeedsStop => Verdict::Ok,
+        }),
         Action::Stop => backend.stop(lease, timeout).await.map(|()| Verdict::Ok),
         Action::Probe | Action::Monitor => {
             let is_active = backend.is_active(&lease.ticket, timeout).await;

@@ -19,6 +19,8 @@ pub const MAX_HANDLERS: usize = 32;
 
 /// Default time for a start.
 pub const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// Default time for a planned stop. It exceeds systemd's default of 90 s, so systemd acts first.
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(100);
 /// Default time for a monitor or probe.
 pub const MONITOR_TIMEOUT: Duration = Duration::from_secs(20);
 /// Default spacing of monitors.

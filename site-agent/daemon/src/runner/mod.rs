@@ -247,6 +247,8 @@ pub struct TicketRun {
     pub idle: Option<Finding>,
     /// Newest term seen.
     pub term: Term,
+    /// The sum of the timeouts along the longest chain of a planned stop.
+    pub stop_timeout: Duration,
     /// Its resources, in order of start.
     pub resources: Vec<ResourceView>,
     /// The layers that protect it now, and those that are missing ("no L2 …").

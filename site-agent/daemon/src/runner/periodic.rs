@@ -12,7 +12,7 @@ use tierce_ticket::time::HolderTime;
 
 use super::machine::{Input, Part};
 use super::service::{Done, Service};
-use super::settings::{Loss, Work};
+use super::settings::{Loss, Setting, Work};
 use super::{RunnerEvent, RunnerView, TicketRun, clock, guard};
 use crate::backend::BackendError;
 use crate::handler;
@@ -117,12 +117,15 @@ impl Service {
         let indices: Vec<usize> = (0..self.full.len()).collect();
         let lease = |index: &usize| self.cluster_lease(*index, self.full[*index].machine.term());
         let held: Vec<_> = indices.iter().filter(runs).map(lease).collect();
+        let drains = |index: &&usize| self.full[**index].machine.is_draining();
+        let draining: Vec<_> = indices.iter().filter(drains).map(lease).collect();
         // One request at a time. The next renewal carries the same information.
-        if held.is_empty() || std::mem::replace(&mut self.prolonging, true) {
+        if (held.is_empty() && draining.is_empty()) || std::mem::replace(&mut self.prolonging, true)
+        {
             return;
         }
         let backend = self.backend.clone();
-        self.tasks.spawn(async move { Done::Prolonged(backend.extend(held).await) });
+        self.tasks.spawn(async move { Done::Prolonged(backend.extend(held, draining).await) });
     }
 
     pub(super) fn prolonged(&mut self, result: Result<(), BackendError>) {
@@ -137,7 +140,7 @@ impl Service {
     pub(super) fn cluster_lease(&self, index: usize, term: Term) -> Held {
         let setting = &self.full[index].setting;
         let budget = setting.plan.stop_budget;
-        let until = self.endpoint_deadline(index).map(|at| at.minus(budget)).unwrap_or_default();
+        let until = self.stop_at(index);
         Held {
             ticket: setting.name.clone(),
             term: term.0,
@@ -145,6 +148,15 @@ impl Service {
             rest: budget + self.timing.watchdog_stretched(),
             rho_ppm: self.timing.rho_ppm,
         }
+    }
+
+    /// When a ticket's dependents must begin to stop, unless its lease is renewed (R14).
+    pub(super) fn stop_at(&self, index: usize) -> HolderTime {
+        let setting = &self.full[index].setting;
+        if setting.loss == Loss::Freeze {
+            return HolderTime::from_nanos(u64::MAX);
+        }
+        self.endpoint_deadline(index).unwrap_or_default().minus(setting.plan.stop_budget)
     }
 
     /// When the kernel shuts a ticket's endpoints by itself: with the last resort, before D.
@@ -286,6 +298,7 @@ impl Service {
             why: why.map(str::to_owned),
             idle: idle.clone(),
             term: full.machine.term(),
+            stop_timeout: self.stop_timeout(&full.setting),
             resources: full.machine.parts().iter().zip(&full.setting.specs).map(resource).collect(),
             protection: self.protection(index),
             lacks_guard: self.lacks_guard(index),
@@ -294,6 +307,12 @@ impl Service {
             name_error: full.dns.trouble.clone(),
             name_moves: full.setting.name_moves(),
         }
+    }
+
+    fn stop_timeout(&self, setting: &Setting) -> Duration {
+        let local = setting.plan.parts.iter().filter(|part| !part.is_cluster);
+        let cluster = self.monitor.stop_timeout(&setting.name);
+        local.map(|part| part.stop_timeout).fold(cluster, Duration::saturating_add)
     }
 
     fn lacks_guard(&self, index: usize) -> bool {

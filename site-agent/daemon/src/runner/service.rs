@@ -397,6 +397,13 @@ impl Service {
                     early::request_reboot();
                     self.step(now, index, Input::Run(term));
                 }
+                // A cluster would never stop what is in maintenance. Only the lease's end does.
+                Some(index)
+                    if matches!(why, StopReason::Handover | StopReason::Leaving)
+                        && !self.monitor.is_unmanaged(&name) =>
+                {
+                    self.step(now, index, Input::PlannedStop { term, by });
+                }
                 Some(index) => self.step(now, index, Input::Stop { term, by }),
                 None => self.stop_bare(ticket, term),
             },
@@ -482,6 +489,8 @@ impl Service {
     // ---- machines -----------------------------------------------------------------------------
 
     pub(super) fn step(&mut self, now: HolderTime, index: usize, input: Input) {
+        let stop_at = self.stop_at(index);
+        self.full[index].machine.set_lease(stop_at);
         self.full[index].machine.step(now, input);
         self.touched.insert(index);
     }

@@ -151,16 +151,18 @@ impl Setting {
         // Tierce's own nodes have guards of their own; Pacemaker would go on for ever.
         let unwatched = cluster.is_some() && !backend.enforces_leases();
         let parts = if specs.is_empty() { &[][..] } else { &ticket.resources[..] };
-        let mut parts: Vec<PartPlan> = parts.iter().map(|r| part(r, stop_budget)).collect();
+        let mut parts: Vec<PartPlan> = parts.iter().map(part).collect();
         // A cluster runs the primary as one of its resources.
         if let Some(data) = ticket.data.as_ref().filter(|_| cluster.is_none()) {
             specs.insert(0, Work::Data(data.clone()));
             let plan = PartPlan {
                 name: "the primary".to_owned(),
                 start_timeout: data.start_timeout.map_or(limits::PROMOTE_TIMEOUT, Duration::from),
+                // A driver escalates within its timeout, so more time would only add to the outage.
                 stop_timeout: stop_budget,
                 monitor_timeout: limits::MONITOR_TIMEOUT,
                 monitor_interval: Some(limits::PRIMARY_MONITOR),
+                is_cluster: false,
                 restarts: limits::RESTARTS,
             };
             parts.insert(0, plan);
@@ -170,7 +172,8 @@ impl Setting {
             parts.push(PartPlan {
                 name: "cluster".to_owned(),
                 start_timeout: limits::CLUSTER_START,
-                stop_timeout: stop_budget,
+                stop_timeout: limits::STOP_TIMEOUT,
+                is_cluster: true,
                 monitor_timeout: limits::MONITOR_TIMEOUT,
                 monitor_interval: None, // each renewal of the lease is told, and answered
                 restarts: limits::RESTARTS,
@@ -185,6 +188,7 @@ impl Setting {
                 monitor_timeout: limits::MONITOR_TIMEOUT,
                 monitor_interval: None,
                 restarts: 0,
+                is_cluster: false,
             });
         }
         let plan = Plan {
@@ -226,15 +230,16 @@ fn interval(resource: &ResourceConfig) -> Option<Duration> {
     (!interval.is_zero()).then_some(interval)
 }
 
-fn part(resource: &ResourceConfig, stop_budget: Duration) -> PartPlan {
+fn part(resource: &ResourceConfig) -> PartPlan {
     let span = |given: Option<Span>, default| given.map_or(default, Duration::from);
     PartPlan {
         name: resource.id.clone(),
         start_timeout: span(resource.start_timeout, limits::START_TIMEOUT),
-        stop_timeout: span(resource.stop_timeout, stop_budget),
+        stop_timeout: span(resource.stop_timeout, limits::STOP_TIMEOUT),
         monitor_timeout: span(resource.monitor_timeout, limits::MONITOR_TIMEOUT),
         monitor_interval: interval(resource),
         restarts: resource.restarts.unwrap_or(limits::RESTARTS),
+        is_cluster: false,
     }
 }
 

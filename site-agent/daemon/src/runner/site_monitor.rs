@@ -145,6 +145,16 @@ impl SiteMonitor {
             .collect()
     }
 
+    /// Whether a resource runs under the ticket that the cluster would not stop.
+    pub(super) fn is_unmanaged(&self, ticket: &str) -> bool {
+        self.look.tickets.get(ticket).is_some_and(|state| state.unmanaged)
+    }
+
+    /// How long the cluster may take to stop a ticket's resources. Zero without a cluster.
+    pub(super) fn stop_timeout(&self, ticket: &str) -> Duration {
+        self.look.tickets.get(ticket).map(|state| state.stop_timeout).unwrap_or_default()
+    }
+
     /// Why a ticket is of no use in this cluster.
     pub(super) fn blocked(&self, setting: &Setting) -> Option<String> {
         let ticket = &setting.name;
@@ -199,7 +209,7 @@ impl Service {
             return;
         }
         if let Some(followers) = self.backend.followers() {
-            let up = self.full.iter().filter(|full| full.machine.wanted_up());
+            let up = self.full.iter().filter(|f| f.machine.wanted_up() || f.machine.is_draining());
             let held = up.filter_map(|full| {
                 let (name, term) = (full.setting.name.clone(), full.machine.term());
                 Some((full.id?, name, term, full.own_deadline))

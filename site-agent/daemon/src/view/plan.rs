@@ -1,6 +1,6 @@
 //! What a move, grant or revoke would do: the steps with predicted times, the outage, the loss
 //! window and the way back. Times come from measurements here and at the other site. A step without
-//! a measurement uses its upper bound, and says so.
+//! a measurement uses an estimate, and says so.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tierce_ticket::registry::Ticket;
 
 use super::Scene;
 use crate::abilities::{unmanaged_reason, would_not_stop};
-use crate::format::ms;
+use crate::format::{about, ms};
 
 impl Scene {
     /// The plan for a ticket; `to`: nobody for a revoke.
@@ -31,7 +31,7 @@ impl Scene {
             let goal = to.map_or("revoke it".to_owned(), |to| format!("hand it over to {to}"));
             step(&leader, format!("decide to {goal}"), decide, &basis, StepKind::Decision, false);
             let (stop, how, kind) = self.stop_time(t, from);
-            step(from.as_str(), "stop its resources".to_owned(), stop, &how, kind, true);
+            step(from.as_str(), self.describe_stop(t, from), stop, &how, kind, true);
             if let (Some(to), Some(_)) = (to, &t.data) {
                 // The old primary may have to start as a standby to tell its final position (D4).
                 let (start, how, _) = self.start_time(t, from);
@@ -85,6 +85,15 @@ impl Scene {
         (rtt + to_leader + self.local.fsync, basis)
     }
 
+    /// The sites do not exchange their timeouts, so a standby can only name its own.
+    fn describe_stop(&self, t: &Ticket, from: &MemberName) -> String {
+        match self.run_of(t).map(|run| run.stop_timeout).filter(|time| !time.is_zero()).map(about) {
+            Some(time) if *from == self.facts.me => format!("stop its resources, within {time}"),
+            Some(time) => format!("stop its resources, within {time} by the timeouts here"),
+            None => "stop its resources".to_owned(),
+        }
+    }
+
     fn stop_time(&self, t: &Ticket, from: &MemberName) -> (Duration, String, StepKind) {
         let last = self.local.measured.get(&t.id).and_then(|m| m.stop);
         match last {
@@ -96,7 +105,7 @@ impl Scene {
             }
             None => (
                 t.policy.stop_budget,
-                "the stop budget; no stop was measured here".to_owned(),
+                "assumed to fit the stop budget; no stop was measured here".to_owned(),
                 StepKind::BudgetedStop,
             ),
         }

@@ -36,12 +36,25 @@ fn a_stop_that_needs_more_than_its_timeout_is_repeated_until_it_succeeds() {
         site.keep_lease();
         site.run(7);
         site.started(7).await;
-        site.stop(7, StopReason::Handover);
+        site.stop(7, StopReason::LeaseEnding);
         site.stopped(7).await;
         assert!(!place.path("serving").exists());
         site.run(8);
         site.started(8).await;
         assert!(place.path("serving").exists());
+    });
+}
+
+#[test]
+fn the_end_of_the_lease_cuts_a_planned_stop_short() {
+    let place = draining_service("sleep 60");
+    runtime().block_on(async {
+        let mut site = place.start();
+        site.run(7);
+        site.started(7).await;
+        site.lease();
+        site.stop(7, StopReason::Handover);
+        site.until("the failed stop", |e| matches!(e, RunnerEvent::StopFailed { .. })).await;
     });
 }
 

@@ -27,16 +27,6 @@ const KNOWN_FAULTS: &[KnownFault] = &[
         cause: "a package can start its unit at a standby, where it runs until the next monitor",
     },
     KnownFault {
-        setups: &["single", "stack", "nodes"],
-        events: &["busy-move", "slow-stop"],
-        ceiling: Budget {
-            command_may_fail: true,
-            untrue_status: Duration::from_secs(5),
-            ..SLOW_RESTART
-        },
-        cause: "a planned stop has only the lease's stop budget",
-    },
-    KnownFault {
         setups: &["single", "stack", "nodes", "database"],
         events: &["frozen-disk"],
         ceiling: SLOW_RESTART,

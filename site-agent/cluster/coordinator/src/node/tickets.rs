@@ -10,7 +10,7 @@ use tierce_ring::Guarantee;
 use tierce_scheduler::Operation;
 use tierce_scheduler::history::Change;
 
-use crate::io::{Effect, Held, Refused};
+use crate::io::{Clock, Effect, Held, Refused};
 use crate::limits::{PULL, QUICK_PULL, UNTIMELY};
 use crate::message::{Message, Order};
 
@@ -24,14 +24,21 @@ const REST: &str = "rest";
 const RELEASING: &str = "releasing";
 /// Attribute of a ticket: the last term that was given back. No late renewal revives it (R17).
 const RELEASED: &str = "released";
+/// Attribute of a ticket that is on standby for a planned release.
+const DRAINING: &str = "draining";
 
 fn change(ticket: &str, attribute: &str, value: Option<String>) -> Change {
     Change::Ticket { ticket: ticket.to_owned(), attribute: attribute.to_owned(), value }
 }
 
-/// Lost tickets are no longer timed, so that an operator can grant them by hand.
-pub(super) fn not_timed(lost: &[String]) -> Vec<Change> {
-    lost.iter().map(|ticket| change(ticket, TIMED, None)).collect()
+/// Begins or ends the standby of a planned release.
+fn set_draining(ticket: &str, draining: bool) -> Vec<Change> {
+    let set = |attribute| change(ticket, attribute, draining.then(|| "true".to_owned()));
+    vec![set(DRAINING), set("standby")]
+}
+
+fn revocation(ticket: &str) -> Change {
+    change(ticket, "granted", Some("false".to_owned()))
 }
 
 fn number(ticket: Element<'_>, attribute: &str) -> Option<u64> {
@@ -63,19 +70,59 @@ impl Node {
             return self.answer(asked, Err(why));
         }
         self.leases.hold(held.clone());
-        if self.granted.get(ticket) == Some(&Some(term)) {
+        let is_draining = self.is_draining(ticket);
+        if self.is_granted(ticket, term) && !is_draining {
             return self.answer(asked, Ok(()));
         }
-        let changes = vec![
+        let mut changes = vec![
             change(ticket, "term", Some(term.to_string())),
             change(ticket, REST, Some(rest.as_millis().to_string())),
             change(ticket, TIMED, Some("true".to_owned())),
             change(ticket, "granted", Some("true".to_owned())),
         ];
+        if is_draining {
+            changes.extend(set_draining(ticket, false));
+        }
         self.status(asked, changes);
     }
 
-    pub(super) fn release(&mut self, asked: u64, ticket: String, of: Option<u64>) {
+    fn is_granted(&self, ticket: &str, term: u64) -> bool {
+        self.granted.get(ticket) == Some(&Some(term))
+    }
+
+    fn is_draining(&self, ticket: &str) -> bool {
+        self.states().any(|t| t.id() == Some(ticket) && is_true(t.attr(DRAINING)))
+    }
+
+    pub(super) fn extend(&mut self, held: Held) {
+        if !self.replica.waits() && self.ring().1 && self.is_granted(&held.ticket, held.term) {
+            self.leases.hold(held);
+        }
+    }
+
+    pub(super) fn drain(&mut self, clock: Clock, request: u64, ticket: String, term: u64) {
+        if !self.is_granted(&ticket, term) {
+            return self.revoke(clock, request, ticket, Some(term));
+        }
+        let changes = set_draining(&ticket, true);
+        self.release(clock, request, ticket, Some(term), changes);
+    }
+
+    pub(super) fn revoke(&mut self, clock: Clock, request: u64, ticket: String, term: Option<u64>) {
+        let changes = vec![revocation(&ticket)];
+        self.release(clock, request, ticket, term, changes);
+    }
+
+    /// Begins a release. `changes` makes the scheduler stop the ticket's resources.
+    fn release(
+        &mut self,
+        clock: Clock,
+        asked: u64,
+        ticket: String,
+        of: Option<u64>,
+        mut changes: Vec<Change>,
+    ) {
+        self.leases.released_at.insert(ticket.clone(), clock.since);
         if self.replica.waits() {
             return self.answer(asked, Err(Refused::Joining));
         }
@@ -85,11 +132,8 @@ impl Node {
             // Nothing is left of the older term, and the request is not about the newer one.
             return self.answer(asked, Ok(()));
         }
-        let changes = vec![
-            change(&ticket, RELEASED, Some(term.to_string())),
-            change(&ticket, "granted", Some("false".to_owned())),
-            change(&ticket, RELEASING, Some("true".to_owned())),
-        ];
+        changes.push(change(&ticket, RELEASED, Some(term.to_string())));
+        changes.push(change(&ticket, RELEASING, Some("true".to_owned())));
         self.submit(&Message::Status(changes), Guarantee::Agreed);
         self.releases.entry(ticket).or_default().push(asked);
     }
@@ -120,6 +164,20 @@ impl Node {
         self.timed().filter_map(held).collect()
     }
 
+    /// Writes changes to the status, and returns the tickets whose resources must stop.
+    pub(super) fn apply_status(&mut self, changes: &[Change], ring: (u64, bool)) -> Vec<String> {
+        let lost = self.lost(changes);
+        self.replica.status(changes, ring);
+        if changes.iter().any(|change| matches!(change, Change::Ticket { .. })) {
+            self.read_tickets();
+        }
+        // Revoked tickets are no longer timed, so that an operator can grant them by hand.
+        let revoked = lost.iter().filter(|ticket| !self.granted.contains_key(*ticket));
+        let untimed: Vec<_> = revoked.map(|ticket| change(ticket, TIMED, None)).collect();
+        self.replica.status(&untimed, ring);
+        lost
+    }
+
     /// What the CIB says of tickets has changed.
     pub(super) fn read_tickets(&mut self) {
         let granted = self.states().filter(|t| is_true(t.attr("granted"))).filter_map(|t| {
@@ -140,6 +198,8 @@ impl Node {
             match self.granted.get(ticket) {
                 None => return Some(false),
                 Some(None) => {}
+                // The plan of the release may not know of an order that was on its way.
+                Some(_) if self.is_draining(ticket) => return Some(false),
                 Some(Some(term))
                     if self.leases.ends(ticket, *term).is_some_and(|end| now < end) => {}
                 Some(Some(_)) => may = None,
@@ -198,7 +258,7 @@ impl Node {
         for ticket in over {
             self.leases.end(&ticket);
             self.alarm(format!("the time of {ticket} is over: what it allowed ends"));
-            let lost = vec![change(&ticket, "granted", Some("false".to_owned()))];
+            let lost = vec![revocation(&ticket)];
             self.submit(&Message::Status(lost), Guarantee::Agreed);
         }
         if self.view.is_some() && self.next_pull().is_some_and(|due| due <= now) {
@@ -218,7 +278,12 @@ impl Node {
         ring: (u64, bool),
     ) {
         if result.is_ok() {
-            self.replica.status(&[change(ticket, RELEASING, None)], ring);
+            let mut changes = vec![change(ticket, RELEASING, None)];
+            if self.is_draining(ticket) {
+                changes.push(revocation(ticket));
+                changes.extend(set_draining(ticket, false));
+            }
+            self.apply_status(&changes, ring);
         }
         for number in self.releases.remove(ticket).unwrap_or_default() {
             self.answer(number, result.clone());
@@ -232,7 +297,7 @@ impl Node {
     }
 
     /// Tickets that are granted now and will not be after these changes.
-    pub(super) fn lost(&self, changes: &[Change]) -> Vec<String> {
+    fn lost(&self, changes: &[Change]) -> Vec<String> {
         let granted =
             |name: &str| self.states().any(|t| t.id() == Some(name) && is_true(t.attr("granted")));
         let lost = changes.iter().filter_map(|change| match change {

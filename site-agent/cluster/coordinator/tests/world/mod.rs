@@ -99,6 +99,8 @@ pub struct World {
     pub beyond_reach: BTreeSet<usize>,
     /// The next fencing resets its machine, which boots at once. The proof takes so many ms.
     pub late_proof: Option<u64>,
+    /// Each order takes so many ms longer than usual.
+    pub action_delay: u64,
     writes: u64,
 }
 
@@ -157,6 +159,7 @@ impl World {
             turns: (0, 0),
             beyond_reach: BTreeSet::new(),
             late_proof: None,
+            action_delay: 0,
             writes: 0,
         };
         (0..nodes).for_each(|i| world.power_on(i));
@@ -456,7 +459,7 @@ impl World {
                     Effect::Card(card) => self.machines[i].ring.step(now, ring::Input::Card(card)),
                     Effect::Order { call, order } => {
                         self.machines[i].orders.insert(call, order);
-                        self.at(ACTION, i, Event::Ended { call });
+                        self.at(ACTION + self.action_delay * MS, i, Event::Ended { call });
                     }
                     Effect::Fence { call, node, why, .. } => {
                         let what = format!("{} fences {node}, because: {why}", name(i));

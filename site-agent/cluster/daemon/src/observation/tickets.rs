@@ -4,10 +4,12 @@ mod down;
 mod whole;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tierce_api::finding::Finding;
 use tierce_cib::time::Moment;
+use tierce_cib::views::endings::endings;
 use tierce_cib::views::ties::marked;
 use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::{Error, Explanation, Own, Plan, Why, schedule};
@@ -41,6 +43,8 @@ pub struct ServiceState {
     pub stranded: bool,
     /// A part runs that the cluster would not stop for a move.
     pub unmanaged: bool,
+    /// The sum of the timeouts along its longest chain of stops and demotions.
+    pub stop_timeout: Duration,
 }
 
 /// A resource that depends on a ticket; with a role, only in that role.
@@ -90,6 +94,8 @@ pub fn planned<'a>(
         online: online(doc).into_iter().collect(),
     };
     let needs = whole::Needs::of(doc);
+    let stop_timeouts: BTreeMap<_, _> =
+        endings(doc).into_iter().map(|(ticket, end)| (ticket.to_owned(), end.time)).collect();
     let plan = schedule(doc, now)?;
     let states = states.into_iter().map(|(ticket, (granted, standby), resources)| {
         let has_dependents = !resources.is_empty();
@@ -97,6 +103,7 @@ pub fn planned<'a>(
             granted,
             standby,
             has_dependents,
+            stop_timeout: stop_timeouts.get(&ticket).copied().unwrap_or_default(),
             ..service_state(&plan, &resources, &known)
         };
         needs.judge(&ticket, &plan, &known, &mut state);

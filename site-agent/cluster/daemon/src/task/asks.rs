@@ -6,7 +6,7 @@ use tierce_fencing::Action as Power;
 
 use super::{Done, Task, clock};
 use crate::agent::{self, ToNode};
-use crate::handle::Ask;
+use crate::handle::{Ack, Ask};
 use crate::request::{State, TicketUse};
 use crate::view::FencingView;
 use crate::view::NodeRole;
@@ -26,35 +26,35 @@ impl Task {
             Ask::State(tell) => drop(tell.send(self.state())),
             Ask::Scraped(tell) => drop(tell.send((self.node.cib().clone(), self.fencings))),
             Ask::Patch(text, tell) => {
-                let number = self.awaited(Some(tell));
-                self.node.step(clock(), Input::Patch { number, text });
+                self.step_awaited(tell, |number| Input::Patch { number, text });
             }
             Ask::Compare(new, tell) => {
                 let _ = tell.send(self.node.compare(&new, clock().moment));
             }
             Ask::Push(new, force, tell) => {
-                let number = self.awaited(Some(tell));
-                self.node.step(clock(), Input::Push { number, new, force });
+                self.step_awaited(tell, |number| Input::Push { number, new, force });
             }
             Ask::Status(changes, tell) => {
-                let number = self.awaited(Some(tell));
-                self.node.step(clock(), Input::Status { number, changes });
+                self.step_awaited(tell, |number| Input::Status { number, changes });
             }
-            Ask::Hold(held, tell) => {
-                let number = self.awaited(Some(tell));
-                self.node.step(clock(), Input::Hold { number, held });
+            Ask::Hold(held, tell) => self.step_awaited(tell, |number| Input::Hold { number, held }),
+            Ask::Extend(leases) => {
+                for lease in leases {
+                    self.node.step(clock(), Input::Extend(lease));
+                }
+            }
+            Ask::Drain(ticket, term, tell) => {
+                self.step_awaited(tell, |number| Input::Drain { number, ticket, term });
             }
             Ask::Uses(ticket, tell) => {
                 let active = self.node.uses(&ticket);
                 let _ = tell.send(if active { TicketUse::Active } else { TicketUse::Idle });
             }
             Ask::Release(ticket, term, tell) => {
-                let number = self.awaited(Some(tell));
-                self.node.step(clock(), Input::Release { number, ticket, term });
+                self.step_awaited(tell, |number| Input::Release { number, ticket, term });
             }
             Ask::Reopen(ticket, at, tell) => {
-                let number = self.awaited(Some(tell));
-                self.node.step(clock(), Input::Reopen { number, ticket, at });
+                self.step_awaited(tell, |number| Input::Reopen { number, ticket, at });
             }
             Ask::Said(number, said) => {
                 if self.agent.as_ref().is_some_and(|agent| agent.number == number) {
@@ -85,8 +85,7 @@ impl Task {
                 if crate::concerns::is_down(self.node.cib(), &node) {
                     return self.switch(&node, Power::Reboot, tell);
                 }
-                let number = self.awaited(Some(tell));
-                self.node.step(clock(), Input::RequestFencing { number, node });
+                self.step_awaited(tell, |number| Input::RequestFencing { number, node });
             }
             Ask::Alerts(test, tell) => {
                 if test {
@@ -99,14 +98,19 @@ impl Task {
             }
             Ask::Down(said, tell) => self.is_down(said, tell),
             Ask::Forget(tell) => {
-                let number = self.awaited(Some(tell));
-                self.node.step(clock(), Input::Forget { number });
+                self.step_awaited(tell, |number| Input::Forget { number });
             }
             Ask::Leave(tell) => self.begin_leaving(tell),
             Ask::PowerOn(node, tell) => self.switch(&node, Power::On, tell),
             Ask::TryDevices(tell) => self.try_devices(tell),
             Ask::Stopped(resources) => self.stopped_by_guard(resources),
         }
+    }
+
+    /// Gives the core a numbered input, whose answer goes to `ack`.
+    fn step_awaited(&mut self, ack: Ack, input: impl FnOnce(u64) -> Input) {
+        let number = self.awaited(Some(ack));
+        self.node.step(clock(), input(number));
     }
 
     pub(super) fn state(&self) -> State {

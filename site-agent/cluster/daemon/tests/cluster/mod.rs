@@ -12,6 +12,7 @@ mod handover;
 mod machines;
 mod pacemaker;
 mod pair;
+mod planned;
 mod redis;
 mod sbd;
 mod service;

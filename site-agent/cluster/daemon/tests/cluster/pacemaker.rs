@@ -180,3 +180,10 @@ fn a_lease_ends_in_time_while_pacemaker_is_busy_with_another_service() {
     assert!(at(&sites, 0).is_some(), "{}", sites.tails());
     never_twice(&sites);
 }
+
+#[test]
+fn a_planned_move_waits_for_a_slow_stop_and_fences_no_node() {
+    if may_run(&tierce_rig::pacemaker::PROGRAMS) {
+        super::planned::move_slow_service(Manager::Pacemaker);
+    }
+}

@@ -9,10 +9,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde::Serialize;
 use tierce_cluster::commands::clean_up;
-use tierce_cluster::control::{CALL_TIMEOUT, ControlError, Held, call_node, call_node_async};
+use tierce_cluster::control::{
+    CALL_TIMEOUT, ControlError, Held, NodeError, call_node, call_node_async,
+};
 use tierce_cluster::request::{
-    GetCib, GetFencings, GetMembership, GetState, GetTicketUse, HoldTickets, ObserveTickets,
-    ReleaseTicket, ReopenTicket, TicketUse,
+    DrainTicket, ExtendLeases, GetCib, GetFencings, GetMembership, GetState, GetTicketUse,
+    HoldTickets, ObserveTickets, ReleaseTicket, ReopenTicket, TicketUse,
 };
 use tierce_cluster::view::FencingView;
 use tierce_config::Config;
@@ -22,8 +24,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    AgentRole, BackendError, Correction, ReloadError, ServiceState, SiteBackend, SiteObservation,
-    UnusedTicket,
+    AgentRole, BackendError, Correction, Drained, ReloadError, ServiceState, SiteBackend,
+    SiteObservation, UnusedTicket,
 };
 use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK};
 use crate::data::CopyError;
@@ -35,6 +37,12 @@ use crate::data::primary::request::{RejoinCopy, call_agent};
 pub(super) struct NativeCluster {
     /// The socket of the local node process.
     pub(super) socket: PathBuf,
+}
+
+impl NativeCluster {
+    async fn hold(&self, leases: Vec<Held>) -> Result<(), BackendError> {
+        Ok(call_node_async(&self.socket, HoldTickets(leases), CLUSTER_ANSWER).await?)
+    }
 }
 
 #[async_trait]
@@ -58,14 +66,27 @@ impl SiteBackend for NativeCluster {
     async fn start(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError> {
         let until = Instant::now() + timeout;
         let now = Duration::from_nanos(crate::clock::now().as_nanos());
-        if let Err(refusal) = self.extend(vec![lease.clone()]).await {
+        if let Err(refusal) = self.hold(vec![lease.clone()]).await {
             // After a short cut the service was stopped, and the site still has the ticket in the
             // same term.
             let reopen = ReopenTicket { ticket: lease.ticket.clone(), requested_at: now };
             call_node_async(&self.socket, reopen, CLUSTER_ANSWER).await.map_err(|_| refusal)?;
-            self.extend(vec![lease.clone()]).await?;
+            self.hold(vec![lease.clone()]).await?;
         }
         await_start(&self.socket, &lease.ticket, until).await
+    }
+
+    async fn drain(&self, lease: &Held, timeout: Duration) -> Result<Drained, BackendError> {
+        let until = Instant::now() + timeout;
+        loop {
+            let request = DrainTicket { ticket: lease.ticket.clone(), term: lease.term };
+            match call_node_async(&self.socket, request, CALL_TIMEOUT).await {
+                Ok(()) => return Ok(Drained::Released),
+                // The node limits the time of each request, but its release goes on.
+                Err(ControlError::Refused(NodeError::TimedOut)) if Instant::now() < until => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
     }
 
     async fn stop(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError> {
@@ -93,8 +114,11 @@ impl SiteBackend for NativeCluster {
         observe(&self.socket, tickets, previous).await
     }
 
-    async fn extend(&self, leases: Vec<Held>) -> Result<(), BackendError> {
-        Ok(call_node_async(&self.socket, HoldTickets(leases), CLUSTER_ANSWER).await?)
+    async fn extend(&self, running: Vec<Held>, draining: Vec<Held>) -> Result<(), BackendError> {
+        if !draining.is_empty() {
+            call_node_async(&self.socket, ExtendLeases(draining), CLUSTER_ANSWER).await?;
+        }
+        self.hold(running).await
     }
 
     /// Nobody can grant or revoke by hand, because the nodes take tickets from this agent alone.

@@ -155,7 +155,7 @@ pub(super) async fn end(
 }
 
 /// Whether Pacemaker's controller runs on this node. It is true if that is unknown.
-fn pacemaker_is_running() -> bool {
+pub(super) fn pacemaker_is_running() -> bool {
     // Any user can give a process this name, and a false match would make a stop fail.
     // A lookup through NSS could wait for a directory server that the partition has cut off.
     let passwd = fs::read_to_string("/etc/passwd").unwrap_or_default();

@@ -38,9 +38,10 @@ use local_node::StopDeadlines;
 
 use self::followers::Followers;
 use super::{
-    AgentRole, BackendError, Correction, ServiceState, SiteBackend, SiteObservation, UnusedTicket,
+    AgentRole, BackendError, Correction, Drained, ServiceState, SiteBackend, SiteObservation,
+    UnusedTicket,
 };
-use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_LOOK, NODES_JOIN};
+use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK, NODES_JOIN};
 use crate::clock;
 
 /// The backend of one node of a Pacemaker cluster.
@@ -78,6 +79,18 @@ impl SiteBackend for Pacemaker {
             Some(followers) => self.grant(lease, followers, until).await,
             None => local_node::allow(&self.data, &lease.ticket, until).await,
         }
+    }
+
+    async fn drain(&self, lease: &Held, timeout: Duration) -> Result<Drained, BackendError> {
+        let until = Instant::now() + timeout;
+        // Without Pacemaker, the stop that follows ends the resources directly.
+        if self.acts_for_site()
+            && let Err(error) = stand_by(lease, until).await
+            && local_node::pacemaker_is_running()
+        {
+            return Err(error);
+        }
+        Ok(Drained::NeedsStop)
     }
 
     async fn stop(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError> {
@@ -258,19 +271,44 @@ impl Pacemaker {
 /// Also clears standby, so that the next grant (by booth, for example) takes effect.
 const REVOKE: [&str; 6] = ["--revoke", "--force", "-S", "standby", "-v", "false"];
 
+const STANDBY: [&str; 5] = ["--force", "-S", "standby", "-v", "true"];
+
+/// Only a term that is known to be newer excuses a stop. An unreadable one must not delay it.
+async fn is_superseded(held: &Held, until: Instant) -> bool {
+    let output = call("crm_ticket", &["--ticket", &held.ticket, "--get-attr", "term"], until).await;
+    let granted_term = output.ok().and_then(|term| term.trim().parse::<u64>().ok());
+    held.term > 0 && granted_term.is_some_and(|term| term > held.term)
+}
+
+/// Puts a granted ticket on standby, and waits until Pacemaker has stopped its resources.
+async fn stand_by(held: &Held, until: Instant) -> Result<(), BackendError> {
+    let name = held.ticket.as_str();
+    if is_superseded(held, until).await {
+        return Ok(());
+    }
+    if let Err(error) = ticket(name, &STANDBY, until).await {
+        return if service_state(name, until).await?.granted { Err(error) } else { Ok(()) };
+    }
+    while let Err(error) = ends_everywhere(name, Instant::now() + CLUSTER_IDLE).await {
+        // A failed stop may have blocked a resource, and then waiting does not help.
+        if Instant::now() >= until || service_state(name, until).await?.unmanaged {
+            return Err(error);
+        }
+        sleep(CLUSTER_LOOK).await;
+    }
+    Ok(())
+}
+
 /// Tries a clean stop first. What still runs after that ends as its constraint says
 /// (`loss-policy`).
 async fn revoke(held: &Held, until: Instant) -> Result<(), BackendError> {
     let name = held.ticket.as_str();
-    let output = call("crm_ticket", &["--ticket", name, "--get-attr", "term"], until).await;
-    let granted_term = output.ok().and_then(|term| term.trim().parse::<u64>().ok());
-    // Only a term that is known to be newer excuses the stop. An unreadable one must not delay it.
-    if held.term > 0 && granted_term.is_some_and(|term| term > held.term) {
+    if is_superseded(held, until).await {
         return Ok(());
     }
     let gently = Instant::now() + (until - Instant::now()) / 2;
     // A ticket that was never granted cannot be put on standby.
-    let standby = ticket(name, &["--force", "-S", "standby", "-v", "true"], until).await;
+    let standby = ticket(name, &STANDBY, until).await;
     if standby.is_ok() && ends_everywhere(name, gently).await.is_ok() {
         return ticket(name, &REVOKE, until).await;
     }

@@ -22,6 +22,7 @@
 mod next;
 mod part;
 mod retry;
+mod stop;
 #[cfg(test)]
 mod tests;
 
@@ -33,7 +34,7 @@ use tierce_ticket::time::HolderTime;
 
 pub(crate) use part::{Action, Part, PartPlan, PartState, Verdict};
 
-use super::limits::{MAX_STOP_RETRY_TIMEOUT, MIN_STOP, PROBE_FRESH, STOP_RETRY, STOP_RETRY_LATE};
+use super::limits::{PROBE_FRESH, STOP_RETRY, STOP_RETRY_LATE};
 use crate::runner::RunPhase;
 
 /// What the machine has to know of the ticket's settings.
@@ -60,6 +61,8 @@ pub(crate) enum Input {
     RunReconfigured(Term),
     /// Dependents must stop; the guard steps in at `by`.
     Stop { term: Term, by: HolderTime },
+    /// Like `Stop`, but each resource has its own timeout for as long as the lease is renewed.
+    PlannedStop { term: Term, by: HolderTime },
     /// The ticket is not this site's any more.
     Forget(Term),
     /// This site is named as successor.
@@ -171,6 +174,10 @@ pub(crate) struct Machine {
     gave_up: Option<String>,
     /// `Run` is still in force: the goal is down only until the settings are exchanged.
     reconfiguring: bool,
+    /// When the lease requires a stop to begin: D − W − B.
+    stop_at: HolderTime,
+    /// The last stop was planned, and the lease has not run out since it began.
+    planned: bool,
     /// Why the stop under way has failed, if it has.
     stop_error: Option<String>,
     /// A failed stop was told; and again when the last resort was due.
@@ -195,6 +202,8 @@ impl Machine {
             told: false,
             gave_up: None,
             reconfiguring: false,
+            stop_at: HolderTime::default(),
+            planned: false,
             stop_error: None,
             stop_failures_told: 0,
             serial: 0,
@@ -290,7 +299,8 @@ impl Machine {
                     _ => None,
                 };
                 let late = (self.stop_failures_told < 2).then_some(*reset_at);
-                retries.chain(endpoint).chain(late).min()
+                let lapse = self.planned.then_some(self.stop_at);
+                retries.chain(endpoint).chain(late).chain(lapse).min()
             }
         }
     }
@@ -299,9 +309,10 @@ impl Machine {
     pub(crate) fn step(&mut self, now: HolderTime, input: Input) {
         match input {
             Input::Run(term) => self.run(now, term),
-            Input::Stop { term, by } => self.stop(now, term, by),
+            Input::Stop { term, by } => self.stop(now, term, by, false),
+            Input::PlannedStop { term, by } => self.stop(now, term, by, now < self.stop_at),
             Input::Forget(term) => {
-                if term >= self.term && (self.wanted_up() || self.reconfiguring) {
+                if term >= self.term && (self.needs_lease() || self.reconfiguring) {
                     self.go_down(now, now, true); // a ticket that is not ours has no lease
                 }
             }
@@ -360,41 +371,6 @@ impl Machine {
         self.since = now;
     }
 
-    fn stop(&mut self, now: HolderTime, term: Term, by: HolderTime) {
-        if term < self.term {
-            return;
-        }
-        self.term = term;
-        self.reconfiguring = false;
-        let reset_at = by + self.plan.stop_budget;
-        let known = self.parts.iter().all(|p| p.state == PartState::Stopped);
-        let (at_rest, shut) = (self.at_rest(), self.endpoint == Endpoint::Shut);
-        match &mut self.goal {
-            Goal::Down { reset_at: at, ordered } if !self.told => {
-                (*at, *ordered) = (reset_at, true);
-            }
-            Goal::Down { .. } if at_rest && known && shut => {
-                self.tell(Telling::Stopped { term, took: Duration::ZERO });
-            }
-            _ => self.go_down(now, reset_at, true),
-        }
-    }
-
-    fn go_down(&mut self, now: HolderTime, reset_at: HolderTime, ordered: bool) {
-        self.goal = Goal::Down { reset_at, ordered };
-        self.since = now;
-        self.told = false;
-        self.gave_up = None;
-        self.reconfiguring = false;
-        self.stop_error = None;
-        self.stop_failures_told = 0;
-        for part in &mut self.parts {
-            part.retry_at = None;
-            part.stop_failed = false;
-            part.redo = false;
-        }
-    }
-
     /// Probes ahead of the grant, so that the start need not.
     fn prepare(&mut self, now: HolderTime) {
         if !self.at_rest() {
@@ -436,7 +412,8 @@ impl Machine {
                 part.seen_running(now);
                 self.note(index, "started");
             }
-            (Action::Stop, Verdict::Ok | Verdict::NotRunning) => {
+            (Action::Drain, Verdict::Ok) => part.drained = true,
+            (Action::Stop | Action::Drain, Verdict::Ok | Verdict::NotRunning) => {
                 part.seen_stopped(now);
                 self.note(index, "stopped");
             }
@@ -456,7 +433,11 @@ impl Machine {
                 part.state = PartState::Failed;
                 failure = Some((why, fatal));
             }
-            (Action::Stop, Verdict::Failed { why, .. }) => {
+            (Action::Stop, Verdict::Cancelled) if busy.cancelled && !part.drained => {
+                part.state = PartState::Failed;
+                failure = Some(("the lease has ended before the stop".to_owned(), true));
+            }
+            (Action::Stop | Action::Drain, Verdict::Failed { why, .. }) => {
                 part.state = PartState::Failed;
                 failure = Some((why, true));
             }
@@ -487,14 +468,15 @@ impl Machine {
         part.failures += 1;
         self.note(index, &format!("{action} failed: {why}"));
         match (&self.goal, action) {
-            (Goal::Down { reset_at, .. }, Action::Stop) => {
+            (Goal::Down { reset_at, .. }, Action::Stop | Action::Drain) => {
                 let part = &mut self.parts[index];
-                let late = part.stop_failed && now >= *reset_at;
+                let late_at = if self.planned { self.since + STOP_RETRY_LATE } else { *reset_at };
+                let late = part.stop_failed && now >= late_at;
                 part.retry_at = Some(now + if late { STOP_RETRY_LATE } else { STOP_RETRY });
                 part.stop_failed = true;
                 self.stop_failed(&format!("{name} does not stop: {why}"));
             }
-            (Goal::Up, Action::Stop) => {
+            (Goal::Up, Action::Stop | Action::Drain) => {
                 self.give_up(format!("{name} failed and does not stop: {why}"));
             }
             (Goal::Up, Action::Probe | Action::Start | Action::Monitor) => {
@@ -559,22 +541,15 @@ impl Machine {
             assert!(!self.plan.guarded || self.armed(), "no-start-without-order: guard");
         }
         let plan = &self.plan.parts[index];
-        let timeout = match (action, &self.goal) {
-            (Action::Start, _) => plan.start_timeout,
-            (Action::Stop, Goal::Down { reset_at, .. }) if now < *reset_at => {
-                plan.stop_timeout.min(reset_at.since(now)).max(MIN_STOP)
-            }
-            // A stop that is always killed at the same point would never succeed.
-            (Action::Stop, Goal::Down { .. }) if self.parts[index].stop_failed => {
-                plan.stop_timeout.max(now.since(self.since).min(MAX_STOP_RETRY_TIMEOUT))
-            }
-            (Action::Stop, _) => plan.stop_timeout,
-            (Action::Probe | Action::Monitor, _) => plan.monitor_timeout,
+        let (timeout, needs_renewal) = match action {
+            Action::Start => (plan.start_timeout, false),
+            Action::Stop | Action::Drain => self.stop_timeout(now, index),
+            Action::Probe | Action::Monitor => (plan.monitor_timeout, false),
         };
         let serial = self.next_serial();
         let part = &mut self.parts[index];
-        part.busy = Some(part::Busy { action, serial, cancelled: false });
-        if matches!(action, Action::Start | Action::Stop) {
+        part.busy = Some(part::Busy { action, serial, needs_renewal, cancelled: false });
+        if action == Action::Start || action.is_stop() {
             part.state = PartState::Unknown; // from here on it may be either
         }
         let term = self.term;

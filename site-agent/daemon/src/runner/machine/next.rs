@@ -7,6 +7,7 @@ use super::{Action, Effect, Endpoint, Goal, Machine, Part, PartState, Telling, W
 
 impl Machine {
     pub(super) fn reconcile(&mut self, now: HolderTime) {
+        self.follow_lease(now);
         match self.goal.clone() {
             Goal::Unknown { until } => self.reconcile_unknown(now, until),
             Goal::Up => self.reconcile_up(now),
@@ -51,7 +52,7 @@ impl Machine {
         // First stop what a failure has marked for a restart, in reverse order.
         if let Some(index) = (0..self.parts.len()).rev().find(|i| self.parts[*i].redo) {
             match self.parts[index].busy.as_ref().map(|busy| busy.action) {
-                Some(Action::Stop) => {}
+                Some(Action::Stop | Action::Drain) => {}
                 Some(_) => self.cancel(index),
                 None => self.act(now, index, Action::Stop),
             }
@@ -103,7 +104,7 @@ impl Machine {
         }
         // Cancel any start that is under way.
         for index in 0..self.parts.len() {
-            if self.parts[index].busy.as_ref().is_some_and(|busy| busy.action != Action::Stop) {
+            if self.parts[index].busy.as_ref().is_some_and(|busy| !busy.action.is_stop()) {
                 self.cancel(index);
             }
         }
@@ -114,7 +115,7 @@ impl Machine {
         for index in (0..self.parts.len()).rev() {
             let part = &self.parts[index];
             if part.state != PartState::Stopped && part.retry_at.is_none_or(|at| now >= at) {
-                self.act(now, index, Action::Stop);
+                self.act(now, index, self.stop_action(index));
             }
             let part = &self.parts[index];
             let settled = part.state == PartState::Stopped && part.busy.is_none();

@@ -15,7 +15,7 @@ pub(crate) struct PartPlan {
     pub(crate) name: String,
     /// Time for a start.
     pub(crate) start_timeout: Duration,
-    /// Time for a stop; the ticket's remaining budget may be less.
+    /// Time for a planned stop. An urgent one must also fit into the ticket's budget.
     pub(crate) stop_timeout: Duration,
     /// Time for a monitor or probe.
     pub(crate) monitor_timeout: Duration,
@@ -23,6 +23,8 @@ pub(crate) struct PartPlan {
     pub(crate) monitor_interval: Option<Duration>,
     /// Failures that are answered by a restart.
     pub(crate) restarts: u32,
+    /// The part stands for the site's cluster, so a planned stop drains it first.
+    pub(crate) is_cluster: bool,
 }
 
 /// What is done to a resource.
@@ -32,10 +34,19 @@ pub(crate) enum Action {
     Probe,
     /// Start.
     Start,
+    /// Lets a cluster stop its resources while its nodes keep the lease. A stop follows, unless
+    /// the verdict is [`Verdict::NotRunning`].
+    Drain,
     /// Stop.
     Stop,
     /// Recurring monitor.
     Monitor,
+}
+
+impl Action {
+    pub(crate) fn is_stop(self) -> bool {
+        matches!(self, Self::Stop | Self::Drain)
+    }
 }
 
 impl fmt::Display for Action {
@@ -43,7 +54,7 @@ impl fmt::Display for Action {
         f.write_str(match self {
             Action::Probe => "probe",
             Action::Start => "start",
-            Action::Stop => "stop",
+            Action::Stop | Action::Drain => "stop",
             Action::Monitor => "monitor",
         })
     }
@@ -95,6 +106,8 @@ pub(crate) enum PartState {
 pub(crate) struct Busy {
     pub(crate) action: Action,
     pub(crate) serial: u64,
+    /// Its timeout may outlast the lease.
+    pub(crate) needs_renewal: bool,
     pub(crate) cancelled: bool,
 }
 
@@ -114,6 +127,8 @@ pub(crate) struct Part {
     pub(crate) redo: bool,
     /// A stop has failed and is repeated. The other resources do not wait for it.
     pub(crate) stop_failed: bool,
+    /// [`Action::Drain`] has succeeded during this stop.
+    pub(crate) drained: bool,
     pub(crate) retry_at: Option<HolderTime>,
     /// Why its last probe failed while this site stood by.
     pub(crate) unfit: Option<String>,
@@ -178,7 +193,7 @@ impl Part {
     pub(crate) fn shown(&self) -> ResourceState {
         match (&self.busy, self.state) {
             (Some(Busy { action: Action::Start, .. }), _) => ResourceState::Starting,
-            (Some(Busy { action: Action::Stop, .. }), _) => ResourceState::Stopping,
+            (Some(Busy { action: Action::Stop | Action::Drain, .. }), _) => ResourceState::Stopping,
             (_, PartState::Running) => ResourceState::Running,
             (_, PartState::Stopped) => ResourceState::Stopped,
             (_, PartState::Failed) => ResourceState::Failed,

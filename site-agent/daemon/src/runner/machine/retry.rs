@@ -39,7 +39,7 @@ impl Machine {
     pub(super) fn reconfigure(&mut self, now: HolderTime) {
         if self.goal == Goal::Up && self.gave_up.is_some() {
             self.go_down(now, now + self.plan.stop_budget, false);
-            self.reconfiguring = true;
+            (self.reconfiguring, self.planned) = (true, now < self.stop_at);
         }
     }
 

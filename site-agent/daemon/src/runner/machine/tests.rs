@@ -1,5 +1,7 @@
 //! Scenarios, and random schedules that hold the invariants after every step.
 
+mod planned;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ fn plan(names: &[&str]) -> Plan {
         monitor_timeout: Duration::from_secs(1),
         monitor_interval: Some(Duration::from_secs(10)),
         restarts: 2,
+        is_cluster: false,
     };
     Plan {
         parts: names.iter().map(part).collect(),
@@ -41,6 +44,8 @@ struct Node {
     runs: Vec<bool>,
     under_way: Vec<Option<(u64, Action)>>,
     log: Vec<String>,
+    /// The timeout of the last action.
+    timeout: Duration,
     told: Vec<Telling>,
     /// These actions do not end by themselves.
     slow: Vec<(usize, Action)>,
@@ -60,6 +65,7 @@ impl Node {
             runs: vec![false; count],
             under_way: vec![None; count],
             log: vec![],
+            timeout: Duration::ZERO,
             told: vec![],
             slow: vec![],
             script: VecDeque::new(),
@@ -109,6 +115,16 @@ impl Node {
         self.input(Input::Stop { term: Term(term), by });
     }
 
+    /// Renews the lease, so that no stop is due for three seconds.
+    fn renew(&mut self) {
+        self.m.set_lease(at(self.now + 3_000));
+    }
+
+    fn planned_stop(&mut self, term: u64) {
+        self.renew();
+        self.input(Input::PlannedStop { term: Term(term), by: at(self.now + 3_000) });
+    }
+
     fn drain(&mut self) {
         while let Some(effect) = self.m.poll_effect() {
             self.effect(effect);
@@ -118,7 +134,8 @@ impl Node {
     fn effect(&mut self, effect: Effect) {
         let name = |part: usize| ["a", "b", "c", "d"][part];
         match effect {
-            Effect::Act { part, serial, action, .. } => {
+            Effect::Act { part, serial, action, timeout, .. } => {
+                self.timeout = timeout;
                 assert_eq!(self.under_way[part], None, "one-action: {action} of {}", name(part));
                 if action == Action::Start {
                     assert!(self.armed, "no-start-without-order: guard");
@@ -177,7 +194,7 @@ impl Node {
         let verdict = match scripted.and_then(|i| self.script.remove(i)) {
             Some((_, _, verdict)) => verdict,
             None => match action {
-                Action::Start | Action::Stop => Verdict::Ok,
+                Action::Start | Action::Stop | Action::Drain => Verdict::Ok,
                 _ if self.runs[part] => Verdict::Ok,
                 _ => Verdict::NotRunning,
             },
@@ -454,6 +471,8 @@ fn a_forbidden_ticket_is_refused_with_its_reason() {
 enum TestStep {
     Run(u64),
     Stop(u64),
+    PlannedStop(u64),
+    Renew,
     Forget(u64),
     Finish(usize),
     Fail(usize),
@@ -469,6 +488,8 @@ fn steps() -> impl Strategy<Value = Vec<TestStep>> {
     let step = prop_oneof![
         4 => (1..6u64).prop_map(TestStep::Run),
         4 => (1..6u64).prop_map(TestStep::Stop),
+        4 => (1..6u64).prop_map(TestStep::PlannedStop),
+        3 => Just(TestStep::Renew),
         1 => (1..6u64).prop_map(TestStep::Forget),
         9 => (0..3usize).prop_map(TestStep::Finish),
         3 => (0..3usize).prop_map(TestStep::Fail),
@@ -487,13 +508,17 @@ proptest! {
     /// that nothing hinders is confirmed, and a run that nothing hinders arrives.
     #[test]
     fn any_schedule_keeps_the_invariants_and_ends_where_the_last_order_says(steps in steps()) {
-        let mut n = Node::new(plan(&["a", "b", "c"]));
-        let every = [Action::Probe, Action::Start, Action::Stop, Action::Monitor];
+        let mut plan = plan(&["a", "b", "c"]);
+        (plan.parts[1].stop_timeout, plan.parts[2].is_cluster) = (Duration::from_secs(100), true);
+        let mut n = Node::new(plan);
+        let every = [Action::Probe, Action::Start, Action::Stop, Action::Drain, Action::Monitor];
         n.slow = (0..3).flat_map(|p| every.map(|a| (p, a))).collect();
         for step in steps {
             match step {
                 TestStep::Run(t) => n.run(t),
                 TestStep::Stop(t) => n.stop(t),
+                TestStep::PlannedStop(t) => n.planned_stop(t),
+                TestStep::Renew => n.renew(),
                 TestStep::Forget(t) => n.input(Input::Forget(Term(t))),
                 TestStep::Finish(p) if n.under_way[p].is_some() => { n.finish(p); n.drain(); }
                 TestStep::Fail(p) if n.under_way[p].is_some() => {

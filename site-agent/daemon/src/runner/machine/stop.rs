@@ -1,0 +1,136 @@
+//! The orders to stop, and the time that each stop gets.
+//!
+//! A *planned* stop gives each resource its own timeout, and the lease is renewed meanwhile. Any
+//! other stop is *urgent*: all resources share the stop budget. A planned stop becomes urgent when
+//! the lease runs out. It stays urgent even if the lease returns, because the guard has stepped in.
+
+use std::time::Duration;
+
+use tierce_ticket::ids::Term;
+use tierce_ticket::time::HolderTime;
+
+use super::{Action, Effect, Endpoint, Goal, Machine, PartState, Telling, Watch};
+use crate::runner::limits::{MAX_STOP_RETRY_TIMEOUT, MIN_STOP};
+
+impl Machine {
+    /// Sets when the lease requires a stop to begin. The driver calls it before each step.
+    pub(crate) fn set_lease(&mut self, stop_at: HolderTime) {
+        self.stop_at = stop_at;
+    }
+
+    /// Whether renewals must reach everything that enforces the ticket's lease.
+    pub(crate) fn needs_lease(&self) -> bool {
+        self.wanted_up() || self.is_in_planned_stop()
+    }
+
+    /// Whether the site's cluster still needs the lease for a planned stop.
+    pub(crate) fn is_draining(&self) -> bool {
+        (0..self.parts.len()).any(|index| {
+            self.parts[index].state != PartState::Stopped
+                && self.stop_action(index) == Action::Drain
+        })
+    }
+
+    fn is_in_planned_stop(&self) -> bool {
+        self.planned && !self.told && matches!(self.goal, Goal::Down { .. })
+    }
+
+    pub(super) fn stop(&mut self, now: HolderTime, term: Term, by: HolderTime, planned: bool) {
+        if term < self.term {
+            return;
+        }
+        self.term = term;
+        self.reconfiguring = false;
+        let reset_at = by + self.plan.stop_budget;
+        let known = self.parts.iter().all(|p| p.state == PartState::Stopped);
+        let (at_rest, shut) = (self.at_rest(), self.endpoint == Endpoint::Shut);
+        match &mut self.goal {
+            Goal::Down { reset_at: at, ordered } if !self.told => {
+                (*at, *ordered) = (reset_at, true);
+                self.planned &= planned;
+            }
+            Goal::Down { .. } if at_rest && known && shut => {
+                self.tell(Telling::Stopped { term, took: Duration::ZERO });
+            }
+            goal => {
+                // The guard would keep the deadline of the previous agent.
+                if planned && self.plan.guarded && !known && matches!(goal, Goal::Unknown { .. }) {
+                    self.watch = Watch::Asked(term);
+                    self.effects.push_back(Effect::Arm(term));
+                }
+                self.go_down(now, reset_at, true);
+                self.planned = planned;
+            }
+        }
+    }
+
+    /// Begins an urgent stop.
+    pub(super) fn go_down(&mut self, now: HolderTime, reset_at: HolderTime, ordered: bool) {
+        self.goal = Goal::Down { reset_at, ordered };
+        self.since = now;
+        self.told = false;
+        self.planned = false;
+        self.gave_up = None;
+        self.reconfiguring = false;
+        self.stop_error = None;
+        self.stop_failures_told = 0;
+        for part in &mut self.parts {
+            part.retry_at = None;
+            part.stop_failed = false;
+            part.drained = false;
+            part.redo = false;
+        }
+    }
+
+    /// Moves the deadline of a planned stop with the lease, and cuts short what outlasts the lease.
+    pub(super) fn follow_lease(&mut self, now: HolderTime) {
+        let (Goal::Down { reset_at, .. }, false) = (&mut self.goal, self.told) else { return };
+        if self.planned {
+            *reset_at = self.stop_at + self.plan.stop_budget;
+            if now < self.stop_at {
+                return;
+            }
+            self.planned = false;
+            for part in &mut self.parts {
+                part.retry_at = None;
+            }
+        }
+        // A resource's stop may still succeed within the budget. The wait for a cluster ends at
+        // once, because its urgent stop takes other steps.
+        let is_overdue = now >= *reset_at;
+        for index in 0..self.parts.len() {
+            if self.parts[index].busy.as_ref().is_some_and(|busy| busy.needs_renewal)
+                && (is_overdue || self.plan.parts[index].is_cluster)
+            {
+                self.cancel(index);
+            }
+        }
+    }
+
+    /// The next action for a part that must stop.
+    pub(super) fn stop_action(&self, index: usize) -> Action {
+        let must_drain = self.plan.parts[index].is_cluster && !self.parts[index].drained;
+        if must_drain && self.is_in_planned_stop() { Action::Drain } else { Action::Stop }
+    }
+
+    /// The timeout of a stop that begins now, and whether it counts on renewals of the lease.
+    pub(super) fn stop_timeout(&self, now: HolderTime, index: usize) -> (Duration, bool) {
+        let (plan, budget) = (&self.plan.parts[index], self.plan.stop_budget);
+        let urgent_timeout = plan.stop_timeout.min(budget);
+        // A stop that is always killed at the same point would never succeed.
+        let retry_timeout = if self.parts[index].stop_failed {
+            now.since(self.since).min(MAX_STOP_RETRY_TIMEOUT)
+        } else {
+            Duration::ZERO
+        };
+        match self.goal {
+            Goal::Down { .. } if self.planned => (plan.stop_timeout.max(retry_timeout), true),
+            Goal::Down { reset_at, .. } if now < reset_at => {
+                (urgent_timeout.min(reset_at.since(now)).max(MIN_STOP), false)
+            }
+            // This is a restart. A cluster gets no renewals during its own.
+            Goal::Up if !plan.is_cluster => (plan.stop_timeout, plan.stop_timeout > budget),
+            _ => (urgent_timeout.max(retry_timeout), false),
+        }
+    }
+}

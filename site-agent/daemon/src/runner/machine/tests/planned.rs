@@ -1,0 +1,98 @@
+//! Planned stops, and how they become urgent.
+
+use super::*;
+use crate::runner::limits::STOP_TIMEOUT;
+
+const BUDGET: Duration = Duration::from_millis(300);
+
+/// Two parts run under term 7. The second one does not finish a stop by itself.
+fn slow_service(is_cluster: bool) -> Node {
+    let mut plan = plan(&["a", "b"]);
+    (plan.parts[1].stop_timeout, plan.parts[1].is_cluster) = (STOP_TIMEOUT, is_cluster);
+    let mut node = Node::rested(plan);
+    node.run(7);
+    node.slow = vec![(1, Action::Stop), (1, Action::Drain)];
+    node.log.clear();
+    node.told.clear();
+    node
+}
+
+fn renew_for_a_minute(node: &mut Node) {
+    for _ in 0..60 {
+        node.wait(1_000);
+        node.renew();
+    }
+}
+
+#[test]
+fn a_planned_stop_may_take_a_minute_while_the_lease_is_renewed() {
+    let mut node = slow_service(false);
+    node.planned_stop(7);
+    assert_eq!(node.timeout, STOP_TIMEOUT);
+    renew_for_a_minute(&mut node);
+    assert!(node.m.needs_lease() && node.told.is_empty());
+    node.finish(1);
+    node.drain();
+    assert_eq!(node.log(), "shut, stop b, stop a, withdraw, disarm 7");
+    assert!(!node.m.needs_lease());
+}
+
+#[test]
+fn the_end_of_the_lease_cuts_a_planned_stop_short_even_if_the_lease_returns() {
+    let mut node = slow_service(false);
+    node.planned_stop(7);
+    node.wait(3_299);
+    node.renew();
+    assert_eq!((node.log().as_str(), node.m.needs_lease()), ("shut, stop b", false));
+    node.wait(1);
+    assert_eq!(node.log(), "cancel stop b, stop a");
+    assert_eq!(node.m.phase(), RunPhase::StopFailed);
+}
+
+#[test]
+fn an_urgent_stop_has_only_the_budget_also_during_a_planned_stop_or_a_restart() {
+    let mut node = slow_service(false);
+    node.stop(7);
+    assert_eq!(node.timeout, BUDGET);
+    for is_restart in [false, true] {
+        let mut node = slow_service(false);
+        if is_restart {
+            node.runs[1] = false;
+            node.wait(10_000);
+        } else {
+            node.planned_stop(7);
+        }
+        assert_eq!(node.timeout, STOP_TIMEOUT);
+        node.stop(7);
+        node.wait(300);
+        assert!(node.log().ends_with("cancel stop b, stop a"));
+    }
+}
+
+#[test]
+fn a_cluster_keeps_the_lease_until_it_has_drained_or_the_lease_ends() {
+    for (lapses, timeout) in [(false, STOP_TIMEOUT), (true, BUDGET)] {
+        let mut node = slow_service(true);
+        node.planned_stop(7);
+        renew_for_a_minute(&mut node);
+        assert!(node.m.is_draining() && matches!(node.under_way[1], Some((_, Action::Drain))));
+        if lapses {
+            node.wait(3_000);
+        } else {
+            node.finish(1);
+            node.drain();
+        }
+        assert!(!node.m.is_draining() && matches!(node.under_way[1], Some((_, Action::Stop))));
+        assert_eq!((node.timeout, node.m.phase()), (timeout, RunPhase::Stopping));
+    }
+}
+
+#[test]
+fn a_planned_stop_that_fails_keeps_the_lease_and_slows_its_retries() {
+    let mut node = slow_service(true);
+    node.slow.clear();
+    node.script.extend(vec![(1, Action::Drain, fails("blocked")); 50]);
+    node.planned_stop(7);
+    renew_for_a_minute(&mut node);
+    assert!(node.m.is_draining() && matches!(node.told[..], [Telling::StopFailed { .. }]));
+}

@@ -19,6 +19,7 @@ use tierce_ticket::report::Fault;
 
 use crate::abilities::nothing_to_run;
 use crate::format::about;
+use crate::handover::Fitness;
 use crate::runner::{RunPhase, TicketRun, executor_settings};
 
 /// The fault of a ticket on this machine, if it has one.
@@ -79,11 +80,27 @@ fn start_failed(t: &Ticket, site: &MemberName) -> bool {
     t.start_at(site).is_some_and(|told| told.result.is_err())
 }
 
-/// The sites to offer a ticket to after a failed start, the best first. A ticket that does not
+/// Judges another site by its reports. A fault of one of its earlier terms is out of date.
+pub(crate) fn fitness(t: &Ticket, site: &MemberName) -> Fitness {
+    if t.fault_at(site).is_some_and(|fault| fault.term().is_none()) {
+        Fitness::Unfit
+    } else if start_failed(t, site) {
+        Fitness::FailedBefore
+    } else {
+        Fitness::Fit
+    }
+}
+
+/// Whether the ticket may move without an operator.
+pub(crate) fn is_automatic(t: &Ticket) -> bool {
+    t.policy.mode == Mode::Auto && !matches!(t.hold, Some(Hold::Operator(_)))
+}
+
+/// The sites to offer a ticket to after a failure, by preference. A ticket that does not
 /// move by itself only goes back to `from`, which undoes an operator's move.
 ///
-/// An unfit site may still succeed, so it comes last. A site with nothing to run is left out: its
-/// start would count as a success, and no site would try again.
+/// A site with nothing to run is left out: its start would count as a success, and no site would
+/// try again.
 pub(crate) fn takers(
     registry: &Registry,
     t: &Ticket,
@@ -91,12 +108,10 @@ pub(crate) fn takers(
 ) -> Vec<MemberName> {
     let sites = registry.site_names();
     let mut takers: Vec<_> = from.into_iter().filter(|site| !start_failed(t, site)).collect();
-    if t.policy.mode == Mode::Auto && !matches!(t.hold, Some(Hold::Operator(_))) {
+    if is_automatic(t) {
         takers.extend(t.ranked_sites(&sites));
     }
     takers.retain(|site| nothing_to_run(registry, t, site).is_none());
-    let fit = |site| is_fit(registry, t, site, t.fault_at(site).as_ref());
-    takers.sort_by_key(|site| (start_failed(t, site), !fit(site)));
     takers.into_iter().cloned().collect()
 }
 

@@ -42,6 +42,7 @@ mod early;
 mod facts;
 mod format;
 mod handler;
+mod handover;
 mod health;
 mod heap;
 mod history;

@@ -90,8 +90,14 @@ pub const GATHER: Duration = Duration::from_millis(20);
 pub const LOOK_AROUND: Duration = Duration::from_secs(1);
 /// A file whose lease times are not in force is compared with the others' this often.
 pub(crate) const FILES_AGAIN: Duration = Duration::from_secs(5);
-/// A ticket whose resources did not start is offered to another site this often.
+/// The pause between two decisions on a hand-over, and the least time for a failed stop to recover.
 pub const HAND_OVER_AGAIN: Duration = Duration::from_secs(5);
+/// After a hand-over, a site waits this long before it tries a site that has failed too.
+pub const HANDOVER_BACKOFF: Duration = Duration::from_secs(20);
+/// Each further hand-over doubles that wait, up to this.
+pub const MAX_HANDOVER_BACKOFF: Duration = Duration::from_mins(10);
+/// A hand-over has helped if this site needs no other one for so long.
+pub const HANDOVER_MEMORY: Duration = Duration::from_hours(1);
 /// After a failed start a site waits this long before it tries again.
 /// Each failure doubles the wait.
 pub const RETRY_FIRST: Duration = Duration::from_secs(10);

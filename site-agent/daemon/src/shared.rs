@@ -21,6 +21,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::backend::ReloadError;
 use crate::format::utc;
+use crate::handover::{HandoverCause, HandoverRecord};
 use crate::health::Missing;
 use crate::history::History;
 use crate::limits::MAX_ALARMS;
@@ -45,18 +46,19 @@ pub(crate) enum LoopRequest {
 pub(crate) struct Blocked {
     /// Under which term it happened.
     pub(crate) term: Term,
+    pub(crate) cause: HandoverCause,
     /// The reason, without secrets.
     pub(crate) why: String,
     /// When a failed start is tried again; none: a stop has failed.
     pub(crate) retry_at: Option<Instant>,
-    /// When another site was last asked to take it.
+    /// When a hand-over was last considered.
     pub(crate) offered: Option<Instant>,
 }
 
 impl Blocked {
     /// Whether something may still run.
     pub(crate) fn stop_failed(&self) -> bool {
-        self.retry_at.is_none()
+        self.cause == HandoverCause::StopFailed
     }
 }
 
@@ -89,6 +91,7 @@ pub(crate) struct State {
     names_untold: bool,
     pub(crate) blocked: BTreeMap<TicketId, Blocked>,
     pub(crate) measured: BTreeMap<TicketId, Measured>,
+    pub(crate) handovers: BTreeMap<TicketId, HandoverRecord>,
     pub(crate) unreached: BTreeMap<TicketId, Unreached>,
     /// What became of the newest grant to this site.
     pub(crate) told: BTreeMap<TicketId, StartReport>,
@@ -249,12 +252,13 @@ impl State {
             merged.not_ready = Some("the site's agent is leaving".to_owned());
         }
         for (id, blocked) in &self.blocked {
+            let cause = format!("{}: ", blocked.cause);
             let why = if blocked.stop_failed() {
-                note("its resources did not stop: ", &blocked.why, "")
+                note(&cause, &blocked.why, "")
             } else {
                 let name = self.names.get(id).map_or("TICKET", String::as_str);
                 let next = format!("; once repaired: {}", Tierce::TicketsResume(&name));
-                note("its resources did not start: ", &blocked.why, &next)
+                note(&cause, &blocked.why, &next)
             };
             match merged.tickets.iter_mut().find(|(t, _)| t == id) {
                 Some((_, own)) => own.blocked = Some(why),

@@ -83,3 +83,48 @@ fn a_move_to_an_unfit_site_needs_force_or_a_repair() {
         s["tickets"][0]["term"].as_u64() > term && cluster.runs_at(rome)
     });
 }
+
+/// Paris's resource fails each monitor while the file `fault` exists.
+const CRASH: &str = "[ $1 = monitor -a -e fault ] && exit 1";
+
+fn monitor_often(text: &str) -> String {
+    text.replace("params =", "monitor-interval = '100ms'\nparams =")
+}
+
+#[test]
+fn a_crash_loop_moves_the_ticket_once_its_hold_has_ended() {
+    if !may_run() {
+        return;
+    }
+    let [paris, rome] = SITES;
+    let cluster = serve_at_paris(CRASH, |text| monitor_often(&text));
+    must(&cluster, paris, &json!({"ask": "hold", "name": "web", "note": "test"}), "done");
+    std::fs::write(cluster.path("fault"), "").unwrap();
+    until(&cluster, rome, "the finding", |s| s["findings"].to_string().contains("start-failed"));
+    let view = ticket(&cluster, paris);
+    assert!(view["site"] == paris && view.to_string().contains("keep failing"), "{view:#}");
+    must(&cluster, paris, &json!({"ask": "resume", "name": "web"}), "done");
+    until(&cluster, rome, "rome takes over", |_| cluster.runs_at(rome));
+}
+
+#[test]
+fn a_handover_whose_stop_fails_is_forced_only_if_the_guard_resets_the_machine() {
+    if !may_run() {
+        return;
+    }
+    // The service has ended, but its stop fails, so nothing proves that.
+    let prelude = "[ -e fault ] && { rm -f paris.state; exit 1; }";
+    // This guard writes its request for a reset to an ordinary file.
+    let resetting = serve_at_paris(prelude, |text| {
+        std::fs::write(format!("{}/paris.record", dir_in(&text)), "").unwrap();
+        monitor_often(&text).replace("record:", "sysrq:")
+    });
+    let unprotected = serve_at_paris(prelude, |text| monitor_often(&text));
+    for cluster in [&unprotected, &resetting] {
+        std::fs::write(cluster.path("fault"), "").unwrap();
+    }
+    until(&resetting, "rome", "rome takes over", |_| resetting.runs_at("rome"));
+    assert!(resetting.last_resort_of("paris").is_some(), "{}", resetting.logs());
+    assert_eq!(ticket(&unprotected, "rome")["site"], "paris");
+    assert!(!unprotected.log("paris").contains("by force"), "{}", unprotected.logs());
+}

@@ -115,7 +115,11 @@ impl Agent {
             Event::HandoverBegun { ticket, from, to: Some(to), .. } if to == here => {
                 self.moved_from.insert(*ticket, from.clone());
             }
-            Event::HandoverBegun { ticket, .. } | Event::HandoverCancelled { ticket, .. } => {
+            Event::HandoverCancelled { ticket, .. } => {
+                self.moved_from.remove(ticket);
+                self.shared.state().handovers.entry(*ticket).and_modify(|last| last.term = None);
+            }
+            Event::HandoverBegun { ticket, .. } => {
                 self.moved_from.remove(ticket);
             }
             // A start that may fail again is better than no service.
@@ -136,6 +140,7 @@ impl Agent {
         self.owed.remove(&ticket);
         let mut state = self.shared.state();
         state.blocked.remove(&ticket);
+        state.handovers.remove(&ticket);
         state.measured.remove(&ticket);
         state.told.remove(&ticket);
     }

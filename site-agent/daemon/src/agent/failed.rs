@@ -1,5 +1,6 @@
-//! A ticket whose service does not start here.
+//! A ticket whose service does not start here, or does not keep running.
 //!
+//! [`crate::handover`] decides what becomes of it.
 //! The site hands the ticket on, or back to where it came from. Then it refuses the ticket for a
 //! while, so that the ticket does not go round in circles. If no other site takes the ticket, this
 //! site tries again after the same time. `tierce tickets resume` ends the wait. So does the loss of
@@ -8,35 +9,45 @@
 //! A service that clients cannot reach after its start counts as failed too, but only if another
 //! site has no known fault. Otherwise it keeps running, so that it answers right after the repair.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tierce_ticket::command::{Command, Outcome};
 use tierce_ticket::ids::{MemberName, Term, TicketId, TicketName};
-use tierce_ticket::member::Member;
 use tierce_ticket::registry::Holding;
 use tierce_ticket::report::{Fault, StartReport};
-use tierce_ticket::time::Now;
 
 use super::Agent;
-use crate::health::{is_fit, takers};
+use crate::abilities::would_not_stop;
+use crate::handover::{Decision, HandoverCause, HandoverRecord, Situation, decide};
+use crate::health::{fitness, is_automatic, takers};
 use crate::limits::{HAND_OVER_AGAIN, REACH_WAIT, RETRY_FIRST, RETRY_LONGEST};
 use crate::runner::{self, RunnerOrder};
-use crate::shared::{Blocked, Unreached, note};
+use crate::shared::{Blocked, Shared, Unreached, note};
 
 impl Agent {
     pub(super) fn start_failed(&mut self, ticket: TicketId, term: Term, why: &str) {
+        let is_success = |report: &StartReport| report.term == term && report.result.is_ok();
+        let has_run = self.shared.state().told.get(&ticket).is_some_and(is_success);
+        let cause = if has_run { HandoverCause::CrashLoop } else { HandoverCause::StartFailed };
+        self.cannot_serve(ticket, term, cause, why);
+    }
+
+    fn cannot_serve(&mut self, ticket: TicketId, term: Term, cause: HandoverCause, why: &str) {
         let (name, told) = (self.shared.ticket_name(ticket), self.for_others(why));
         let mut state = self.shared.state();
         state.start_failures += 1;
         let failures = &mut state.measured.entry(ticket).or_default().failed_starts;
         let before = std::mem::replace(failures, failures.saturating_add(1));
         let retry_at = Some(Instant::now() + back_off(before));
-        state.blocked.insert(ticket, Blocked { term, why: told.clone(), retry_at, offered: None });
+        state
+            .blocked
+            .insert(ticket, Blocked { term, cause, why: told.clone(), retry_at, offered: None });
         drop(state);
         self.report_readiness();
         self.tell_result(ticket, &StartReport::failed(term, &told));
         if before == 0 {
-            let text = format!("resources of {name} did not start here (term {term}): {why}");
+            let text = format!("{name}: {cause} here (term {term}): {why}");
             self.trouble(&format!("start-failed-{name}"), text);
         }
         self.offer_failed();
@@ -46,22 +57,21 @@ impl Agent {
     pub(super) async fn fail_unreached(&mut self) {
         let late = |_: &TicketId, u: &mut Unreached| u.started.elapsed() >= REACH_WAIT;
         let late: Vec<_> = self.shared.state().unreached.extract_if(.., late).collect();
-        if late.is_empty() {
-            return;
-        }
-        let read = self.shared.member.read(move |m, now| {
-            let failed = |(id, u): (TicketId, Unreached)| {
-                let t = m.registry()?.ticket(id)?;
-                let fault = t.fault_at(&m.settings().name).filter(Fault::cuts_off_clients)?;
-                let (_, to) = taker(m, now, id, u.term, u.from.as_ref())?;
-                let fit = is_fit(m.registry()?, t, &to, t.fault_at(&to).as_ref());
-                fit.then_some((id, u, fault.reason))
+        for (ticket, Unreached { term, from, .. }) in late {
+            let read = self
+                .shared
+                .member
+                .read(move |m, _| m.registry()?.ticket(ticket)?.fault_at(&m.settings().name));
+            let Some(fault) = read.await.flatten().filter(Fault::cuts_off_clients) else {
+                continue;
             };
-            late.into_iter().filter_map(failed).collect::<Vec<_>>()
-        });
-        for (ticket, Unreached { term, from, .. }, why) in read.await.unwrap_or_default() {
-            self.moved_from.extend(from.map(|from| (ticket, from)));
-            self.start_failed(ticket, term, &format!("clients cannot reach it: {why}"));
+            let cause = HandoverCause::Unreachable;
+            let decision = evaluate(&self.shared, ticket, term, cause, from.clone()).await;
+            if matches!(decision, Some((_, Decision::Move(_)))) {
+                self.moved_from.extend(from.map(|from| (ticket, from)));
+                let why = format!("clients cannot reach it: {}", fault.reason);
+                self.cannot_serve(ticket, term, cause, &why);
+            }
         }
     }
 
@@ -98,37 +108,45 @@ impl Agent {
         }
     }
 
-    /// Offers each ticket that does not start here to another site, now and then.
+    /// Considers a hand-over of each ticket that this site cannot serve, now and then.
     pub(super) fn offer_failed(&mut self) {
         let now = Instant::now();
-        let mut due = Vec::new();
-        for (id, b) in &mut self.shared.state().blocked {
-            let asked = b.offered.is_some_and(|at| now.duration_since(at) < HAND_OVER_AGAIN);
-            if !b.stop_failed() && !asked {
-                due.push((*id, b.term, b.why.clone()));
-                b.offered = Some(now);
+        for (ticket, blocked) in &mut self.shared.state().blocked {
+            if blocked.offered.is_none_or(|at| now.duration_since(at) >= HAND_OVER_AGAIN) {
+                blocked.offered = Some(now);
+                let from = self.moved_from.get(ticket).cloned();
+                tokio::spawn(hand_over(self.shared.clone(), *ticket, blocked.clone(), from));
             }
         }
-        for (ticket, term, why) in due {
-            self.offer(ticket, term, why);
-        }
     }
+}
 
-    fn offer(&self, ticket: TicketId, term: Term, why: String) {
-        let (shared, from) = (self.shared.clone(), self.moved_from.get(&ticket).cloned());
-        tokio::spawn(async move {
-            let read = shared.member.read(move |m, now| taker(m, now, ticket, term, from.as_ref()));
-            let Some((name, to)) = read.await.flatten() else { return };
-            let note = note(&format!("its resources did not start at {}: ", shared.name), &why, "");
-            let command = Command::Move { name: name.clone(), to: to.clone(), note };
-            match shared.member.command(command).await {
-                Outcome::Done { .. } => {
-                    shared.alarm(format!("{name} is handed over to {to}: it does not start here"));
-                }
-                outcome => tracing::info!(ticket = %name, %to, ?outcome, "not handed over"),
-            }
-        });
+async fn hand_over(
+    shared: Arc<Shared>,
+    ticket: TicketId,
+    blocked: Blocked,
+    from: Option<MemberName>,
+) {
+    let Blocked { term, cause, why, .. } = blocked;
+    let Some((name, decision)) = evaluate(&shared, ticket, term, cause, from).await else { return };
+    let note = note(&format!("{cause} at {}: ", shared.name), &why, "");
+    let (alarm, command) = match decision {
+        Decision::Stay => return,
+        Decision::Move(to) => {
+            (format!("{name} is handed over to {to}"), Command::Move { name, to, note })
+        }
+        Decision::ForcedRevoke => {
+            (format!("{name} is revoked by force"), Command::ForcedRevoke { name, note })
+        }
+    };
+    let outcome = shared.member.command(command).await;
+    if !matches!(outcome, Outcome::Done { .. }) {
+        return tracing::info!(ticket = shared.ticket_name(ticket), ?outcome, "not handed over");
     }
+    shared.alarm(format!("{alarm}: {cause} here"));
+    let handovers = &mut shared.state().handovers;
+    let record = HandoverRecord::new(handovers.get(&ticket).copied(), term, Instant::now());
+    handovers.insert(ticket, record);
 }
 
 /// The wait after a failed start, given the number of earlier failures.
@@ -136,22 +154,42 @@ fn back_off(failures: u32) -> Duration {
     RETRY_FIRST.saturating_mul(2u32.saturating_pow(failures)).min(RETRY_LONGEST)
 }
 
-/// The site that should take a ticket from this one. `from` is the site that it was moved from.
-fn taker(
-    m: &Member,
-    now: Now,
+/// Collects the facts and decides. `from` is the site that the ticket was moved from. Returns
+/// `None` if the term is over, or if the ledger already has what this cause could ask for.
+async fn evaluate(
+    shared: &Shared,
     ticket: TicketId,
     term: Term,
-    from: Option<&MemberName>,
-) -> Option<(TicketName, MemberName)> {
-    let (registry, me) = (m.registry()?, &m.settings().name);
-    let t = registry.ticket(ticket)?;
-    let Holding::Held { term: held, handover: None, .. } = &t.holding else { return None };
-    if *held != term {
-        return None;
-    }
-    let eligible = |site: &MemberName| site != me && m.eligibility(now, ticket, site).is_ok();
-    Some((t.name.clone(), takers(registry, t, from).into_iter().find(eligible)?))
+    cause: HandoverCause,
+    from: Option<MemberName>,
+) -> Option<(TicketName, Decision)> {
+    let stop_failed = cause == HandoverCause::StopFailed;
+    let ends_with_lease =
+        stop_failed && shared.runner.view_of(&shared.ticket_name(ticket)).await?.ends_with_lease;
+    let last = shared.state().handovers.get(&ticket).copied();
+    let read = shared.member.read(move |m, now| {
+        let (registry, me) = (m.registry()?, &m.settings().name);
+        let t = registry.ticket(ticket).filter(|t| t.last_term == term)?;
+        let Holding::Held { handover, forced_revoke: false, .. } = &t.holding else { return None };
+        let sites = match handover {
+            None if !stop_failed => takers(registry, t, from.as_ref()),
+            Some(handover) if stop_failed => vec![handover.to.clone()?],
+            _ => return None,
+        };
+        let sites = sites.iter().filter(|s| *s != me && m.eligibility(now, ticket, s).is_ok());
+        let situation = Situation {
+            cause,
+            candidates: sites.map(|site| (site.clone(), fitness(t, site))).collect(),
+            is_automatic: is_automatic(t),
+            in_maintenance: would_not_stop(registry, t, me),
+            is_backing_off: last.is_some_and(|last| last.is_backing_off(Instant::now())),
+            is_own_handover: last.is_some_and(|last| last.term == Some(term)),
+            regrant: t.policy.regrant,
+            ends_with_lease,
+        };
+        Some((t.name.clone(), decide(&situation)))
+    });
+    read.await.flatten()
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@
 //! - `power`: switches off other sites' machines.
 //! - `copies`: this site's copies of the tickets' data.
 //! - `boot`: what a machine with a root ticket waits for.
-//! - `failed`: failed starts.
+//! - `failed`: hands over what this site cannot serve.
 //! - `publish`: tells the other sites about faults.
 //! - `trouble`: alarms and dumps.
 //! - `losses`: many tickets lost at once.

@@ -11,6 +11,7 @@ use tierce_ticket::report::StartReport;
 use tierce_ticket::time::HolderTime;
 
 use super::{Agent, copies, freeze};
+use crate::handover::HandoverCause;
 use crate::limits::GATHER;
 use crate::runner::{RunnerEvent, RunnerOrder, now};
 use crate::shared::{Blocked, Unreached, names_of};
@@ -234,7 +235,8 @@ impl Agent {
         let mut state = self.shared.state();
         state.stop_failures += 1;
         let again = state.blocked.get(&ticket).is_some_and(|b| b.stop_failed() && b.term == term);
-        state.blocked.insert(ticket, Blocked { term, why: told, retry_at: None, offered: None });
+        let (cause, offered) = (HandoverCause::StopFailed, Some(Instant::now()));
+        state.blocked.insert(ticket, Blocked { term, cause, why: told, retry_at: None, offered });
         drop(state);
         if !again {
             self.report_readiness();

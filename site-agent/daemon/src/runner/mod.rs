@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `machine` | one ticket as a state machine: what is next (core, no I/O) |
 //! | `readiness` | what handlers add up to (core, no I/O) |
+//! | `crash_loop` | notices that a cluster restarts a resource in vain (core, no I/O) |
 //! | `service` | the loop: orders, results and time into the machines, their effects outward |
 //! | `effects` | carries the machines' effects out: actions, endpoints, names, what is told |
 //! | `periodic` | checks, renewals, evidence of life: what is done without an order |
@@ -24,6 +25,7 @@
 //! A ticket with nothing to run at this site is a plain entry. 10,000 of them cost one map, and no
 //! task or timer.
 
+mod crash_loop;
 mod effects;
 mod endpoints;
 mod guard;
@@ -255,6 +257,8 @@ pub struct TicketRun {
     pub protection: Vec<String>,
     /// Whether no guard would end it. The last resort `kill` ends no units, mounts or addresses.
     pub lacks_guard: bool,
+    /// Its stop has failed, but the end of the lease is certain to end all of its resources.
+    pub ends_with_lease: bool,
     /// What became of its routes.
     pub routes: Vec<RouteView>,
     /// Name servers, and whether they had this site's records when they were last asked.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tierce_api::control::{ResourceState, ResourceView};
 use tierce_cluster::control::Held;
+use tierce_guard::LastResortSpec::{Sysrq, Watchdog};
 use tierce_guard_client::GuardMode;
 use tierce_ticket::ids::Term;
 use tierce_ticket::message::{Readiness, TicketReadiness};
@@ -302,6 +303,8 @@ impl Service {
             resources: full.machine.parts().iter().zip(&full.setting.specs).map(resource).collect(),
             protection: self.protection(index),
             lacks_guard: self.lacks_guard(index),
+            ends_with_lease: full.machine.phase() == RunPhase::StopFailed
+                && self.ends_with_lease(index),
             routes: self.endpoints.routes(&full.setting),
             names: full.dns.seen.clone(),
             name_error: full.dns.trouble.clone(),
@@ -313,6 +316,19 @@ impl Service {
         let local = setting.plan.parts.iter().filter(|part| !part.is_cluster);
         let cluster = self.monitor.stop_timeout(&setting.name);
         local.map(|part| part.stop_timeout).fold(cluster, Duration::saturating_add)
+    }
+
+    fn ends_with_lease(&self, index: usize) -> bool {
+        let full = &self.full[index];
+        let resets = matches!(self.guard.resort(), GuardMode::On(Watchdog(_) | Sysrq(_)));
+        let ends = |(part, work): (&Part, &Work)| match work {
+            _ if part.shown() == ResourceState::Stopped => true,
+            Work::Resource(spec) => resets || self.executor.containment(spec).is_contained(),
+            // This agent does not know the last resorts of the other nodes.
+            Work::Cluster(_) => false,
+            _ => resets,
+        };
+        full.machine.armed() && full.machine.parts().iter().zip(&full.setting.specs).all(ends)
     }
 
     fn lacks_guard(&self, index: usize) -> bool {

@@ -14,12 +14,13 @@ use tierce_ticket::time::HolderTime;
 
 use super::RunPhase;
 use super::clock;
+use super::crash_loop::CrashLoopDetector;
 use super::limits::CLUSTER_WATCH;
 use super::machine::Input;
 use super::service::{Done, Service};
 use super::settings::Setting;
 use crate::backend::{
-    BackendError, Correction, ServiceState, SiteBackend, SiteObservation, UnusedTicket,
+    AgentRole, BackendError, Correction, ServiceState, SiteBackend, SiteObservation, UnusedTicket,
 };
 
 /// What is known of the cluster of the site's nodes.
@@ -32,6 +33,8 @@ pub(super) struct SiteMonitor {
     /// When the look under way, or the last one, began.
     begun: HolderTime,
     looking: bool,
+    /// By the name of the ticket.
+    crash_loops: BTreeMap<String, CrashLoopDetector>,
     trouble: Option<BackendError>,
     /// A node that was not heard for so long does not follow.
     patience: Duration,
@@ -49,6 +52,7 @@ impl SiteMonitor {
             as_of: begun,
             begun,
             looking: false,
+            crash_loops: BTreeMap::new(),
             trouble,
             patience,
         }
@@ -258,6 +262,18 @@ impl Service {
         let full = &self.full[index];
         let state = self.monitor.look.tickets.get(&full.setting.name).cloned();
         let Some(state) = state.filter(|_| self.monitor.as_of > full.acted_at) else { return };
+        let name = &full.setting.name;
+        if full.machine.phase() == RunPhase::Running
+            && self.backend.agent_role() != AgentRole::Follower
+        {
+            let detector = self.monitor.crash_loops.entry(name.clone()).or_default();
+            if let Some(resource) = detector.observe(now, &state.fail_counts) {
+                let why = format!("{resource} fails again after each restart");
+                return self.step(now, index, Input::Hopeless(why));
+            }
+        } else {
+            self.monitor.crash_loops.remove(name);
+        }
         match full.machine.phase() {
             RunPhase::Running => match self.backend.check_running(&state) {
                 Some(Correction::GiveUp(why)) => self.step(now, index, Input::Hopeless(why)),

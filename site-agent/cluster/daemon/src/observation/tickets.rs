@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tierce_api::finding::Finding;
 use tierce_cib::time::Moment;
+use tierce_cib::values::score;
 use tierce_cib::views::endings::endings;
 use tierce_cib::views::ties::marked;
 use tierce_cib::xml::{Document, Element};
@@ -35,6 +36,8 @@ pub struct ServiceState {
     pub failed: Option<String>,
     /// Resources that are down because they have failed.
     pub failed_resources: BTreeSet<String>,
+    /// The fail counts of the parts that the cluster would restart for ever, summed over all nodes.
+    pub fail_counts: BTreeMap<String, u32>,
     /// Nothing of it runs, and the cluster does not mean to change that.
     pub idle: Option<Finding>,
     /// A part that clients need does not run at this moment.
@@ -142,15 +145,20 @@ fn granted(doc: &Document, ticket: &str) -> (bool, bool) {
     (is("granted"), is("standby"))
 }
 
-/// Resources that have failed on some node since somebody cleaned up.
-fn failures(doc: &Document) -> BTreeSet<String> {
+/// The fail counts of the resources that have failed since somebody cleaned up, over all nodes.
+fn failures(doc: &Document) -> BTreeMap<String, u32> {
     let status = doc.root().child("status");
     let pairs = status.into_iter().flat_map(Element::descendants).filter(|e| e.name() == "nvpair");
-    let failed = pairs.filter_map(|pair| {
-        let counter = pair.attr("name")?.strip_prefix("fail-count-")?;
-        (pair.attr("value") != Some("0")).then(|| counter.split('#').next().map(str::to_owned))?
+    let counts = pairs.filter_map(|pair| {
+        let resource = pair.attr("name")?.strip_prefix("fail-count-")?.split('#').next()?;
+        Some((resource, pair.attr("value").and_then(score).map_or(1, i32::unsigned_abs)))
     });
-    failed.collect()
+    let mut totals = BTreeMap::<String, u32>::new();
+    for (resource, count) in counts.filter(|(_, count)| *count > 0) {
+        let total = totals.entry(resource.to_owned()).or_default();
+        *total = total.saturating_add(count);
+    }
+    totals
 }
 
 /// Resources with a pending action. The plan treats a pending start as done.
@@ -165,7 +173,7 @@ fn pending(doc: &Document) -> BTreeSet<String> {
 
 /// What the status says, beside the plan.
 struct Known {
-    failures: BTreeSet<String>,
+    failures: BTreeMap<String, u32>,
     /// The plan does not name this reason on a node that has another one already.
     disabled: BTreeSet<String>,
     pending: BTreeSet<String>,
@@ -198,7 +206,7 @@ fn service_state(plan: &Plan<'_>, resources: &[Dependent], known: &Known) -> Ser
                 }
             } else if known.disabled.contains(name) || is_disabled(&why) {
                 down.insert((Down::Disabled { whole: rsc.clone() }, name.to_owned()));
-            } else if known.failures.contains(name) {
+            } else if known.failures.contains_key(name) {
                 down.insert((Down::Failed, name.to_owned()));
                 state.failed_resources.insert(name.to_owned());
             } else {

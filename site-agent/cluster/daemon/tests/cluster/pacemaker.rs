@@ -9,6 +9,7 @@ use tierce_api::query::GetStatus;
 use tierce_rig::sites::{Manager, NAMES, Sites, machines};
 
 use super::machines::may_run;
+use super::planned::{crash_until_handover, move_slow_service};
 use super::sites::{plan, served, wait};
 
 /// Seconds for which an operation of another service keeps Pacemaker busy:
@@ -182,8 +183,8 @@ fn a_lease_ends_in_time_while_pacemaker_is_busy_with_another_service() {
 }
 
 #[test]
-fn a_planned_move_waits_for_a_slow_stop_and_fences_no_node() {
+fn a_slow_move_fences_no_node_and_a_crash_loop_moves_the_ticket() {
     if may_run(&tierce_rig::pacemaker::PROGRAMS) {
-        super::planned::move_slow_service(Manager::Pacemaker);
+        crash_until_handover(&move_slow_service(Manager::Pacemaker));
     }
 }

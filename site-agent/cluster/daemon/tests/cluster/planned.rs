@@ -1,4 +1,4 @@
-//! Planned moves, with the same scenario for Tierce's nodes and for Pacemaker.
+//! Planned moves and crash loops, with the same scenario for Tierce's nodes and for Pacemaker.
 
 use std::time::{Duration, Instant};
 
@@ -47,9 +47,22 @@ pub fn move_slow_service(manager: Manager) -> Sites {
     sites
 }
 
+/// Kills the service at the second site after each start, until the ticket has left.
+pub fn crash_until_handover(sites: &Sites) {
+    wait(sites, "the crash loop moves the ticket", || {
+        let place = *sites.places("web").first()?;
+        if machines(1).contains(&place) {
+            // A kill before the first monitor could count as a failed start.
+            std::thread::sleep(Duration::from_millis(300));
+            sites.shell(place, "kill -KILL $(cat /run/resource-agents/witness*.pid)");
+        }
+        machines(0).contains(&place).then_some(())
+    });
+}
+
 #[test]
-fn a_planned_move_waits_for_a_slow_stop_and_fences_no_node() {
+fn a_slow_move_fences_no_node_and_a_crash_loop_moves_the_ticket() {
     if may_run(&["/usr/lib/ocf/resource.d/heartbeat/Delay"]) {
-        move_slow_service(Manager::Tierce);
+        crash_until_handover(&move_slow_service(Manager::Tierce));
     }
 }

@@ -20,6 +20,26 @@ pub(super) struct Needs {
     between: BTreeSet<(String, String)>,
     /// Node, resource and interface of the addresses without a carrier.
     unplugged: Vec<[String; 3]>,
+    /// The resources for whose failures the operator has set a rule.
+    has_failure_policy: BTreeSet<String>,
+}
+
+/// The resources with a `migration-threshold`, or with an operation whose failures are ignored.
+fn with_failure_policy(doc: &Document) -> BTreeSet<String> {
+    let is_policy = |e: &Element<'_>| match e.attr("name") {
+        Some("migration-threshold") => true,
+        Some("on-fail") => e.attr("value") == Some("ignore"),
+        _ => e.attr("on-fail") == Some("ignore"),
+    };
+    let Some(configuration) = doc.root().child("configuration") else { return BTreeSet::new() };
+    // A rule in a template or among the defaults counts for all resources.
+    let scopes = configuration.descendants().filter(is_policy).map(|rule| {
+        std::iter::successors(Some(rule), |e| e.parent())
+            .find(|e| matches!(e.name(), "primitive" | "group" | "clone" | "bundle"))
+            .unwrap_or(configuration)
+    });
+    let all = scopes.flat_map(|scope| scope.descendants().chain([scope]));
+    all.filter(|e| e.name() == "primitive").filter_map(Element::id).map(str::to_owned).collect()
 }
 
 impl Needs {
@@ -45,7 +65,12 @@ impl Needs {
             Some((rsc.to_owned(), node.to_owned()))
         });
         let unplugged = concerns::unplugged(doc).into_iter().map(|one| one.map(str::to_owned));
-        Self { parts, between: between.collect(), unplugged: unplugged.collect() }
+        Self {
+            parts,
+            between: between.collect(),
+            unplugged: unplugged.collect(),
+            has_failure_policy: with_failure_policy(doc),
+        }
     }
 
     /// Adds the parts that are down to what is known of a ticket.
@@ -59,6 +84,11 @@ impl Needs {
         let (mut missing, mut failed_resources, mut excused) = (Vec::new(), Vec::new(), false);
         for (name, hold) in self.parts.get(ticket).into_iter().flatten() {
             let copies: Vec<_> = plan.parts(name).iter().filter_map(|p| plan.explain(p)).collect();
+            // The other instances of a clone serve while one of them fails.
+            if copies.len() == 1 && !self.has_failure_policy.contains(name) {
+                let count = known.failures.get(name).copied().unwrap_or(0);
+                state.fail_counts.insert(name.clone(), count);
+            }
             let fits =
                 |role| if *hold == Hold::Promoted { role == "Promoted" } else { role != "Stopped" };
             let steady = |node: &String| {
@@ -91,7 +121,7 @@ impl Needs {
                 Down::Unrecovered
             } else if copies.iter().any(|copy| copy.role != "Stopped") {
                 Down::Unpromoted
-            } else if known.failures.contains(name) {
+            } else if known.failures.contains_key(name) {
                 failed_resources.push(name.clone());
                 Down::Failed
             } else {

@@ -14,7 +14,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tierce_link::memory::Account;
 use tierce_link::{CertInfo, LinkError, PkiError};
-use tierce_member::{Host, HostError, MemberEvent, MemberHandle, MemberOptions, OLDER_STORE};
+use tierce_member::{
+    Host, HostError, MemberEvent, MemberHandle, MemberOptions, older_store_advice,
+};
 use tierce_store::StoreError;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::Inconsistent;
@@ -339,7 +341,7 @@ fn in_full(trouble: &Trouble) -> String {
             )
         }
         Trouble::Host(e @ HostError::OlderStore { .. }) => {
-            let (follows, next) = OLDER_STORE;
+            let (follows, next) = older_store_advice();
             format!("{e}; {follows}; {next}")
         }
         other => other.to_string(),

@@ -6,4 +6,5 @@ mod cycles;
 mod house;
 mod kit;
 mod language;
+mod remedies;
 mod supply;

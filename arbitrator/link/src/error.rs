@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use quinn::{ConnectionError, VarInt};
 use thiserror::Error;
+use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 
 use crate::identity::{Identity, IdentityError, Tenant};
 
@@ -177,26 +178,30 @@ impl Refusal {
     }
 
     /// The next step for whoever reads the refusal.
-    pub fn hint(self) -> &'static str {
+    pub fn hint(self) -> Remedy {
         match self {
-            Self::UnknownTenant => "add the tenant on that member, or correct the address",
-            Self::WrongCa => "join this member to the tenant's own authority (tierce join)",
-            Self::Expired => "check the wall clocks, then rotate the certificate",
-            Self::Revoked => "invite the member anew if it is to come back",
-            Self::BadCertificate => "issue the certificate again (tierce pki rotate)",
-            Self::NameMismatch => "correct the name or the address of the peer",
-            Self::TenantMismatch => "check which tenant's folder this member uses",
-            Self::NoCertificate => "join the member first (tierce join)",
-            Self::NoCommonVersion => "upgrade the older member",
-            Self::TooManyConnections => "raise the quota, or find who dials so often",
-            Self::TooManyHandshakes => "find who dials so often; members retry by themselves",
-            Self::Timeout => "check the path for loss of UDP packets",
-            Self::Garbage => "check what sends to this port",
-            Self::Duplicate => "nothing: the two members are connected",
-            Self::JoinNotServed => "use an address of a member that serves the authority",
-            Self::Shutdown => "nothing: members dial again by themselves",
-            Self::Other => "see the reason that the transport gives in the trace",
-            Self::StandsBy => "nothing: another node of its site acts, or will",
+            Self::UnknownTenant => remedy!("add the tenant on that member, or correct the address"),
+            Self::WrongCa => {
+                remedy!("join this member to the tenant's own authority ({})", Verb::Join)
+            }
+            Self::Expired => remedy!("check the wall clocks, then rotate the certificate"),
+            Self::Revoked => remedy!("invite the member anew if it is to come back"),
+            Self::BadCertificate => remedy!("issue the certificate again ({})", Tierce::PkiRotate),
+            Self::NameMismatch => remedy!("correct the name or the address of the peer"),
+            Self::TenantMismatch => remedy!("check which tenant's folder this member uses"),
+            Self::NoCertificate => remedy!("join the member first ({})", Verb::Join),
+            Self::NoCommonVersion => remedy!("upgrade the older member"),
+            Self::TooManyConnections => remedy!("raise the quota, or find who dials so often"),
+            Self::TooManyHandshakes => {
+                remedy!("find who dials so often; members retry by themselves")
+            }
+            Self::Timeout => remedy!("check the path for loss of UDP packets"),
+            Self::Garbage => remedy!("check what sends to this port"),
+            Self::Duplicate => remedy!("nothing: the two members are connected"),
+            Self::JoinNotServed => remedy!("use an address of a member that serves the authority"),
+            Self::Shutdown => remedy!("nothing: members dial again by themselves"),
+            Self::Other => remedy!("see the reason that the transport gives in the trace"),
+            Self::StandsBy => remedy!("nothing: another node of its site acts, or will"),
         }
     }
 
@@ -397,7 +402,10 @@ pub enum PkiError {
         taken: Identity,
     },
     /// Nothing matches what is to be revoked.
-    #[error("no certificate of this authority matches `{0}`; nothing was revoked; see tierce pki")]
+    #[error(
+        "no certificate of this authority matches `{0}`; nothing was revoked; see {next}",
+        next = Tierce::Pki
+    )]
     NothingToRevoke(String),
     /// An invitation that cannot be written.
     #[error("invitation refused: {0}; none was made")]

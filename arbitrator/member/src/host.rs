@@ -12,6 +12,7 @@ use tierce_link::{
     Identity, Link, LinkError, LinkEvent, Name, PeerStatus, Refusal, RefusedBy, Role as LinkRole,
     Settings, Tenant, TenantQuota,
 };
+use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_store::{
     Completion, OwnedRecord, Owner, Recovered, Store, StoreError, StoreKey, StoreUuid, Writer,
     check_room, secret,
@@ -47,12 +48,16 @@ const REFUSAL_AGAIN: Duration = Duration::from_mins(5);
 /// The most refused connections that we remember, so that strangers cannot fill the memory.
 const REFUSALS_KNOWN: usize = 256;
 
-/// What follows from an older copy, and what to do.
-pub const OLDER_STORE: (&str, &str) = (
-    "votes and promises would be forgotten, so this store is no voter any more (R5a)",
-    "move it away, start with an empty one and have the member re-admitted: tierce sites admit \
-     NAME",
-);
+/// Returns the effect of [`HostError::OlderStore`], and its remedy.
+pub fn older_store_advice() -> (&'static str, Remedy) {
+    (
+        "votes and promises would be forgotten, so this store is no voter any more (R5a)",
+        remedy!(
+            "move it away, start with an empty one and have the member re-admitted: {}",
+            Tierce::SitesAdmit(&"NAME")
+        ),
+    )
+}
 
 /// What a process is told.
 #[derive(Clone, Debug)]
@@ -118,7 +123,8 @@ pub enum HostError {
     /// The certificate is another member's.
     #[error(
         "the certificate in {dir} is {found}; this member is {expected}; give it its own \
-         certificate (tierce join)"
+         certificate ({})",
+        Verb::Join
     )]
     Certificate {
         /// Directory.

@@ -25,7 +25,7 @@ mod key;
 mod task;
 
 pub use clocks::now;
-pub use host::{Host, HostError, HostOptions, MemberOptions, OLDER_STORE, PeerAddress};
+pub use host::{Host, HostError, HostOptions, MemberOptions, PeerAddress, older_store_advice};
 pub use journal::{SiteJournal, SiteWritten, ToSite};
 pub use key::SigningKey;
 pub use task::authority::{AuthorityError, AuthorityRefusal, AuthorityStep};

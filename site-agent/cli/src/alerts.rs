@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use tierce_api::control::HookView;
 use tierce_api::query::GetAlerts;
+use tierce_remedy::Tierce;
 
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
@@ -53,9 +54,10 @@ pub(crate) fn run(ctx: &Ctx, args: &AlertsArgs) -> Result<Exit, Failure> {
     if ctx.out.is_json() {
         ctx.out.json(&json!({ "alerts": all[0], "cibAlerts": all[1] }))?;
     } else if hooks().count() == 0 {
-        ctx.out.line(
-            "this site has no alerts; add [[alert]] to agent.toml, then: tierce config reload",
-        )?;
+        ctx.out.line(&format!(
+            "this site has no alerts; add [[alert]] to agent.toml, then: {}",
+            Tierce::ConfigReload
+        ))?;
     } else {
         ctx.out.text(&table(&all).text(ctx.out.colour()))?;
     }

@@ -239,7 +239,7 @@ fn init(ctx: &Ctx, tenant: &str, dir: &Path) -> Result<Exit, Failure> {
         ctx.out.line(&format!("fingerprint {fingerprint}"))?;
         eprintln!("keep that folder private and copy it to a safe place: it makes members");
         let at = dir.display();
-        eprintln!("next: tierce pki issue --name NAME --ca {at} --role site --dir DIR");
+        eprintln!("next: {}", Tierce::PkiIssue(&"NAME", &at, &"site", &"DIR"));
     }
     Ok(Exit::Ok)
 }
@@ -266,7 +266,7 @@ pub(crate) fn invite(
     } else {
         eprintln!("invitation of {}; it works once, until {expires}:", string.identity);
         ctx.out.line(&string.to_string())?;
-        eprintln!("next, at the new member: tierce join - --dir DIR, and paste it");
+        eprintln!("next, at the new member: {}, and paste it", Tierce::JoinFromStdin(&"DIR"));
     }
     Ok(Exit::Ok)
 }

@@ -14,6 +14,7 @@ fn every_typed_command_parses() {
         let words = line.split(' ').map(|word| match word {
             "agent" => "ocf:tierce:ctdb",
             "amount" => "any",
+            "duration" => "5s",
             "jitter" | "rtt" => "5",
             "level" => "switch-over",
             "role" => "site",

@@ -20,7 +20,7 @@ use tierce_agent::report::gather;
 use tierce_config::Config;
 use tierce_link::Name;
 use tierce_link::report::Reporter;
-use tierce_remedy::{Remedy, remedy};
+use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_trace::{Parcel, merge, render};
 use tokio::task::JoinSet;
 
@@ -257,14 +257,16 @@ fn readme(name: &str, told: &[Told]) -> String {
          effects\n\
          MEMBER/status.json  what that member knows of the cluster\n\
          MEMBER/agent.toml   its file, without secrets\n\
-         MEMBER/cib.xml      the configuration and state of its site's nodes: tierce plan FILE, \
-         tierce cib explain\n\
-         MEMBER/recorder  its flight recordings: tierce trace show THE-WHOLE-REPORT.tar.gz\n\
+         MEMBER/cib.xml      the configuration and state of its site's nodes: {plan}, {explain}\n\
+         MEMBER/recorder  its flight recordings: {trace}\n\
          MEMBER/*.txt        its log, core dumps with their stacks, addresses, routes, processes\n\
          \n\
          [removed 3] stands for what may be secret. In the files of one member equal numbers are \
          equal values.\n\n",
-        env!("CARGO_PKG_VERSION")
+        env!("CARGO_PKG_VERSION"),
+        plan = Tierce::PlanFile(&"FILE"),
+        explain = Verb::CibExplain,
+        trace = Tierce::TraceShow(&"THE-WHOLE-REPORT.tar.gz"),
     );
     for one in told {
         let at = one.address.as_deref().unwrap_or("the machine where it was made");
@@ -299,6 +301,7 @@ fn text(to: &Path, bytes: usize, told: &[Told], colour: bool) -> String {
         ]);
     }
     text += &table.text(colour);
-    let _ = writeln!(text, "\nRead it with: tierce trace show {0}, or tar xf {0}", to.display());
+    let file = to.display();
+    let _ = writeln!(text, "\nRead it with: {}, or tar xf {file}", Tierce::TraceShow(&file));
     text
 }

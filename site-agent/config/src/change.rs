@@ -7,6 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tierce_remedy::Verb;
+
 use crate::types::Config;
 
 impl Config {
@@ -46,7 +48,11 @@ impl Config {
         must(
             names(self) == names(new),
             "the members",
-            "they change one at a time (R11): tierce sites admit or remove",
+            &format!(
+                "they change one at a time (R11): {} or {}",
+                Verb::SitesAdmit,
+                Verb::SitesRemove
+            ),
         );
         refused
     }

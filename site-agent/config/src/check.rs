@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tierce_guard_client::GuardMode;
+use tierce_remedy::Tierce;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::limits;
@@ -279,8 +280,11 @@ impl Checker {
             ),
             2 if c.is_pair() => self.warn(
                 place,
-                "two voters and no arbitrator: nothing fails over by itself when a site is lost; a \
-                 person must run tierce tickets grant TICKET --to SITE --force",
+                format!(
+                    "two voters and no arbitrator: nothing fails over by itself when a site is \
+                     lost; a person must run {}",
+                    Tierce::TicketsGrantForce(&"TICKET", &"SITE")
+                ),
                 "read docs/two-sites.md, or add an arbitrator at a third place",
             ),
             2 => self.warn(

@@ -8,6 +8,7 @@ use std::path::Path;
 use nix::unistd::User;
 use tierce_link::pki::{CRL_FILE, KEY_FILE, MemberDir};
 use tierce_link::{Ca, PkiError};
+use tierce_remedy::Verb;
 use tierce_store::secret;
 use tierce_trace::is_secret_key;
 
@@ -34,7 +35,8 @@ pub fn check_keys(config: &Config, file: &Path) -> Vec<Diagnostic> {
         }
         Err(_) if config.cluster.is_some() && matches!(key.try_exists(), Ok(false)) => {
             let what = "this node has no certificate: its agent does not start".to_owned();
-            let next = "on the first machine: tierce init; on any other: tierce join".to_owned();
+            let next =
+                format!("on the first machine: {}; on any other: {}", Verb::Init, Verb::Join);
             say(Level::Warning, "pki", what, next);
         }
         Err(PkiError::Damaged { path, what }) => {
@@ -57,7 +59,8 @@ pub fn check_keys(config: &Config, file: &Path) -> Vec<Diagnostic> {
     for key in config.node_settings().into_iter().flat_map(|node| node.keys) {
         if matches!(key.try_exists(), Ok(false)) {
             let what = format!("{} is missing: the node does not start", key.display());
-            let next = "on the first machine: tierce init; on any other: tierce join".to_owned();
+            let next =
+                format!("on the first machine: {}; on any other: {}", Verb::Init, Verb::Join);
             say(Level::Warning, "[cluster] keys", what, next);
         } else if is_open(&key) {
             let what = format!("others may read {}: the node does not start", key.display());

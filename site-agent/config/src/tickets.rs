@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tierce_api::units::Span;
 use tierce_dns::{DnsError, client_bound};
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{LossPolicy, Mode, Regrant};
 use tierce_ticket::ids::{AttributeName, TicketName};
@@ -21,7 +21,7 @@ use crate::values::{GateMode, Manager};
 impl Checker {
     pub(crate) fn tickets(&mut self, c: &Config) {
         if c.tickets.is_empty() {
-            let next = "add a [[ticket]], or make one with tierce tickets set";
+            let next = format!("add a [[ticket]], or make one with {}", Verb::TicketsSet);
             self.say(Level::Info, "[[ticket]]", "this file names no ticket", next);
         }
         if c.tickets.len() > limits::MAX_TICKETS {
@@ -98,7 +98,7 @@ impl Checker {
                 at("regrant"),
                 "after a lost site the ticket waits for proof that its nodes are down, so a \
                  takeover may need a person",
-                "tierce sites confirm-off SITE gives it",
+                format!("{} gives it", Tierce::SitesConfirmOff(&"SITE")),
             );
         }
         let sites: Vec<&str> =

@@ -314,7 +314,7 @@ fn stop_command() -> Option<Vec<String>> {
 fn bad_config(path: &Path, e: &ConfigError) -> ExitCode {
     eprintln!("error: {e}");
     eprintln!("effect: nothing was started");
-    eprintln!("inspect: tierce config check --config {}", path.display());
+    eprintln!("inspect: {}", Tierce::ConfigCheckConfig(&path.display()));
     eprintln!("safer: correct the file first");
     ExitCode::from(CONFIG)
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde::Serialize;
+use tierce_remedy::Tierce;
 
 use crate::failure::Failure;
 use crate::request::{Action, Verb};
@@ -205,7 +206,11 @@ impl fmt::Display for Why {
                 "no proof in the time given; repeat, or look at the machine and confirm by hand"
             }
             Self::RingChanged => {
-                "the ring has changed meanwhile; nothing was switched; see tierce nodes"
+                return write!(
+                    f,
+                    "the ring has changed meanwhile; nothing was switched; see {}",
+                    Tierce::Nodes
+                );
             }
             Self::Busy => "too many requests at once; repeat",
             Self::Ended => "fencing ended meanwhile; start it and repeat",

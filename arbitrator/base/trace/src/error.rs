@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tierce_remedy::Tierce;
+
 /// Errors of logging and of the flight recorder.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -70,7 +72,10 @@ pub enum Error {
         retry: Duration,
     },
     /// The file is no report.
-    #[error("this is no report: {why}; not opened; name a file that tierce report has written")]
+    #[error(
+        "this is no report: {why}; not opened; name a file that {} has written",
+        Tierce::Report
+    )]
     NotAParcel {
         /// What gives it away.
         why: String,

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use data_encoding::BASE64URL_NOPAD;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use tierce_remedy::Verb;
 
 use super::Fingerprint;
 use crate::identity::Identity;
@@ -50,13 +51,22 @@ pub struct JoinString {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum JoinStringError {
     /// It does not begin as one.
-    #[error("this is no invitation, or not of this kind; copy it again from `tierce invite`")]
+    #[error(
+        "this is no invitation, or not of this kind; copy it again from `{next}`",
+        next = Verb::Invite
+    )]
     Prefix,
     /// It is cut short, or a character changed.
-    #[error("the join string is damaged or incomplete; copy it again from `tierce invite`")]
+    #[error(
+        "the join string is damaged or incomplete; copy it again from `{next}`",
+        next = Verb::Invite
+    )]
     Damaged,
     /// It says something that cannot be.
-    #[error("the join string is not usable: {0}; make a new one with `tierce invite`")]
+    #[error(
+        "the join string is not usable: {0}; make a new one with `{next}`",
+        next = Verb::Invite
+    )]
     Content(String),
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use tierce_remedy::Tierce;
 use tierce_sys::clock::unix_time;
 use tierce_ticket::timing::Profile;
 
@@ -105,7 +106,7 @@ impl Program {
             let data = if self.store == Store::Postgresql { " --data postgresql" } else { "" };
             return format!("{lab} demo{data} --profile {profile} --seed {seed}");
         }
-        let mut line = "tierce drill run lab".to_owned();
+        let mut line = Tierce::DrillRunLab.to_string();
         for fault in &self.faults {
             let _ = write!(line, " --fault {}", fault.word());
         }

@@ -119,7 +119,7 @@ pub(super) fn run(ctx: &Ctx, socket: &Path, args: &AddArgs) -> Result<Exit, Fail
             let when = ticket.map_or("here".to_owned(), |t| format!("while this site holds {t}"));
             match tierce_cib::fencing::missing(&new) {
                 Some(_) => {
-                    format!("{name} is added; it cannot start before: tierce cluster add fence")
+                    format!("{name} is added; it cannot start before: {}", Verb::ClusterAddFence)
                 }
                 None => format!("{name} is added and runs {when}; add it at each site"),
             }

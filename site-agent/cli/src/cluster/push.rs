@@ -42,8 +42,9 @@ pub(super) fn push(ctx: &Ctx, socket: &Path, file: &Path, mode: Mode) -> Result<
     for problem in problems.filter(|problem| problem.severity == Severity::Warning) {
         eprintln!("{}", plain(&problem.to_string()));
     }
-    let said = "every node has it; before the next change, fetch it again: tierce cib show";
-    offer(ctx, socket, &node::cib(socket)?, &new, mode, Some(file), said)
+    let message =
+        format!("every node has it; before the next change, fetch it again: {}", Tierce::CibShow);
+    offer(ctx, socket, &node::cib(socket)?, &new, mode, Some(file), &message)
 }
 
 /// Gives the site a new configuration, which comes from `file` or else from a command line.

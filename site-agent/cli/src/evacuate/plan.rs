@@ -36,8 +36,10 @@ pub(super) struct Selection {
 impl Selection {
     /// The command that asks for it.
     pub(super) fn command(&self) -> String {
-        let verb = if self.back { "failback" } else { "evacuate" };
-        let mut words = vec![format!("tierce sites {verb} {}", self.site)];
+        let site = &self.site;
+        let command =
+            if self.back { Tierce::SitesFailback(site) } else { Tierce::SitesEvacuate(site) };
+        let mut words = vec![command.to_string()];
         let lists = [("to", self.to.as_slice()), ("only", &self.only), ("except", &self.except)];
         let given = lists.iter().filter(|(_, names)| !names.is_empty());
         words.extend(given.map(|(option, names)| format!("--{option} {}", names.join(","))));

@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use tierce_cib::views::endings::endings;
 use tierce_config::{Level, Span};
-use tierce_remedy::remedy;
+use tierce_remedy::{Verb, remedy};
 use tierce_ticket::ids::{AttributeName, MemberName};
 use tierce_ticket::timing::{Profile, Timing, show};
 
@@ -320,7 +320,10 @@ impl Import<'_> {
         page.key("site", own);
         page.key("data", "/var/lib/tierce");
         if own == self.authority() {
-            page.line("# Here `tierce init` makes the authority, which renews all certificates.");
+            page.line(&format!(
+                "# Here `{}` makes the authority, which renews all certificates.",
+                Verb::Init
+            ));
             page.key("ca", AUTHORITY);
         }
         let six = self.members.iter().any(|m| plain(&m.entry.value).contains(':'));

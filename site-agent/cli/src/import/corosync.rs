@@ -10,7 +10,7 @@ use clap::Args;
 use tierce_cluster::settings::File;
 use tierce_config::Level::{Info, Warning};
 use tierce_config::{Level, node_keys};
-use tierce_remedy::remedy;
+use tierce_remedy::{Verb, remedy};
 
 use self::conf::{Conf, Entry, Fault};
 use self::nodes::{Node, nodes};
@@ -84,8 +84,12 @@ fn make(text: &str, args: &CorosyncArgs) -> Result<(Made, File), Failure> {
             ImportNote::new(e.line, key.trim_start_matches('.'), level, what)
         })
         .collect();
-    let key = "`tierce init` or `tierce join` makes the key, and invitations bring it to all nodes";
-    findings.push(ImportNote::new(None, "keys", Info, key.to_owned()));
+    let key = format!(
+        "`{}` or `{}` makes the key, and invitations bring it to all nodes",
+        Verb::Init,
+        Verb::Join
+    );
+    findings.push(ImportNote::new(None, "keys", Info, key));
     findings.extend(import.unsaid());
     findings.extend(uncopied(text));
     Ok((Made { text: page, findings, times, ..Made::default() }, file))

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tierce_config::Level::{self, Info, Warning};
+use tierce_remedy::Tierce;
 use tierce_sbd::core::MAX_DISKS;
 use tierce_sbd::core::times::SHORTEST_WATCHDOG;
 use tierce_sbd::{Disk, admin};
@@ -108,12 +109,14 @@ fn make(text: &str, on_disk: impl Fn(&[PathBuf]) -> Option<Duration>) -> Result<
     };
     let mut findings: Vec<_> = entries.iter().map(finding).collect();
     let unread = !disks.is_empty() && header.is_none();
+    let compare_disks = format!("no disk can be read here; compare with {}", Tierce::SbdShow);
+    let check_lease = format!("the lease must grow with the watchdog: {}", Tierce::ConfigCheck);
     let unsaid = [
         (disks.is_empty(), Warning, "SBD_DEVICE", "there is none, so this is diskless SBD"),
         (header.is_some(), Info, "watchdog", "it comes from the header of the disks"),
-        (unread, Warning, "watchdog", "no disk can be read here; compare with tierce sbd show"),
+        (unread, Warning, "watchdog", compare_disks.as_str()),
         (timeout < SHORTEST_WATCHDOG, Warning, "watchdog", "raised to the shortest that works"),
-        (true, Info, "promise", "the lease must grow with the watchdog: tierce config check"),
+        (true, Info, "promise", check_lease.as_str()),
     ];
     for (_, level, key, what) in unsaid.into_iter().filter(|(is, ..)| *is) {
         findings.push(ImportNote::new(None, key, level, what.to_owned()));

@@ -94,7 +94,7 @@ pub(super) fn show(ctx: &Ctx, all: &[Invited]) -> Result<(), Failure> {
         eprintln!("each invitation is a secret, and works once until {}", first.expires);
     }
     for Invited { machine, invitation, .. } in all {
-        ctx.out.text(&format!("\n# at {machine}\ntierce join {invitation}\n"))?;
+        ctx.out.text(&format!("\n# at {machine}\n{}\n", Tierce::Join(&invitation)))?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 use tierce_config::Config;
 use tierce_link::join::{self, Invitation, JoinStringError};
 use tierce_link::{JoinError, JoinString, Role};
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_sys::fs::AtomicWrite;
 
 use super::{Credentials, PKI_FILES, Setup, finish, has_not_joined, make_folder_of};
@@ -113,7 +113,8 @@ fn set_up(ctx: &Ctx, invitation: &Invitation, no_start: bool) -> Result<Exit, Fa
         if has_file != path.exists() {
             failure.view.effect = format!("{} was written, but no certificate", path.display());
         }
-        failure.view.effect += "; the invitation is used up, so ask for a new one: tierce invite";
+        failure.view.effect += "; the invitation is used up, so ask for a new one: ";
+        failure.view.effect += &Verb::Invite.to_string();
         failure
     };
     let setup: Setup = serde_json::from_slice(&setup).map_err(|e| {

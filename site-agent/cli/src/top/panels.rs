@@ -7,6 +7,7 @@ use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Borders, Paragraph};
+use tierce_remedy::Tierce;
 
 use super::draw::{Look, panel_title};
 use super::screen::Panel;
@@ -186,7 +187,7 @@ fn drills(board: &Board, now: SystemTime) -> Vec<Line<'static>> {
     let never = board.tickets.len().saturating_sub(board.drills.len());
     let mut lines = Vec::new();
     if never > 0 {
-        let what = "never tried: tierce drill run switch-over --ticket NAME";
+        let what = format!("never tried: {}", Tierce::DrillSwitchOver(&"NAME"));
         lines.push(Line::from(format!("{never} of {} {what}", board.tickets.len())));
     }
     lines.extend(board.drills.iter().map(|d| {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_controller::Told;
+use tierce_remedy::Tierce;
 use tierce_ring::{Delivery, Guarantee, Refusal, View, VoteRules};
 use tierce_scheduler::history::Change;
 use tierce_scheduler::{Ending, Operation, Remains};
@@ -294,7 +295,7 @@ pub enum Refused {
     )]
     OutcomeUnknown,
     /// A patch changes more than the configuration.
-    #[error("a patch must not change the status; nothing was changed; see tierce tickets --help")]
+    #[error("a patch must not change the status; nothing was changed; see {}", Tierce::TicketsHelp)]
     Status,
     /// This node has no copy yet.
     #[error("this node is joining and has no copy of the CIB yet; nothing was changed")]

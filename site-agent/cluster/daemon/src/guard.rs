@@ -20,6 +20,7 @@ use tierce_guard::limits::MAX_GROUPS;
 use tierce_guard::{BootTime, Code, Ring, Term, Ticket, boot_now};
 use tierce_guard_client::limits::ANSWER;
 use tierce_guard_client::{Arming, GuardLink, News, Settings, Times, Watch};
+use tierce_remedy::Tierce;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -146,9 +147,10 @@ impl Guard {
         match watchdog.map(|watchdog| (usize::from(watchdog.disks), watchdog.timeout)) {
             Some(has) if has == (disks.len(), settings.margin()) => Ok(()),
             Some(_) => Err(io::Error::other("it runs with other settings of SBD; reboot the node")),
-            None => Err(io::Error::other(
-                "it has not started SBD; its own error in this log says why; see tierce sbd list",
-            )),
+            None => Err(io::Error::other(format!(
+                "it has not started SBD; its own error in this log says why; see {}",
+                Tierce::SbdList
+            ))),
         }
     }
 

@@ -21,6 +21,7 @@ use tierce_cib::canonical::{self, disk_digest};
 use tierce_cib::version::{NoVersion, Version};
 use tierce_cib::xml::{Document, ParseError};
 use tierce_coordinator::to_keep;
+use tierce_remedy::Verb;
 
 /// How many versions before the last are kept.
 pub const KEPT: usize = 10;
@@ -55,8 +56,9 @@ pub enum StoreError {
     #[error(
         "{} was edited by hand: its digest is {found}, {expected} was written; it is not used, \
          because no other node would hear of the change; move the file away, put the newest \
-         cib-N.raw in its place, and make the change with tierce cluster push",
-        path.display()
+         cib-N.raw in its place, and make the change with {}",
+        path.display(),
+        Verb::ClusterPush
     )]
     Edited {
         /// The file.

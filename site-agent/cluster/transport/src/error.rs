@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use tierce_remedy::Tierce;
 use tierce_ring::{NodeId, SettingsError};
 
 use crate::limits::{MAX_KEYS, MAX_PATHS, SECRET};
@@ -13,10 +14,10 @@ pub enum MembershipError {
     /// The site's secret is too short, or no secret.
     #[error(
         "a site key has {} to {} octets, and this one {octets}; the membership does not \
-         start; make \
-         one with `tierce pki new-ring-key FILE`",
+         start; make one with `{}`",
         SECRET.start(),
-        SECRET.end()
+        SECRET.end(),
+        Tierce::PkiNewRingKey(&"FILE")
     )]
     Secret {
         /// Its length.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use tierce_api::control::ResourceState;
 use tierce_config::Config;
+use tierce_remedy::Verb;
 use tierce_ticket::entry::LossPolicy;
 use tierce_ticket::holder::Order;
 
@@ -22,7 +23,8 @@ pub(super) async fn conflict(shared: &Shared, ticket: &str) -> Option<String> {
     (loss != LossPolicy::Freeze).then(|| {
         format!(
             "loss-policy is freeze in agent.toml, but {loss} in the ledger; correct the file and \
-             reload, or use tierce tickets set"
+             reload, or use {}",
+            Verb::TicketsSet
         )
     })
 }

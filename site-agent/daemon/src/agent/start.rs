@@ -20,7 +20,7 @@ use sd_notify::NotifyState;
 use tierce_config::{Config, Level, check};
 use tierce_link::pki::{CERT_FILE, MemberDir};
 use tierce_link::{Settings, TenantQuota};
-use tierce_member::{Host, HostError, HostOptions, MemberOptions, OLDER_STORE, PeerAddress};
+use tierce_member::{Host, HostError, HostOptions, MemberOptions, PeerAddress, older_store_advice};
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_store::{check_room, secret};
 use tierce_ticket::configuration::Role;
@@ -94,12 +94,8 @@ impl StartError {
                 ),
             ),
             Self::Host(HostError::OlderStore { .. }) => {
-                let (follows, next) = OLDER_STORE;
-                (
-                    format!("{effect}; {follows}"),
-                    remedy!("the files under `data`/store"),
-                    remedy!("{next}"),
-                )
+                let (follows, next) = older_store_advice();
+                (format!("{effect}; {follows}"), remedy!("the files under `data`/store"), next)
             }
             Self::SecondCluster(site) => (
                 format!(

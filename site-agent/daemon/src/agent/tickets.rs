@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tierce_config::Config;
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_ticket::command::{Command, Outcome, RefusalCode};
 use tierce_ticket::entry::Policy;
 use tierce_ticket::ids::{MemberName, TicketName};
@@ -162,10 +162,11 @@ impl Agent {
         let shared = self.shared.clone();
         tokio::spawn(async move {
             if !set_all(&shared, policies).await {
-                shared.alarm(
-                    "the ledger has not confirmed the policies of the reloaded file; once this \
-                     site has a majority: tierce tickets set",
-                );
+                shared.alarm(format!(
+                    "the ledger has not confirmed the policies of the reloaded file; once \
+                     this site has a majority: {}",
+                    Verb::TicketsSet
+                ));
             }
         });
         Ok(format!("the file was read again; {}", said.join("; ")))

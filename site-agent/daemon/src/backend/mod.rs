@@ -191,7 +191,7 @@ pub(crate) enum Correction {
     /// The site gives the ticket up if no node can promote its data.
     GiveUpIfBlocked,
     /// The runner probes the ticket and starts it again. The text is a line for the history.
-    Reprobe(Option<&'static str>),
+    Reprobe(Option<String>),
 }
 
 /// The treatment of a ticket on which no resource of a cluster depends.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tierce_remedy::Verb;
 use tierce_ticket::data::CopyRole;
 use tierce_ticket::ids::CopyName;
 
@@ -57,6 +58,6 @@ pub(crate) enum CopyError {
     NoSource,
     #[error("this copy is in use, and has not diverged")]
     InUse,
-    #[error("this copy has no known fork to rewind to; use tierce tickets reseed")]
+    #[error("this copy has no known fork to rewind to; use {}", Verb::TicketsReseed)]
     NoFork,
 }

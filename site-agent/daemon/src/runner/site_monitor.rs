@@ -9,7 +9,7 @@ use std::time::Duration;
 use tierce_api::finding::Finding;
 use tierce_cluster::observation::read_node_log;
 use tierce_config::Config;
-use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_ticket::time::HolderTime;
 
 use super::RunPhase;
@@ -258,7 +258,7 @@ impl Service {
                 }
                 Some(Correction::Reprobe(note)) => {
                     if let Some(note) = note {
-                        self.note(index, None, note);
+                        self.note(index, None, &note);
                     }
                     self.step(now, index, Input::Disturbed);
                 }
@@ -276,10 +276,13 @@ impl Service {
     }
 
     pub(super) fn taken_back(&mut self, index: usize, done: Result<(), BackendError>) {
-        let what = "somebody has granted the ticket in Pacemaker by hand: it was taken back, and \
-                    started nothing; `tierce tickets grant` gives it to this site";
+        let what = format!(
+            "somebody has granted the ticket in Pacemaker by hand: it was taken back, and started \
+             nothing; `{}` gives it to this site",
+            Verb::TicketsGrant
+        );
         match done {
-            Ok(()) => self.note(index, None, what),
+            Ok(()) => self.note(index, None, &what),
             Err(why) => tracing::warn!("a ticket that was granted by hand is still there: {why}"),
         }
     }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tierce_kdump::{Message, Stage};
+use tierce_remedy::Tierce;
 
 use crate::identity::{Identity, PLACES};
 
@@ -57,9 +58,10 @@ fn identity() -> io::Result<Identity> {
     }
     let text = PLACES.iter().find_map(|place| fs::read_to_string(place).ok());
     text.as_deref().and_then(Identity::parse).ok_or_else(|| {
-        io::Error::other(
-            "this crash kernel has no key; nothing was sent; after the reboot: tierce doctor",
-        )
+        io::Error::other(format!(
+            "this crash kernel has no key; nothing was sent; after the reboot: {}",
+            Tierce::Doctor
+        ))
     })
 }
 

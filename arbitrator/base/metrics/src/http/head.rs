@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use hyper::Method;
 use hyper::header::HOST;
 use hyper::http::request::Parts;
+use tierce_remedy::Tierce;
 
 use super::Answer;
 
@@ -28,7 +29,7 @@ pub(super) fn admit(head: &Parts, here: IpAddr, names: &[String]) -> Result<Requ
         return Err(bad("the request names two hosts"));
     }
     if host.is_some_and(|host| !is_ours(host, here, names)) {
-        return Err(Answer::plain(421, WRONG_NAME));
+        return Err(Answer::plain(421, unknown_host_message()));
     }
     if ![Method::GET, Method::HEAD].contains(&head.method) {
         return Err(Answer::plain(405, "nothing can be changed here\n").with("Allow", "GET, HEAD"));
@@ -40,11 +41,15 @@ pub(super) fn admit(head: &Parts, here: IpAddr, names: &[String]) -> Result<Requ
     Ok(Request { path: head.uri.path().to_owned(), query })
 }
 
-const WRONG_NAME: &str = "error: this address is not served under that name\n\
-                          effect: nothing is shown\n\
-                          inspect: the address in the browser, or the Host that a proxy sends\n\
-                          safer: use the IP address or localhost; tierce web takes --host \
-                          NAME, too\n";
+fn unknown_host_message() -> String {
+    format!(
+        "error: this address is not served under that name\n\
+         effect: nothing is shown\n\
+         inspect: the address in the browser, or the Host that a proxy sends\n\
+         safer: use the IP address or localhost; for the web page, also: {}\n",
+        Tierce::WebHost(&"NAME")
+    )
+}
 
 /// Whether this host is one of our addresses or names. Any other name may belong to an attacker who
 /// has pointed it here, to read our answers through a browser (DNS rebinding).

@@ -2,7 +2,7 @@
 
 use tierce_config::Level::{Info, Warning};
 use tierce_config::{Level, Span};
-use tierce_remedy::Tierce;
+use tierce_remedy::{Tierce, Verb};
 use tierce_ticket::ids::AttributeName;
 use tierce_ticket::timing::show;
 
@@ -58,9 +58,10 @@ impl Import<'_> {
 
     fn certificates(&self) -> String {
         format!(
-            "at {}, tierce pki init --tenant {} --dir {AUTHORITY}, then tierce pki issue",
+            "at {}, {}, then {}",
             self.authority(),
-            super::tenant(self.file, &self.args.file)
+            Tierce::PkiInit(&super::tenant(self.file, &self.args.file), &AUTHORITY),
+            Verb::PkiIssue
         )
     }
 

@@ -18,6 +18,7 @@ use pattern::{ANYTHING, Id, NEVER, Pattern};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::OnceLock;
+use tierce_remedy::Tierce;
 
 /// A schema that a configuration may declare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,8 +44,8 @@ pub enum SchemaError {
     TurnedOff,
     /// An old schema.
     #[error(
-        "schema {0} is older than what is checked: upgrade the configuration first (tierce cib \
-         upgrade)"
+        "schema {0} is older than what is checked: upgrade the configuration first ({next})",
+        next = Tierce::CibUpgrade
     )]
     TooOld(String),
     /// A schema that we do not know.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use tierce_cib::views::ties::TICKET;
 use tierce_cib::xml::{Document, Element, NodeId};
+use tierce_remedy::Verb;
 
 use super::pairs::{PairSet, clean, part};
 use super::resource::{known, whole};
@@ -86,7 +87,7 @@ fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), CommandError> {
                 more.push(("role", "Promoted"));
             } else if rsc.name() == "clone" {
                 let why =
-                    format!("{id} is a clone and has no single node; use tierce nodes standby");
+                    format!("{id} is a clone and has no single node; use {}", Verb::NodesStandby);
                 return Err(CommandError::Forbidden(why));
             }
             let rsc = rsc.id().unwrap_or(id).to_owned();
@@ -130,7 +131,8 @@ fn properties(doc: &mut Document) -> PairSet {
 fn remove_node(doc: &mut Document, name: &str) -> Result<(), CommandError> {
     if node(doc, name).is_ok() && !is_down(doc, name) {
         return Err(CommandError::Forbidden(format!(
-            "{name} may still run resources; stop it, or use tierce nodes confirm-off"
+            "{name} may still run resources; stop it, or use {}",
+            Verb::NodesConfirmOff
         )));
     }
     let only_its = |pair: Element<'_>| {

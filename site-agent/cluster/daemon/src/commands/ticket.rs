@@ -6,7 +6,7 @@
 use clap::{ArgGroup, Parser};
 use tierce_cib::values::is_true;
 use tierce_cib::xml::Element;
-use tierce_remedy::Tierce;
+use tierce_remedy::{Tierce, Verb};
 use tierce_scheduler::history::Change;
 
 use super::{CommandError, Said, World, lines, words};
@@ -108,8 +108,10 @@ pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, Comma
     if attribute != "standby" {
         return Err(CommandError::Forbidden(format!(
             "the sites decide together who holds a ticket, so --force does not help; nothing was \
-             changed; use {}, tierce tickets move or tierce tickets revoke",
-            Tierce::TicketsGrant(&ticket, &"SITE")
+             changed; use {}, {} or {}",
+            Tierce::TicketsGrant(&ticket, &"SITE"),
+            Verb::TicketsMove,
+            Verb::TicketsRevoke
         )));
     }
     Ok(Said::status(vec![Change::Ticket { ticket, attribute, value }]))

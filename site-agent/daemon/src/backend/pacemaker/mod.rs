@@ -28,6 +28,7 @@ use tierce_cluster::concerns::{self, Manager};
 use tierce_cluster::control::Held;
 use tierce_cluster::observation::tickets::online;
 use tierce_config::Config;
+use tierce_remedy::Verb;
 use tierce_scheduler::{End, schedule};
 use tierce_sys::process::Runner;
 use tierce_trace::Parcel;
@@ -121,14 +122,16 @@ impl SiteBackend for Pacemaker {
     }
 
     fn check_running(&self, state: &ServiceState) -> Option<Correction> {
-        const REVOKED: &str = "somebody has revoked the ticket in Pacemaker by hand: it is granted \
-                               again; `tierce tickets revoke` stops the service at this site";
         if self.acts_for_site() {
             if let Some(reason) = &state.failed {
                 return Some(Correction::GiveUp(reason.clone()));
             }
             if !state.granted || state.standby {
-                return Some(Correction::Reprobe(Some(REVOKED)));
+                return Some(Correction::Reprobe(Some(format!(
+                    "somebody has revoked the ticket in Pacemaker by hand: it is granted again; \
+                     `{}` stops the service at this site",
+                    Verb::TicketsRevoke
+                ))));
             }
         }
         (!state.allowed).then_some(Correction::Reprobe(None))

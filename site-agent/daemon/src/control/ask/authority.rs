@@ -117,8 +117,7 @@ fn incomplete(dir: &Path, failed: &Failed) -> Box<ErrorView> {
     let effect =
         "the others have it, so a connection between the two groups stays down once it breaks";
     let issue = failed.iter().map(|(MemberInfo { role, name, .. }, _)| {
-        let ca = dir.display();
-        format!("tierce pki issue --name {name} --ca {ca} --role {role} --dir {name}.new")
+        Tierce::PkiIssue(name, &dir.display(), role, &format!("{name}.new")).to_string()
     });
     let issue = issue.collect::<Vec<_>>().join("; ");
     let next =

@@ -9,6 +9,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use thiserror::Error;
+use tierce_remedy::Tierce;
 
 use super::MAX_DISKS;
 use super::times::Times;
@@ -53,13 +54,13 @@ fn other_data(octets: &[u8]) -> Option<&'static str> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Fault {
     /// The first sector is no header.
-    #[error("it has no SBD header; check the path, or create one: tierce sbd create")]
+    #[error("it has no SBD header; check the path, or create one: {}", Tierce::SbdCreate)]
     NoHeader,
     /// The disk has another format. Some formats leave an old SBD header in place.
     #[error("it has {0}, so it may be the wrong disk; check the path")]
     OtherData(&'static str),
     /// The header has a version that we do not read, or no UUID.
-    #[error("its SBD header is not of version 2.1; create it again: tierce sbd create")]
+    #[error("its SBD header is not of version 2.1; create it again: {}", Tierce::SbdCreate)]
     Version,
     /// The header was written for another sector size.
     #[error("its SBD header is for sectors of {0} octets, and the disk has others")]
@@ -67,8 +68,8 @@ pub enum Fault {
     /// The header gives a node that runs sbd too short a wait for this node.
     #[error(
         "its msgwait is {} s, and this node's watchdog needs {:.1} s; \
-         create it again with a longer time: tierce sbd create --watchdog",
-        .has.as_secs(), .needs.as_secs_f32()
+         create it again with a longer time: {}",
+        .has.as_secs(), .needs.as_secs_f32(), Tierce::SbdCreateWatchdog(&"TIME")
     )]
     Msgwait {
         /// From the header.
@@ -86,19 +87,19 @@ pub enum Fault {
     #[error("it has no slot for this node")]
     NoSlot,
     /// Two slots have the node's name.
-    #[error("it has two slots for this node; create it again: tierce sbd create")]
+    #[error("it has two slots for this node; create it again: {}", Tierce::SbdCreate)]
     TwoSlots,
     /// Another boot writes to the node's slot.
     #[error("another machine uses this node's slot; give each site disks of its own")]
     InUse,
     /// A slot names another site.
-    #[error("another site has used it; give each site disks of its own: tierce sbd create")]
+    #[error("another site has used it; give each site disks of its own: {}", Tierce::SbdCreate)]
     OtherSite,
     /// The sender cannot tell the disk from a copy, or from a disk of another site.
     #[error("the node was not seen writing to it, so it may be a copy or the wrong disk")]
     Unverified,
     /// No slot is free.
-    #[error("all its slots are in use; create it again: tierce sbd create")]
+    #[error("all its slots are in use; create it again: {}", Tierce::SbdCreate)]
     Full,
     /// The mailbox has a pill from before the receiver started.
     #[error("its mailbox has an old message that cannot be cleared")]

@@ -1,0 +1,97 @@
+//! Product code takes each command that it recommends from `tierce_remedy` (decision 0052).
+
+use std::sync::LazyLock;
+
+use regex_lite::Regex;
+
+use crate::language::sources;
+
+/// The code before a help text. `site-agent/cli/src/remedy_tests.rs` checks the commands in these.
+const HELP_PREFIXES: &[&str] =
+    &["after_help =", "override_usage =", "HELP: &str =", "EXAMPLES: &str =", "META_DATA: &str ="];
+
+/// Phrases that look like a command, but recommend none.
+const NOT_ADVICE: &[&str] = &[
+    // These separate the domains of signatures and keys.
+    "tierce authority 1",
+    "tierce invitation ",
+    "tierce statement 1",
+    // The gate's table has the program's name.
+    "table inet tierce",
+    // The import recognizes an exported file by this mark, so it must outlast the command's name.
+    "# Made by `tierce config export booth`",
+    // These describe metrics.
+    "verdict of tierce status",
+    "findings of tierce status",
+];
+
+/// Drills still spell the commands that repeat them.
+const UNCHECKED_FOLDER: &str = "site-agent/cli/src/drill/";
+
+/// Matches a string literal. Comments and characters match too, because they can contain quotes.
+static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r##"(?s)//[^\n]*|'\\?"'|(r#".*?"#|\br"[^"]*"|"(?:\\.|[^"\\])*")"##;
+    Regex::new(pattern).expect("a valid pattern")
+});
+
+fn names_command(literal: &str) -> bool {
+    let joined: String = literal.split("\\\n").map(str::trim_start).collect();
+    let text = NOT_ADVICE.iter().fold(joined, |text, phrase| text.replace(phrase, ""));
+    text.match_indices("tierce ").any(|(at, program)| {
+        // The provider in `ocf:tierce` and the folder `/run/tierce` have the same name.
+        !text[..at].ends_with([':', '/'])
+            && text[at + program.len()..].starts_with(|c: char| c.is_ascii_lowercase() || c == '-')
+    })
+}
+
+/// Returns the string literals that name a command, except for those of help and of unit tests.
+fn untyped_commands(source: &str) -> Vec<&str> {
+    let code = source.split("mod tests {").next().unwrap_or_default();
+    if !code.contains("tierce ") {
+        return Vec::new();
+    }
+    let is_help = |at| HELP_PREFIXES.iter().any(|prefix| code[..at].trim_end().ends_with(prefix));
+    TOKEN
+        .captures_iter(code)
+        .filter_map(|token| token.get(1))
+        .filter(|literal| names_command(literal.as_str()) && !is_help(literal.start()))
+        .map(|literal| literal.as_str())
+        .collect()
+}
+
+fn is_product_code(path: &str) -> bool {
+    ["arbitrator/", "ras/", "site-agent/"].iter().any(|folder| path.starts_with(folder))
+        && path.strip_suffix(".rs").is_some_and(|stem| !stem.ends_with("tests"))
+        && !path.contains("/tests/")
+}
+
+#[test]
+fn product_code_spells_no_command_in_a_string() {
+    let mut untyped = Vec::new();
+    for (path, source) in sources() {
+        if is_product_code(&path) && !path.starts_with(UNCHECKED_FOLDER) {
+            untyped.extend(untyped_commands(&source).iter().map(|text| format!("{path}: {text}")));
+        }
+    }
+    assert!(untyped.is_empty(), "format a `Tierce` or a `Verb` instead:\n{}", untyped.join("\n"));
+}
+
+#[test]
+fn the_scan_tells_advice_from_comments_and_help() {
+    for advice in [
+        r#"f('"', "see http://host/ or \"tierce status\"")"#,
+        r#"f(r"\", "next:\ntierce --help")"#,
+        r##"r#"type "tierce doctor""#"##,
+        "\"then: tierce \\\n    config reload\"",
+    ] {
+        assert_eq!(untyped_commands(advice).len(), 1, "{advice}");
+    }
+    for other in [
+        r#"// see "tierce status""#,
+        r#"#[command(after_help = "Example: tierce top")]"#,
+        r#""/run/tierce is missing""#,
+        r#"mod tests { "tierce status" }"#,
+    ] {
+        assert!(untyped_commands(other).is_empty(), "{other}");
+    }
+}

@@ -19,10 +19,10 @@ pub use tierce_ticket::entry::{LossPolicy, Mode, Proof, Regrant, SiteState};
 use tierce_ticket::ids::{CopyName, SessionId};
 pub use tierce_ticket::report::SambaReport;
 
+use crate::check::Check;
 use crate::finding::Finding;
 pub use crate::states::{
-    CopyState, Health, HolderChange, Participation, ResourceState, RouteGrade, StepKind, Suffrage,
-    TicketState,
+    CopyState, Health, HolderChange, Participation, ResourceState, StepKind, Suffrage, TicketState,
 };
 use crate::units::Span;
 
@@ -450,8 +450,8 @@ pub struct RouteView {
     pub by: String,
     /// Routers that are to be told of it.
     pub peers: Vec<RoutePeer>,
-    /// What was found out about it.
-    pub findings: Vec<RouteFinding>,
+    /// The checks of its speaker. A bad one means that a switch-over would fail.
+    pub checks: Vec<Check>,
 }
 
 /// A router that is to be told of a route.
@@ -465,15 +465,6 @@ pub struct RoutePeer {
     pub metric: Option<u32>,
     /// In words.
     pub state: String,
-}
-
-/// What was found out about a route.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RouteFinding {
-    /// What it means for a switch-over.
-    pub grade: RouteGrade,
-    /// What, and what to do.
-    pub text: String,
 }
 
 /// What a site told of a start that somebody had asked for.
@@ -536,8 +527,8 @@ pub struct PlanView {
     pub from: Option<String>,
     /// To.
     pub to: Option<String>,
-    /// Whether it may be done now; else why not.
-    pub refused: Option<String>,
+    /// The obstacle, if the change would be refused now.
+    pub refused: Option<Finding>,
     /// Steps in order.
     pub steps: Vec<PlanStep>,
     /// Predicted outage, milliseconds.

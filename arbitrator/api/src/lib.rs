@@ -1,8 +1,9 @@
 //! The types that a daemon and its local clients share: the requests and views of the control
-//! socket ([`control`]), faults and their remedies ([`finding`]), and the notation for durations
-//! and shares ([`units`]).
+//! socket ([`control`]), faults and their remedies ([`finding`], [`check`]), and the notation for
+//! durations and shares ([`units`]).
 #![forbid(unsafe_code)]
 
+pub mod check;
 pub mod control;
 pub mod query;
 pub mod rules;

@@ -17,7 +17,7 @@ pub fn certificate(days_left: f64) -> Option<Finding> {
         .then(|| Finding::site("the certificate ends within two weeks", Tierce::PkiRotateHelp))
 }
 
-/// Reports a member that is not connected, or that has no vote.
+/// Reports a member that is not connected, has no vote, or does not renew the leases.
 pub fn member(member: &MemberView) -> Option<Finding> {
     let name = &member.name;
     if !member.connected {
@@ -26,10 +26,26 @@ pub fn member(member: &MemberView) -> Option<Finding> {
         let next = remedy!("check the link; at {name}: systemctl status tierce-{daemon}");
         return Some(Finding::new(Severity::Degraded, Cause::MemberLost, text, next));
     }
-    (member.standing != Suffrage::Voter).then(|| {
+    if member.standing != Suffrage::Voter {
         let text = format!("{name} has no vote: its store is new or empty");
-        Finding::new(Severity::Degraded, Cause::NoVote, text, Tierce::SitesAdmit(name))
+        let next = Tierce::SitesAdmit(name);
+        return Some(Finding::new(Severity::Degraded, Cause::NoVote, text, next));
+    }
+    (member.promise_left_ms == Some(0)).then(|| {
+        let text = format!("{name} is connected, but does not renew the leases");
+        let next = remedy!("at {name}: {}", Tierce::Status);
+        Finding::new(Severity::Degraded, Cause::NoVote, text, next)
     })
+}
+
+/// Reports a site that distrusts its own clock for this reason.
+pub fn distrusted_clock(reason: &str) -> Finding {
+    Finding::site(reason, remedy!("repair the clock, then: systemctl restart tierce-agent"))
+}
+
+/// Names `site` in one of its own findings, so that the finding reads the same at every site.
+pub fn at_site(site: &str, finding: &Finding) -> Finding {
+    Finding::site(format!("{site}: {}", finding.text), remedy!("at {site}: {}", finding.next))
 }
 
 /// Reports a site whose file differs from that of `observer`, the site that made the view.

@@ -102,19 +102,6 @@ tierce_ticket::keywords! {
         Unknown = "unknown",
     }
 
-    /// What a finding about a route means for a switch-over.
-    #[derive(Default)]
-    pub enum RouteGrade {
-        /// It works.
-        Good = "good",
-        /// It does not work.
-        Bad = "bad",
-        /// It works, but less well than it could.
-        #[default]
-        #[serde(other)]
-        Weak = "weak",
-    }
-
     /// What a step of a plan does, and how far its predicted time can be trusted.
     #[derive(Default)]
     pub enum StepKind {

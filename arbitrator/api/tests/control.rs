@@ -3,8 +3,9 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tierce_api::check::Grade;
 use tierce_api::control::{
-    Ask, Health, HolderChange, Participation, ResourceState, RouteGrade, Suffrage, TicketState,
+    Ask, Health, HolderChange, Participation, ResourceState, Suffrage, TicketState,
 };
 
 /// Reads it, and checks that it is written back unchanged.
@@ -22,7 +23,7 @@ fn every_word_is_read_and_written_unchanged() {
     read::<Vec<TicketState>>(&json!(["free", "held", "handover", "suspect", "stopping"]));
     read::<Vec<TicketState>>(&json!(["waiting-proof", "hold", "blocked", "unknown"]));
     read::<Vec<ResourceState>>(&json!(["stopped", "starting", "running", "stopping", "failed"]));
-    read::<Vec<RouteGrade>>(&json!(["good", "weak", "bad"]));
+    read::<Vec<Grade>>(&json!(["good", "weak", "bad"]));
     let asks: Vec<Ask> = read(&json!([
         {"ask": "forced-revoke", "name": "web", "note": "", "wait_ms": 1},
         {"ask": "local-revoke", "name": "web", "wait_ms": 1},

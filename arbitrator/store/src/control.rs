@@ -144,7 +144,7 @@ fn read_one(dir: &Path, name: &str) -> Result<SectorContent, StoreError> {
 
 /// Refuses a store of another format before any other file is interpreted or written. One such
 /// control file is enough, because another release may have begun to convert the store.
-pub(crate) fn check_format(dir: &Path) -> Result<(), StoreError> {
+pub fn check_format(dir: &Path) -> Result<(), StoreError> {
     for name in NAMES.into_iter().filter(|name| dir.join(name).exists()) {
         if let SectorContent::OtherVersion(found) = read_one(dir, name)? {
             return Err(StoreError::UnknownFormat { found });

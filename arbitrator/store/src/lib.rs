@@ -59,6 +59,7 @@ mod store;
 mod sync;
 mod writer;
 
+pub use control::check_format;
 pub use disk::check_room;
 pub use error::StoreError;
 pub use ids::{Owner, SegmentGeneration, Seq, StoreUuid};

@@ -99,7 +99,7 @@ pub(crate) fn plan_text(p: &PlanView, colour: bool) -> String {
     }
     if let Some(why) = &p.refused {
         let refused = Paint::Bad.put("refused now", colour);
-        let _ = writeln!(out, "{refused}: {}", plain(why));
+        let _ = writeln!(out, "{refused}: {}", plain(&why.to_string()));
     }
     out
 }

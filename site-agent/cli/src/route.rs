@@ -11,7 +11,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tierce_agent::routes;
-use tierce_api::control::{RouteGrade, RouteView};
+use tierce_api::check::{Check, Grade};
+use tierce_api::control::RouteView;
 use tierce_config::{Config, RouteConfig};
 use tierce_remedy::{Tierce, remedy};
 
@@ -129,7 +130,7 @@ fn test(ctx: &Ctx, which: &Selection) -> Result<Exit, Failure> {
     };
     let kernel = routes::kernel_lease();
     for one in &mut seen {
-        one.route.findings.push(kernel.clone());
+        one.route.checks.push(kernel.clone());
     }
     show(ctx, &seen)?;
     Ok(if seen.iter().all(|s| would_work(&s.route)) {
@@ -162,8 +163,7 @@ fn by_itself(ctx: &Ctx, which: &Selection) -> Result<Vec<Seen>, Failure> {
 
 /// Somebody hears it, and nothing that was found stands against it.
 fn would_work(route: &RouteView) -> bool {
-    route.peers.iter().any(|peer| peer.up)
-        && route.findings.iter().all(|f| f.grade != RouteGrade::Bad)
+    route.peers.iter().any(|peer| peer.up) && route.checks.iter().all(Check::passed)
 }
 
 // ----- output --------------------------------------------------------------------------------
@@ -195,10 +195,10 @@ fn show(ctx: &Ctx, seen: &[Seen]) -> Result<(), Failure> {
     }
     let mut text = table.text(ctx.out.colour());
     for Seen { ticket, route } in seen {
-        for finding in route.findings.iter().filter(|finding| finding.grade != RouteGrade::Good) {
-            let paint = if finding.grade == RouteGrade::Bad { Paint::Bad } else { Paint::Warn };
-            let grade = paint.put(finding.grade.word(), ctx.out.colour());
-            let _ = write!(text, "\n{grade}: {ticket}, {}: {}", route.by, plain(&finding.text));
+        for check in route.checks.iter().filter(|check| check.grade() != Grade::Good) {
+            let grade = Paint::of_grade(check.grade()).put(check.grade().word(), ctx.out.colour());
+            let finding = plain(&check.outcome.to_string());
+            let _ = write!(text, "\n{grade}: {ticket}, {}: {finding}", route.by);
         }
     }
     ctx.out.line(&text)

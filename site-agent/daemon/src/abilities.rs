@@ -5,7 +5,7 @@
 
 use tierce_api::finding::Finding;
 use tierce_config::Config;
-use tierce_remedy::Tierce;
+use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::entry::{Mode, Regrant};
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::registry::{Registry, Ticket};
@@ -41,11 +41,9 @@ pub(crate) fn would_not_stop(registry: &Registry, t: &Ticket, site: &MemberName)
 }
 
 /// The reason for refusing a move from a site that [`would_not_stop`] the service.
-pub(crate) fn unmanaged_reason(site: &MemberName) -> String {
-    format!(
-        "{site} would not stop it: a resource is in maintenance or unmanaged; at {site}: {}",
-        Tierce::Cluster
-    )
+pub(crate) fn unmanaged_reason(site: &MemberName) -> Finding {
+    let text = format!("{site} would not stop it: a resource is in maintenance or unmanaged");
+    Finding::site(text, remedy!("at {site}: {}", Tierce::Cluster))
 }
 
 /// Why a grant to this site would end the service: it has nothing to run, and another site has.

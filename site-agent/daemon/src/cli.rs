@@ -11,10 +11,12 @@ use tierce_config::{Config, ConfigError};
 use tierce_remedy::{Remedy, Tierce, remedy};
 
 use crate::backend::cluster::node_process::{NodeProcess, stop_orphan};
+use crate::stores::find_unknown_format;
 use crate::{agent, early, runner};
 
 /// Exit codes, as everywhere in Tierce.
 const ERROR: u8 = 1;
+/// Another start cannot succeed, so tierce-agent.service does not restart after this code.
 const CONFIG: u8 = 78;
 
 /// The daemon of a site. It votes, holds tickets, and runs their resources.
@@ -136,6 +138,12 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
         Ok(config) => config,
         Err(e) => return bad_config(&path, &e),
     };
+    // An agent that cannot run must neither replace the early agent nor start a node.
+    if let Some(finding) = find_unknown_format(&config) {
+        let effect = "the agent was not started; nothing was changed";
+        refuse(&finding.text, effect, Tierce::Doctor, finding.next);
+        return ExitCode::from(CONFIG);
+    }
     let _successor = match early::take_over(&config, || agent::lock(&config.data).is_ok()) {
         Ok(lock) => lock,
         Err(e) => {

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use tierce_api::control::{ResourceState, RouteGrade, RouteView};
+use tierce_api::check::Check;
+use tierce_api::control::{ResourceState, RouteView};
 use tierce_api::finding::Cause;
 use tierce_config::Config;
 use tierce_executor::AgentName;
@@ -97,7 +98,7 @@ fn no_router(route: &RouteView) -> Option<String> {
     if route.peers.iter().any(|peer| peer.up) {
         return None;
     }
-    let bad = || route.findings.iter().find(|f| f.grade == RouteGrade::Bad).map(|f| f.text.clone());
+    let bad = || route.checks.iter().find_map(Check::failure).map(|f| f.text.clone());
     routers_down(route).or_else(bad)
 }
 

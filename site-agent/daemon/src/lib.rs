@@ -53,11 +53,13 @@ pub mod routes;
 pub mod runner;
 pub mod samba;
 mod shared;
+mod stores;
 mod view;
 
 pub use cli::{AgentArgs, AgentCommand, Cli, run};
 pub use data::primary;
 pub use health::{foreign_gates, missing_here};
+pub use stores::find_unknown_format;
 
 /// A valid agent.toml with three members and one ticket.
 #[cfg(test)]

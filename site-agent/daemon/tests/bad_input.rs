@@ -143,7 +143,8 @@ fn an_agent_whose_store_is_damaged_cut_off_or_anothers_does_not_start_and_says_w
         spoil(&store, &other);
         let (code, said) = cluster.run(&["run", "--foreground"], "paris.toml");
         let part = |name: &str| said.lines().find(|l| l.starts_with(name)).unwrap_or_default();
-        assert_eq!(code, Some(1), "{what}: {said}");
+        let expected = if what == "of a later release" { 78 } else { 1 };
+        assert_eq!(code, Some(expected), "{what}: {said}");
         assert!(part("error: ").contains(error), "{what}: {said}");
         assert!(part("effect: ").contains("the agent was not started; "), "{what}: {said}");
         assert!(part("safer: ").contains(next), "{what}: {said}");

@@ -144,6 +144,7 @@ commands! {
     PlanFile(file: Display) = "plan {file}",
     Report = "report",
     Route = "route",
+    RouteTest = "route test",
     SbdCreate = "sbd create",
     SbdCreateWatchdog(duration: Display) = "sbd create --watchdog {duration}",
     SbdHelp = "sbd --help",

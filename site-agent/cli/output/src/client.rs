@@ -197,7 +197,11 @@ fn connect(path: &Path, silence: Duration) -> Result<blocking::Client, Failure> 
     blocking::Client::connect(path, silence).map_err(|e| {
         let (why, safer) = match e.kind() {
             ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
-                ("no daemon runs there", remedy!("start it, or name its socket with --socket"))
+                let next = remedy!(
+                    "see why it has ended: journalctl -u 'tierce*' -n 50; then start it, or name \
+                     its socket with --socket"
+                );
+                ("no daemon runs there", next)
             }
             ErrorKind::PermissionDenied => {
                 ("this user may not", remedy!("ask as root or as the daemon's own user"))

@@ -1,6 +1,7 @@
 //! Aligned tables. Columns that nobody filled are left out; colour never changes the width.
 
 use serde::Serialize;
+use tierce_api::check::{Check, Grade};
 use tierce_api::control::{Health, TicketState};
 
 use crate::format::plain;
@@ -57,6 +58,15 @@ impl Paint {
             Health::Ok => Paint::Good,
             Health::Degraded => Paint::Warn,
             Health::Critical | Health::Unknown => Paint::Bad,
+        }
+    }
+
+    /// The colour of a check.
+    pub fn of_grade(grade: Grade) -> Self {
+        match grade {
+            Grade::Good => Paint::Good,
+            Grade::Weak => Paint::Warn,
+            Grade::Bad => Paint::Bad,
         }
     }
 
@@ -118,6 +128,20 @@ impl Table {
     /// A table with these columns.
     pub fn new(head: &[&'static str]) -> Self {
         Self { head: head.to_vec(), rows: Vec::new() }
+    }
+
+    /// Returns a table with one row for each check.
+    pub fn of_checks(checks: &[Check]) -> Self {
+        let mut table = Self::new(&["CHECK", "IS", "FOUND", "NEXT"]);
+        for check in checks {
+            table.row(vec![
+                (&check.name).into(),
+                Cell::painted(check.grade().word(), Paint::of_grade(check.grade())),
+                check.text().into(),
+                check.remedy().to_string().into(),
+            ]);
+        }
+        table
     }
 
     /// Adds a row; what is missing at its end is empty.

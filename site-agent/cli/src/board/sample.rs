@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tierce_api::check::Check;
 use tierce_api::control::{
     AlarmView, CopyState, CopyView, DecisionView, Health, HolderChange, MemberView, ResourceState,
-    ResourceView, Role, RouteFinding, RouteGrade, RoutePeer, RouteView, SiteState, StatusView,
-    TicketState, TicketView,
+    ResourceView, Role, RoutePeer, RouteView, SiteState, StatusView, TicketState, TicketView,
 };
 use tierce_remedy::remedy;
 use tierce_ticket::data::Certainty;
@@ -77,12 +77,12 @@ pub(crate) fn snapshot(tickets: usize) -> Snapshot {
             metric: up.then_some(100),
             state: s(state),
         };
-        let finding = RouteFinding { grade: RouteGrade::Bad, text: s("a router filters it") };
+        let check = Check::bad("speaker", s("a router filters it"), remedy!("repair it"));
         web.routes = vec![RouteView {
             prefix: s("192.0.2.10/32"),
             by: s("BGP, AS 65001"),
             peers: vec![peer("192.0.2.1", true, "told"), peer("192.0.2.2", false, "no session")],
-            findings: vec![finding],
+            checks: vec![check],
         }];
         web.resources = vec![ResourceView {
             id: s("flag"),

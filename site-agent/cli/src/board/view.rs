@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
+use tierce_api::check::Check;
 use tierce_api::control::{
-    API_VERSION, AlarmView, DecisionView, ErrorView, Health, MemberView, Role, RouteGrade,
-    RoutePeer, SiteState, StatusView, TicketView,
+    API_VERSION, AlarmView, DecisionView, ErrorView, Health, MemberView, Role, RoutePeer,
+    SiteState, StatusView, TicketView,
 };
 use tierce_cluster::view::MembershipView;
 use tierce_remedy::{Remedy, Tierce};
@@ -330,7 +331,7 @@ fn findings(tickets: &[TicketRow]) -> Vec<AlarmView> {
     let routes = tickets.iter().flat_map(|t| t.view.routes.iter().map(move |r| (&t.view.name, r)));
     let bad = routes.flat_map(|(name, r)| {
         let text = move |text: &str| format!("route {} of {name}: {text}", r.prefix);
-        let bad = r.findings.iter().filter(|f| f.grade == RouteGrade::Bad);
+        let bad = r.checks.iter().filter_map(Check::failure);
         bad.map(move |f| AlarmView { at: String::new(), text: text(&f.text) })
     });
     bad.collect()

@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use serde::Serialize;
-use tierce_agent::missing_here;
+use tierce_agent::{find_unknown_format, missing_here};
+use tierce_api::check::{Check, Grade, Outcome};
 use tierce_api::control::{Health, MemberView, Role, StatusView};
 use tierce_api::finding::Finding;
 use tierce_api::rules;
 use tierce_config::{Config, Diagnostic, Level, check, check_keys};
-use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::timing::Profile;
 
 use crate::Ctx;
@@ -30,7 +30,7 @@ use crate::failure::Failure;
 use crate::format::ms;
 use crate::local;
 use crate::local::usual_config;
-use crate::table::{Cell, Paint, Table};
+use crate::table::Table;
 
 /// What is looked at.
 #[derive(Clone, Debug, Args)]
@@ -42,68 +42,6 @@ pub(crate) struct DoctorArgs {
     /// The configuration file [default: /etc/tierce/agent.toml].
     #[arg(long, value_name = "PATH")]
     config: Option<PathBuf>,
-}
-
-/// The printed name of an [`Outcome`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Grade {
-    Good,
-    Weak,
-    Bad,
-}
-
-/// One subject that was checked, and the result.
-#[derive(Clone, Debug)]
-struct Check {
-    what: &'static str,
-    outcome: Outcome,
-}
-
-#[derive(Clone, Debug)]
-enum Outcome {
-    Passed {
-        observation: String,
-        next: Remedy,
-    },
-    /// This finding does not change the exit code.
-    Advisory(Finding),
-    Failed(Finding),
-}
-
-impl Check {
-    fn good(what: &'static str, found: impl Into<String>) -> Self {
-        Self {
-            what,
-            outcome: Outcome::Passed { observation: found.into(), next: Remedy::default() },
-        }
-    }
-
-    fn weak(what: &'static str, found: impl Into<String>, next: impl Into<Remedy>) -> Self {
-        Self { what, outcome: Outcome::Advisory(Finding::site(found, next)) }
-    }
-
-    fn bad(what: &'static str, found: impl Into<String>, next: impl Into<Remedy>) -> Self {
-        Self { what, outcome: Outcome::Failed(Finding::site(found, next)) }
-    }
-
-    fn row(&self) -> Row<'_> {
-        let (grade, found, next) = match &self.outcome {
-            Outcome::Passed { observation, next } => (Grade::Good, observation, next),
-            Outcome::Advisory(finding) => (Grade::Weak, &finding.text, &finding.next),
-            Outcome::Failed(finding) => (Grade::Bad, &finding.text, &finding.next),
-        };
-        Row { what: self.what, grade, found, next }
-    }
-}
-
-/// A check as the table and JSON show it.
-#[derive(Serialize)]
-struct Row<'a> {
-    what: &'static str,
-    grade: Grade,
-    found: &'a str,
-    next: &'a Remedy,
 }
 
 /// Looks at everything.
@@ -130,6 +68,14 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
         "the arbitrator".to_owned()
     } else {
         let config = load(&path)?;
+        if let Some(finding) = find_unknown_format(&config) {
+            // The cause replaces its symptom, because the advice to start the agent cannot help.
+            if matches!(status, Exit::Unwell(codes::NOT_CONNECTED)) {
+                all.clear();
+            }
+            let text = format!("the agent cannot start: {}", finding.text);
+            all.push(Check::bad("store", text, finding.next));
+        }
         all.extend([file(&check(&config)), keys(&check_keys(&config, &path))]);
         if let Ok(seen) = &seen {
             all.extend([round_trips(seen, &config), certificate(seen), protection(seen)]);
@@ -149,9 +95,8 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
         all.extend(nodes::fencing(&config));
         config.site
     };
-    let mut all: Vec<_> = all.iter().map(Check::row).collect();
-    all.sort_by_key(|found| std::cmp::Reverse(found.grade));
-    let worst = all.iter().map(|found| found.grade).max().unwrap_or(Grade::Good);
+    all.sort_by_key(|found| std::cmp::Reverse(found.grade()));
+    let worst = all.iter().map(Check::grade).max().unwrap_or(Grade::Good);
     if ctx.out.is_json() {
         ctx.out.json(&serde_json::json!({ "worst": worst, "checks": all }))?;
     } else {
@@ -163,28 +108,14 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
     })
 }
 
-fn text(site: &str, all: &[Row<'_>], colour: bool) -> String {
-    let count = |grade| all.iter().filter(|found| found.grade == grade).count();
+fn text(site: &str, all: &[Check], colour: bool) -> String {
+    let count = |grade| all.iter().filter(|found| found.grade() == grade).count();
     let (bad, weak) = (count(Grade::Bad), count(Grade::Weak));
     let head = match (bad, weak) {
         (0, 0) => format!("{site} is well: {} checks\n\n", all.len()),
         _ => format!("{site}: {bad} bad, {weak} weak, of {} checks\n\n", all.len()),
     };
-    let mut table = Table::new(&["CHECK", "IS", "FOUND", "NEXT"]);
-    for found in all {
-        let (word, paint) = match found.grade {
-            Grade::Good => ("good", Paint::Good),
-            Grade::Weak => ("weak", Paint::Warn),
-            Grade::Bad => ("bad", Paint::Bad),
-        };
-        table.row(vec![
-            found.what.into(),
-            Cell::painted(word, paint),
-            found.found.into(),
-            found.next.to_string().into(),
-        ]);
-    }
-    head + &table.text(colour)
+    head + &Table::of_checks(all).text(colour)
 }
 
 // ----- what it means -------------------------------------------------------------------------
@@ -223,11 +154,11 @@ fn findings(seen: &StatusView) -> Vec<Check> {
         if seen.verdict != Health::Ok {
             return vec![Check::bad("status", observation, next)];
         }
-        return vec![Check { what: "status", outcome: Outcome::Passed { observation, next } }];
+        return vec![Check::new("status", Outcome::Good { text: observation, next })];
     }
     let failed = |finding: &Finding| {
         let text = format!("{}: {}", finding.severity.word(), finding.text);
-        Check { what: "status", outcome: Outcome::Failed(Finding { text, ..finding.clone() }) }
+        Check::new("status", Outcome::Bad(Finding { text, ..finding.clone() }))
     };
     seen.findings.iter().map(failed).collect()
 }
@@ -354,10 +285,10 @@ mod tests {
     fn one_line_to_everybody_is_weak_and_two_are_good() {
         let way = |member: &str, way: &str| (member.to_owned(), way.to_owned());
         let one = ways(&[way("rome", "eth0 via 10.0.0.1"), way("zurich", "eth0 via 10.0.0.1")]);
-        assert_eq!(one.row().grade, Grade::Weak);
-        assert!(one.row().found.contains("hears nobody"), "{one:?}");
+        assert_eq!(one.grade(), Grade::Weak);
+        assert!(one.text().contains("hears nobody"), "{one:?}");
         let two = ways(&[way("rome", "eth1"), way("zurich", "eth0 via 10.0.0.1")]);
-        assert_eq!(two.row().grade, Grade::Good);
+        assert_eq!(two.grade(), Grade::Good);
     }
 
     #[test]
@@ -372,16 +303,16 @@ mod tests {
         let seen =
             |members| StatusView { member: "paris".into(), members, ..StatusView::default() };
         let slow = seen(vec![member("paris", false, 0.0), member("rome", true, 200.0)]);
-        assert_eq!(round_trips(&slow, &config).row().grade, Grade::Weak);
+        assert_eq!(round_trips(&slow, &config).grade(), Grade::Weak);
     }
 
     #[test]
     fn a_disk_that_outlasts_the_renewal_period_is_bad() {
         let config = Config::parse(SOUND, std::path::Path::new("x.toml")).unwrap();
         let disk = |seen| disk(&seen, &config.data, config.timing().renew_every);
-        let grade = |ms: u64| disk(Ok(vec![Duration::from_millis(ms); 3])).row().grade;
+        let grade = |ms: u64| disk(Ok(vec![Duration::from_millis(ms); 3])).grade();
         assert_eq!([2, 100, 500].map(grade), [Grade::Good, Grade::Weak, Grade::Bad]);
-        assert_ne!(disk(Err(std::io::Error::other("no right"))).row().grade, Grade::Good);
+        assert_ne!(disk(Err(std::io::Error::other("no right"))).grade(), Grade::Good);
     }
 
     #[test]
@@ -401,7 +332,7 @@ interface = "ether9"
         let missing = missing_here(&config);
         assert!(missing.len() == 2 && missing[0].contains("nginks is not"), "{missing:?}");
         assert_eq!(missing[1], "web: the interface ether9 does not exist");
-        assert_eq!(needs(&missing).row().grade, Grade::Bad);
+        assert_eq!(needs(&missing).grade(), Grade::Bad);
     }
 
     const SOUND: &str = r#"

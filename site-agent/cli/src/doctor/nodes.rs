@@ -1,12 +1,12 @@
 //! The fence devices of this site's own nodes.
 
+use tierce_api::check::Check;
 use tierce_cluster::control::try_devices;
 use tierce_config::{Config, SiteKind};
 use tierce_remedy::{Tierce, remedy};
 use tierce_sbd::core::format::{SECTORS, Site};
 use tierce_sbd::{Disk, admin};
 
-use super::Check;
 use crate::limits::SBD_DISK;
 
 /// Reports a missing watchdog device. It must not be opened, because that would start it.

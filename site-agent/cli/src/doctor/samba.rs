@@ -1,10 +1,9 @@
 //! Compares the digests that the sites have published of their Samba servers.
 
 use tierce_agent::samba::{Source, differences, lacks_sid};
+use tierce_api::check::Check;
 use tierce_api::control::{SambaReport, TicketView};
 use tierce_remedy::{Tierce, remedy};
-
-use super::Check;
 
 /// Compares each site with the holder. Says nothing about a ticket without Samba.
 pub(super) fn compare(ticket: &TicketView, sites: &[&str]) -> Vec<Check> {
@@ -66,8 +65,8 @@ pub(super) fn compare(ticket: &TicketView, sites: &[&str]) -> Vec<Check> {
 #[cfg(test)]
 mod tests {
     use tierce_agent::samba::EMPTY_DIGEST;
+    use tierce_api::check::Grade;
 
-    use super::super::Grade;
     use super::*;
 
     #[test]
@@ -80,11 +79,11 @@ mod tests {
             let [only] = compare(&ticket, &["a", "b"]).try_into().unwrap();
             only
         };
-        assert_eq!(publish("b", sid(1)).row().grade, Grade::Weak);
-        assert_eq!(publish("a", SambaReport::unreadable("why")).row().grade, Grade::Bad);
-        assert!(publish("a", sid(2)).row().next.starts_with("copy secrets.tdb from b to a"));
-        assert_eq!(publish("a", sid(1)).row().grade, Grade::Good);
+        assert_eq!(publish("b", sid(1)).grade(), Grade::Weak);
+        assert_eq!(publish("a", SambaReport::unreadable("why")).grade(), Grade::Bad);
+        assert!(publish("a", sid(2)).remedy().starts_with("copy secrets.tdb from b to a"));
+        assert_eq!(publish("a", sid(1)).grade(), Grade::Good);
         publish("a", sid(EMPTY_DIGEST));
-        assert_eq!(publish("b", sid(EMPTY_DIGEST)).row().grade, Grade::Weak);
+        assert_eq!(publish("b", sid(EMPTY_DIGEST)).grade(), Grade::Weak);
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tierce_api::control::{MemberView, Role, StatusView, Suffrage, TicketView};
 use tierce_api::control::{Mode, Regrant};
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Remedy, Tierce, remedy};
 
 use super::file::Drill;
 use super::preflight::successor;
@@ -142,25 +142,26 @@ fn majority_without(status: &StatusView, lost: &str) -> Result<(), NoMajority> {
 fn loss(status: &StatusView, t: &TicketView, lost: &str) -> Loss {
     let (mode, regrant) = (t.policy.mode.unwrap_or_default(), t.policy.regrant.unwrap_or_default());
     let to = successor(t, &sites(status), Some(lost));
+    let show = Remedy::from(Tierce::TicketsShow(&t.name));
     let person = if let Err(why) = majority_without(status, lost) {
-        Some(format!("{why}: what runs stops, and nothing is granted"))
+        Some((format!("{why}: what runs stops, and nothing is granted"), Tierce::Sites.into()))
     } else if regrant != Regrant::Lapse {
-        Some(format!("its policy asks for proof `{regrant}` that {lost} is down"))
+        Some((format!("its policy asks for proof `{regrant}` that {lost} is down"), show))
     } else if t.held_in_place {
-        Some("it is held in place".to_owned())
+        Some(("it is held in place".to_owned(), Tierce::TicketsResume(&t.name).into()))
     } else if mode != Mode::Auto {
-        Some(format!("its mode is {mode}"))
+        Some((format!("its mode is {mode}"), Remedy::default()))
     } else if to.is_none() {
         let against = t.sites.iter().filter(|(s, _)| *s != lost);
         let why: Vec<String> = against.map(|(s, w)| format!("{s}: {w}")).collect();
         let none = "no other site is known to be able to hold it".to_owned();
-        Some(if why.is_empty() { none } else { why.join("; ") })
+        Some((if why.is_empty() { none } else { why.join("; ") }, show))
     } else {
         None
     };
     let (site, ticket) = (lost.to_owned(), t.name.clone());
-    if let Some(why) = person {
-        return Loss { site, ticket, to, unattended: false, predicted_ms: None, why };
+    if let Some((why, next)) = person {
+        return Loss { site, ticket, to, unattended: false, predicted_ms: None, why, next };
     }
     let start = to.as_ref().and_then(|s| t.starts.get(s)).and_then(|s| s.took_ms);
     let basis = match start {
@@ -170,7 +171,15 @@ fn loss(status: &StatusView, t: &TicketView, lost: &str) -> Loss {
     let worst = Duration::from_millis(status.worst_takeover_ms);
     let predicted = status.worst_takeover_ms + start.unwrap_or(0);
     let why = format!("T + 2 RTT + 2 fsync = {} ms; {basis}", worst.as_millis());
-    Loss { site, ticket, to, unattended: true, predicted_ms: Some(predicted), why }
+    Loss {
+        site,
+        ticket,
+        to,
+        unattended: true,
+        predicted_ms: Some(predicted),
+        why,
+        next: Remedy::default(),
+    }
 }
 
 #[cfg(test)]

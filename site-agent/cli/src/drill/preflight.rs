@@ -1,19 +1,20 @@
 //! The checks before a drill moves a ticket. This module does no I/O.
 //!
 //! A drill adds risk, so it starts only if the cluster is healthy. Each check reports what it
-//! found, even if it passes.
+//! found, even if it passes. A fault that status knows has the same finding here.
 
 use std::path::{Path, PathBuf};
 
+use tierce_api::check::Check;
 use tierce_api::control::SiteState;
 use tierce_api::control::{
     Participation, PlanView, ResourceState, Role, StatusView, TicketState, TicketView,
 };
+use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_api::rules;
-use tierce_remedy::Tierce;
+use tierce_remedy::{Remedy, Tierce, remedy};
 
 use crate::evidence::phase::known_start;
-use crate::evidence::report::Check;
 
 /// A member that was asked.
 #[derive(Clone, Debug)]
@@ -84,169 +85,188 @@ pub(super) fn successor(t: &TicketView, sites: &[String], not: Option<&str>) -> 
 
 /// All checks.
 pub(super) fn checks(scene: &Scene) -> Vec<Check> {
-    let mut checks = vec![quorum(scene), members(scene), promises(scene), alike(scene)];
-    checks.extend([clock(scene), certificate(scene), held(scene), in_place(scene)]);
-    checks.extend([successor_ready(scene), allowed(scene), vantage(scene)]);
+    let all = [
+        quorum,
+        members,
+        promises,
+        alike,
+        clock,
+        certificate,
+        held,
+        in_place,
+        successor_ready,
+        allowed,
+        vantage,
+    ];
+    let mut checks: Vec<_> = all.iter().flat_map(|check| check(scene)).collect();
     checks.extend(scene.canary.then(|| marked(scene)));
     checks
 }
 
 /// Whether all are well.
 pub(super) fn passed(checks: &[Check]) -> bool {
-    checks.iter().all(|c| c.passed)
+    checks.iter().all(Check::passed)
 }
 
-fn verdict(name: &str, bad: &[String], good: impl Into<String>) -> Check {
-    if bad.is_empty() {
-        Check::new(name, true, good)
-    } else {
-        Check::new(name, false, bad.join("; "))
-    }
+fn ticket_finding(t: &TicketView, cause: Cause, text: String, next: impl Into<Remedy>) -> Finding {
+    Finding { ticket: Some(t.name.clone()), ..Finding::new(Severity::Degraded, cause, text, next) }
 }
 
-fn quorum(scene: &Scene) -> Check {
+fn quorum(scene: &Scene) -> Vec<Check> {
     let s = &scene.first().status;
+    let reported = s.findings.iter().find(|f| f.cause == Cause::NoMajority).cloned();
+    let finding = reported.or_else(|| {
+        let takes_part = s.quorate && s.standing == Participation::TakingPart;
+        let standing = (!takes_part).then(|| format!("{} ({})", s.summary, s.standing));
+        let text = scene.linear.clone().or(standing)?;
+        Some(Finding::new(Severity::Unknown, Cause::NoMajority, text, Tierce::Sites))
+    });
     let leader = s.leader.as_deref().unwrap_or("nobody");
-    let well = s.quorate && s.standing == Participation::TakingPart && scene.linear.is_none();
-    let reason = match &scene.linear {
-        Some(why) => why.clone(),
-        None if well => format!("a majority answers; {leader} leads"),
-        None => format!("{} ({})", s.summary, s.standing),
-    };
-    Check::new("quorum", well, reason)
+    Check::from_findings("quorum", finding, format!("a majority answers; {leader} leads"))
 }
 
-fn members(scene: &Scene) -> Check {
-    let s = &scene.first().status;
-    let bad: Vec<_> = s.members.iter().filter_map(rules::member).map(|f| f.to_string()).collect();
-    verdict("members", &bad, format!("all {} members are connected and vote", s.members.len()))
+fn members(scene: &Scene) -> Vec<Check> {
+    let findings = scene.seen.iter().flat_map(|s| &s.status.members).filter_map(rules::member);
+    let count = scene.first().status.members.len();
+    Check::from_findings("members", findings, format!("all {count} members are connected and vote"))
 }
 
-fn promises(scene: &Scene) -> Check {
-    let mut bad = Vec::new();
+/// Finds the brief disturbances that status tolerates. `members` reports an expired promise.
+fn promises(scene: &Scene) -> Vec<Check> {
+    let mut faults = Vec::new();
     for seen in &scene.seen {
         let own = &seen.status.member;
         for m in seen.status.members.iter().filter(|m| m.name != *own) {
+            let name = &m.name;
             if let Some(why) = &m.refused {
-                bad.push(format!("{} refuses {own} its promise: {why}", m.name));
-            } else if m.promise_left_ms.unwrap_or(0) == 0 {
-                bad.push(format!(
-                    "no promise of {} to {own} runs: a blip may be under way",
-                    m.name
-                ));
+                faults.push(format!("{name} refuses {own} its promise: {why}"));
+            } else if m.promise_left_ms.is_none() {
+                faults.push(format!("no promise of {name} to {own} runs: a blip may be under way"));
             }
         }
         if seen.ticket.state == TicketState::Suspect {
-            bad.push(format!("{own} suspects the holder: {}", seen.ticket.because));
+            faults.push(format!("{own} suspects the holder: {}", seen.ticket.because));
         }
     }
-    bad.dedup();
-    verdict("promises", &bad, "every voter promises; no blip is under way")
+    let findings = faults.into_iter().map(|text| {
+        let next = remedy!("wait: {}", Tierce::StatusWatch);
+        Finding::new(Severity::Degraded, Cause::NoVote, text, next)
+    });
+    Check::from_findings("promises", findings, "every voter promises; no blip is under way")
 }
 
-fn alike(scene: &Scene) -> Check {
-    let mut bad = Vec::new();
-    for seen in &scene.seen {
-        let differs = |member| rules::configuration(member, &seen.status.member);
-        bad.extend(seen.status.members.iter().filter_map(differs).map(|f| f.to_string()));
-    }
-    bad.dedup();
-    verdict(
-        "configuration",
-        &bad,
-        format!("the same at all sites: {}", scene.first().status.digest),
-    )
+fn alike(scene: &Scene) -> Vec<Check> {
+    let findings = scene.seen.iter().flat_map(|Seen { status, .. }| {
+        status.members.iter().filter_map(|member| rules::configuration(member, &status.member))
+    });
+    let digest = &scene.first().status.digest;
+    Check::from_findings("configuration", findings, format!("the same at all sites: {digest}"))
 }
 
-fn clock(scene: &Scene) -> Check {
-    let told = |s: &Seen| s.status.distrusted.as_ref().map(|w| format!("{}: {w}", s.status.member));
-    let bad: Vec<String> = scene.seen.iter().filter_map(told).collect();
+fn clock(scene: &Scene) -> Vec<Check> {
+    let findings = scene.seen.iter().filter_map(|Seen { status, .. }| {
+        Some(rules::at_site(&status.member, &rules::distrusted_clock(status.distrusted.as_ref()?)))
+    });
     let names: Vec<&str> = scene.seen.iter().map(|s| s.status.member.as_str()).collect();
-    verdict("clocks", &bad, format!("audited within rho at {}", names.join(", ")))
+    Check::from_findings("clocks", findings, format!("audited within rho at {}", names.join(", ")))
 }
 
-fn certificate(scene: &Scene) -> Check {
-    let mut least = f64::INFINITY;
-    let mut bad = Vec::new();
-    for s in &scene.seen {
-        match s.status.certificate_days {
-            Some(days) => {
-                least = least.min(days);
-                bad.extend(rules::certificate(days).map(|f| format!("{}: {f}", s.status.member)));
-            }
-            None => bad.push(format!("{} knows of none", s.status.member)),
-        }
-    }
-    verdict("certificates", &bad, format!("none ends within {} days", least.floor()))
+fn certificate(scene: &Scene) -> Vec<Check> {
+    let findings = scene.seen.iter().filter_map(|Seen { status, .. }| {
+        let finding = match status.certificate_days {
+            Some(days) => rules::certificate(days)?,
+            None => Finding::site("the daemon knows of none", Tierce::PkiRotateHelp),
+        };
+        Some(rules::at_site(&status.member, &finding))
+    });
+    let days = scene.seen.iter().filter_map(|s| s.status.certificate_days);
+    let least = days.fold(f64::INFINITY, f64::min).floor();
+    Check::from_findings("certificates", findings, format!("none ends within {least} days"))
 }
 
-fn held(scene: &Scene) -> Check {
-    let t = &scene.first().ticket;
+fn held(scene: &Scene) -> Vec<Check> {
+    let Seen { status, ticket: t, .. } = scene.first();
     let site = t.site.as_deref().unwrap_or("nobody");
-    let bad = (t.state != TicketState::Held).then(|| format!("it is {}: {}", t.state, t.because));
-    let mut bad: Vec<String> = bad.into_iter().collect();
-    let own = scene.own(site).map(|s| s.ticket.resources.as_slice()).unwrap_or_default();
-    let ill = own.iter().filter(|r| r.state != ResourceState::Running);
-    bad.extend(ill.map(|r| format!("{} is {} at {site}: {}", r.id, r.state, r.last)));
-    let term = t.term.unwrap_or(0);
-    verdict("ticket", &bad, format!("{} is held by {site} under term {term}", t.name))
+    let reported = status.findings.iter().filter(|f| f.ticket.as_ref() == Some(&t.name));
+    let mut findings: Vec<_> =
+        reported.filter(|f| f.severity == Severity::Critical).cloned().collect();
+    // The ticket's view and the holder's own view are newer than the status.
+    if findings.is_empty() {
+        let show = Tierce::TicketsShow(&t.name);
+        if t.state != TicketState::Held {
+            let text = format!("it is {}: {}", t.state, t.because);
+            let next = if t.next.is_empty() { show.into() } else { t.next.clone() };
+            findings.push(ticket_finding(t, Cause::NoFailover, text, next));
+        }
+        let resources = scene.own(site).into_iter().flat_map(|s| &s.ticket.resources);
+        findings.extend(resources.filter(|r| r.state != ResourceState::Running).map(|r| {
+            let text = format!("{} is {} at {site}: {}", r.id, r.state, r.last);
+            Finding::not_running(text, remedy!("at {site}: {show}"))
+        }));
+    }
+    let text = format!("{} is held by {site} under term {}", t.name, t.term.unwrap_or(0));
+    Check::from_findings("ticket", findings, text)
 }
 
-fn in_place(scene: &Scene) -> Check {
-    let ticket = &scene.first().ticket;
-    let bad = ticket.held_in_place.then(|| format!("it is held in place: {}", ticket.because));
-    let bad: Vec<String> = bad.into_iter().collect();
-    verdict("free to move", &bad, "nobody holds it in place")
-}
-
-fn successor_ready(scene: &Scene) -> Check {
+fn in_place(scene: &Scene) -> Vec<Check> {
     let t = &scene.first().ticket;
-    let mut bad = Vec::new();
+    let finding = t.held_in_place.then(|| {
+        let text = format!("it is held in place: {}", t.because);
+        ticket_finding(t, Cause::NoFailover, text, Tierce::TicketsResume(&t.name))
+    });
+    Check::from_findings("free to move", finding, "nobody holds it in place")
+}
+
+fn successor_ready(scene: &Scene) -> Vec<Check> {
+    let t = &scene.first().ticket;
+    let unfit = |text, next: Tierce<'_>| ticket_finding(t, Cause::StandbyUnfit, text, next);
+    let show = Tierce::TicketsShow(&t.name);
+    let mut findings = Vec::new();
     let Some(to) = &scene.to else {
         let against = t.sites.iter().filter(|(s, w)| !w.is_empty() && t.site.as_ref() != Some(*s));
-        bad.extend(against.map(|(s, why)| format!("{s}: {why}")));
+        findings.extend(against.map(|(site, why)| unfit(format!("{site}: {why}"), show)));
         if t.site.is_none() {
-            bad = vec!["nobody holds it, so it cannot be moved".to_owned()];
-        } else if bad.is_empty() {
-            bad.push("there is no other site".to_owned());
+            findings = vec![unfit("nobody holds it, so it cannot be moved".to_owned(), show)];
+        } else if findings.is_empty() {
+            findings.push(unfit("there is no other site".to_owned(), Tierce::SitesAdmitHelp));
         }
-        return verdict("successor", &bad, "");
+        return Check::from_findings("successor", findings, "");
     };
     match t.sites.get(to).map(String::as_str) {
         Some("") => {}
-        Some(why) => bad.push(format!("{to}: {why}")),
-        None => bad.push(format!("{to} is not a site of this ticket")),
+        Some(why) => findings.push(unfit(format!("{to}: {why}"), show)),
+        None => findings.push(unfit(format!("{to} is not a site of this ticket"), Tierce::Sites)),
     }
     if t.site.as_ref() == Some(to) {
-        bad.push(format!("{to} holds it already"));
+        let next = remedy!("name another site with --to");
+        findings.push(Finding::site(format!("{to} holds it already"), next));
     }
     // Both ways: what cannot come back is no drill.
     for site in [Some(to), t.site.as_ref()].into_iter().flatten() {
         let member = scene.first().status.members.iter().find(|m| m.name == *site);
         if let Some(state) = member.and_then(|m| m.declared).filter(|d| *d != SiteState::Normal) {
-            bad.push(format!("{site} is declared {state}"));
+            findings.push(unfit(format!("{site} is declared {state}"), Tierce::Sites));
         }
         if member.is_some_and(|m| m.session.is_none()) {
-            bad.push(format!("{site} has no session"));
+            findings.push(unfit(format!("{site} has no session"), Tierce::Sites));
         }
     }
     if let Some(home) = t.site.as_ref()
         && let Some(why) = t.sites.get(home).filter(|w| !w.is_empty())
     {
-        bad.push(format!("it could not come back to {home}: {why}"));
+        findings.push(unfit(format!("it could not come back to {home}: {why}"), show));
     }
-    verdict("successor", &bad, format!("nothing stands against {to}"))
+    Check::from_findings("successor", findings, format!("nothing stands against {to}"))
 }
 
-fn allowed(scene: &Scene) -> Check {
-    let bad: Vec<String> = match &scene.plan {
-        Some(plan) => plan.refused.clone().into_iter().collect(),
-        None => vec!["there is no plan without a successor".to_owned()],
+fn allowed(scene: &Scene) -> Vec<Check> {
+    let Some(plan) = &scene.plan else {
+        return vec![Check::bad("plan", "there is no plan without a successor", Tierce::Sites)];
     };
-    let outage = scene.plan.as_ref().map_or(0, |p| p.outage_ms);
-    let known = scene.plan.as_ref().is_some_and(|p| known_start(p).is_some());
+    let known = known_start(plan).is_some();
     let start = if known { "" } else { " without the start, which was not told there yet" };
-    verdict("plan", &bad, format!("it would be accepted; outage {outage} ms{start}"))
+    let text = format!("it would be accepted; outage {} ms{start}", plan.outage_ms);
+    Check::from_findings("plan", plan.refused.clone(), text)
 }
 
 /// Somebody has said that no client needs it.
@@ -254,19 +274,23 @@ fn marked(scene: &Scene) -> Check {
     let t = &scene.first().ticket;
     let is_mark =
         |(key, value): (&String, &String)| key.rsplit('/').next() == Some(CANARY) && value == "yes";
-    let found = t.attributes.iter().any(is_mark);
+    if t.attributes.iter().any(is_mark) {
+        return Check::good("canary", "it is marked as one");
+    }
     let site = t.site.as_deref().unwrap_or("SITE");
-    let how = Tierce::SitesSetAttribute(&site, &CANARY, &"yes", &t.name).to_string();
-    let bad = (!found).then(|| format!("{} is not marked as one: {how}", t.name));
-    verdict("canary", &bad.into_iter().collect::<Vec<_>>(), "it is marked as one")
+    let mark = Tierce::SitesSetAttribute(&site, &CANARY, &"yes", &t.name);
+    let next = remedy!("if no client needs it: {mark}");
+    Check::bad("canary", format!("{} is not marked as one", t.name), next)
 }
 
 /// An observer that was named and does not answer would be missed afterwards.
-fn vantage(scene: &Scene) -> Check {
-    let bad = scene.blind.iter().map(|(s, why)| format!("{}: {why}", s.display()));
-    let bad: Vec<String> = bad.collect();
+fn vantage(scene: &Scene) -> Vec<Check> {
+    let findings = scene.blind.iter().map(|(socket, why)| {
+        let next = remedy!("restore that socket, or leave the observer out");
+        Finding::site(format!("{}: {why}", socket.display()), next)
+    });
     let names: Vec<&str> = scene.seen.iter().map(|s| s.status.member.as_str()).collect();
-    verdict("observers", &bad, format!("looked from {}", names.join(", ")))
+    Check::from_findings("observers", findings, format!("looked from {}", names.join(", ")))
 }
 
 #[cfg(test)]
@@ -328,9 +352,9 @@ pub(super) mod tests {
     }
 
     fn failing(scene: &Scene) -> Vec<String> {
-        let bad = checks(scene).into_iter().filter(|c| !c.passed);
+        let bad = checks(scene).into_iter().filter(|c| !c.passed());
         bad.map(|c| {
-            assert!(!c.reason.is_empty(), "{c:?}");
+            assert!(!c.text().is_empty() && !c.remedy().is_empty(), "{c:?}");
             c.name
         })
         .collect()
@@ -340,24 +364,29 @@ pub(super) mod tests {
     fn on_a_good_day_every_check_passes_and_says_what_it_found() {
         let all = checks(&good());
         assert!(passed(&all) && all.len() == 11, "{all:?}");
-        assert!(all.iter().all(|c| !c.reason.is_empty()), "{all:?}");
+        assert!(all.iter().all(|c| !c.text().is_empty()), "{all:?}");
         assert_eq!(good().successor().as_deref(), Some("rome"));
     }
 
     #[test]
     fn each_thing_that_speaks_against_a_drill_is_found_by_its_own_check() {
         type Spoil = fn(&mut Seen);
-        let spoils: [(&str, Spoil); 12] = [
+        let spoils: [(&str, Spoil); 14] = [
             ("quorum", |s| s.status.quorate = false),
             ("quorum", |s| s.status.standing = Participation::Confirming),
             ("members", |s| s.status.members[2].connected = false),
             ("members", |s| s.status.members[1].standing = Suffrage::Learner),
-            ("promises", |s| s.status.members[1].promise_left_ms = Some(0)),
+            ("members", |s| s.status.members[1].promise_left_ms = Some(0)),
+            ("promises", |s| s.status.members[1].promise_left_ms = None),
             ("promises", |s| s.status.members[2].refused = Some("fenced".to_owned())),
             ("configuration", |s| s.status.members[1].same_config = Some(false)),
             ("clocks", |s| s.status.distrusted = Some("it was paused".to_owned())),
             ("certificates", |s| s.status.certificate_days = Some(2.0)),
             ("ticket", |s| s.ticket.state = TicketState::Handover),
+            ("ticket", |s| {
+                let finding = Finding::not_running("web does not run", Tierce::Status);
+                s.status.findings.push(Finding { ticket: Some("web".to_owned()), ..finding });
+            }),
             ("free to move", |s| s.ticket.held_in_place = true),
             ("successor", |s| {
                 s.ticket.sites.insert("rome".to_owned(), "replication lag".to_owned());
@@ -387,7 +416,7 @@ pub(super) mod tests {
         scene.seen[0].status.members[0].declared = Some(SiteState::Outage);
         assert_eq!(failing(&scene), ["successor"]);
         let mut scene = good();
-        scene.plan.as_mut().unwrap().refused = Some("no".to_owned());
+        scene.plan.as_mut().unwrap().refused = Some(Finding::site("no", Tierce::Status));
         assert_eq!(failing(&scene), ["plan"]);
         let mut scene = good();
         scene.blind.push(("/r".into(), "no daemon".to_owned()));

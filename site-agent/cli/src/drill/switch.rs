@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
+use tierce_api::check::Check;
 use tierce_api::control::{Ask, PlanView};
 use tierce_api::query::GetTicket;
 use tierce_remedy::{Tierce, remedy};
@@ -22,7 +23,7 @@ use crate::approve;
 use crate::client::Client;
 use crate::codes::{self, Exit};
 use crate::evidence::phase::{Prediction, known_start, usual_outage};
-use crate::evidence::report::{Check, DRILL, Report, Scope, Verdict};
+use crate::evidence::report::{DRILL, Report, Scope, Verdict};
 use crate::evidence::text;
 use crate::evidence::timeline::{Kind, Show, Timeline};
 use crate::failure::Failure;
@@ -115,14 +116,16 @@ pub(super) fn check(ctx: &Ctx, drill: &Drill) -> Result<Exit, Failure> {
 
 pub(super) fn refusal(drill: &Drill, checks: &[Check]) -> Failure {
     let (level, ticket) = (drill.level.word(), drill.ticket());
-    let bad: Vec<String> =
-        checks.iter().filter(|c| !c.passed).map(|c| format!("{}: {}", c.name, c.reason)).collect();
+    let failed = || checks.iter().filter(|check| !check.passed());
+    let bad: Vec<_> = failed().map(|check| format!("{}: {}", check.name, check.text())).collect();
+    // Later checks often fail as a consequence of the first.
+    let next = failed().next().map(Check::remedy).cloned().unwrap_or_default();
     Failure::new(
         codes::NOT_NOW,
         format!("the drill is refused: {}", bad.join("; ")),
         "nothing was moved and nothing was changed",
         remedy!("{}; {}", Tierce::DrillCheckTicket(&level, &ticket), Tierce::Status),
-        remedy!("drill on a day on which every check passes"),
+        next,
     )
 }
 
@@ -259,8 +262,8 @@ fn begin(scene: &Scene, drill: &Drill) -> Report {
 
 pub(super) fn say(checks: &[Check], timeline: &Timeline) {
     for c in checks {
-        let mark = if c.passed { "ok" } else { "FAILED" };
-        timeline.say(Kind::Check, format!("{mark}: {}: {}", c.name, c.reason));
+        let mark = if c.passed() { "ok" } else { "FAILED" };
+        timeline.say(Kind::Check, format!("{mark}: {}: {}", c.name, c.outcome));
     }
 }
 
@@ -274,7 +277,7 @@ pub(super) fn refuse(
 ) -> Result<Exit, Failure> {
     let failure = refusal(drill, &report.preflight);
     report.verdict = Verdict::Refused;
-    report.summary.clone_from(&failure.view.error);
+    report.summary = format!("{}; next: {}", failure.view.error, failure.view.safer);
     report.close(timeline);
     wrote(&report, way.report.as_deref())?;
     if ctx.out.is_json() {

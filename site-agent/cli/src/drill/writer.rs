@@ -21,7 +21,7 @@ use crate::format::span;
 
 /// Why the operator's command to write or to read has failed.
 #[derive(Debug, thiserror::Error)]
-enum CommandError {
+pub(super) enum CommandError {
     #[error(transparent)]
     Io(std::io::Error),
     #[error("it was still running after {}", span(*.0))]
@@ -32,10 +32,21 @@ enum CommandError {
     NotANumber(String),
 }
 
+/// Why the writes of a phase could not be counted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WriterError {
+    #[error("write: {0}")]
+    Write(CommandError),
+    #[error("write: it is still running")]
+    Stalled,
+    #[error("read: {0}")]
+    Read(CommandError),
+}
+
 #[derive(Default)]
 struct Written {
     acknowledged: Vec<(u64, At)>,
-    last_error: Option<String>,
+    last_error: Option<CommandError>,
 }
 
 fn lock(written: &Mutex<Written>) -> MutexGuard<'_, Written> {
@@ -67,7 +78,7 @@ impl Writer {
             for n in first.. {
                 match shell(&write, ("TIERCE_NUMBER", n), WRITE_WAIT).await {
                     Ok(_) => lock(&notes).acknowledged.push((n, At::now())),
-                    Err(why) => lock(&notes).last_error = Some(why.to_string()),
+                    Err(why) => lock(&notes).last_error = Some(why),
                 }
                 sleep(every).await;
             }
@@ -77,13 +88,13 @@ impl Writer {
 
     /// Ends a phase: waits until the service takes a write, and reads all of them back. Also
     /// returns why a command has failed. A drill only moves on purpose, so no write may be lost.
-    pub(super) async fn count(&mut self) -> (Writes, Vec<String>) {
+    pub(super) async fn count(&mut self) -> (Writes, Vec<WriterError>) {
         let (before, until) = (lock(&self.written).acknowledged.len(), Instant::now() + SEEN);
         let mut wrong = Vec::new();
         while lock(&self.written).acknowledged.len() == before {
             if Instant::now() >= until {
-                let why = lock(&self.written).last_error.clone();
-                wrong.push(format!("write: {}", why.as_deref().unwrap_or("it is still running")));
+                let why = lock(&self.written).last_error.take();
+                wrong.push(why.map_or(WriterError::Stalled, WriterError::Write));
                 break;
             }
             sleep(GUARD_EVERY).await;
@@ -91,8 +102,9 @@ impl Writer {
         let acknowledged = lock(&self.written).acknowledged.clone();
         let printed = shell(&self.read, ("TIERCE_FIRST", self.first), READ_WAIT).await;
         let stored = printed.and_then(|printed| numbers(&printed));
-        wrong.extend(stored.as_ref().err().map(|why| format!("read: {why}")));
-        (self.audit.count(&acknowledged, stored.as_ref().ok(), 0), wrong)
+        let writes = self.audit.count(&acknowledged, stored.as_ref().ok(), 0);
+        wrong.extend(stored.err().map(WriterError::Read));
+        (writes, wrong)
     }
 }
 

@@ -356,6 +356,7 @@ impl Planner<'_> {
 #[cfg(test)]
 mod tests {
     use tierce_api::control::{MemberView, PlanStep};
+    use tierce_api::finding::Finding;
 
     use super::*;
 
@@ -387,7 +388,8 @@ mod tests {
         let wanted = &Selection { site: "paris".into(), ..Selection::default() };
         let ask = &|ticket: &str, to: &str| {
             Ok(PlanView {
-                refused: ((ticket, to) == ("t1", "oslo")).then(|| "no disk".to_owned()),
+                refused: ((ticket, to) == ("t1", "oslo"))
+                    .then(|| Finding::site("no disk", Tierce::Status)),
                 steps: vec![PlanStep { kind: StepKind::UnknownStart, ..PlanStep::default() }],
                 ..PlanView::default()
             })

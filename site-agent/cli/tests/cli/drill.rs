@@ -213,7 +213,7 @@ fn a_switch_over_goes_there_and_back_proves_it_and_is_refused_on_a_bad_day() {
     assert_eq!(names, ["baseline", "move to rome", "hold at rome", "switch back to paris"]);
     assert!(phases.iter().all(|p| p["passed"] == true && p["rto_ms"].is_f64()), "{r:#}");
     assert!(phases[1]["predicted_ms"].as_f64().unwrap() > 0.0, "{r:#}");
-    let all = |list: &str| r[list].as_array().unwrap().iter().all(|c| c["passed"] == true);
+    let all = |list: &str| r[list].as_array().unwrap().iter().all(|c| c["grade"] == "good");
     assert!(all("preflight") && all("validation"), "{r:#}");
     assert!(r["score"]["total"].as_u64().unwrap() >= 90, "{:#}", r["score"]);
     assert!(r["lanes"].as_array().unwrap().len() >= 3, "paris, rome, paris: {:#}", r["lanes"]);

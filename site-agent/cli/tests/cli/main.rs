@@ -10,6 +10,7 @@ mod cluster;
 mod compat;
 mod data;
 mod dns;
+mod doctor;
 mod drill;
 mod evacuate;
 mod fence;

@@ -6,9 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use tempfile::{TempDir, tempdir};
-use tierce_api::control::RouteGrade;
-use tierce_api::control::{Reply, RouteFinding, RoutePeer, RouteView, StatusView, TicketView};
+use tierce_api::check::Check;
+use tierce_api::control::{Reply, RoutePeer, RouteView, StatusView, TicketView};
 use tierce_bgp::Asn;
+use tierce_remedy::Tierce;
 use tierce_servers::bgp::{Collector, CollectorConfig};
 
 use super::support::{Daemon, say, tierce, tierce_at};
@@ -80,12 +81,12 @@ fn status(up: bool) -> Reply {
         metric: up.then_some(4_294_967_286),
         state: if up { "holder" } else { "down: refused" }.to_owned(),
     };
-    let finding = RouteFinding { grade: RouteGrade::Weak, text: "it restarts gracefully".into() };
+    let check = Check::weak("speaker", "it restarts gracefully", Tierce::RouteTest);
     let route = RouteView {
         prefix: "192.0.2.10/32".to_owned(),
         by: "BGP, AS65001".to_owned(),
         peers: vec![peer],
-        findings: vec![finding],
+        checks: vec![check],
     };
     let ticket =
         TicketView { name: "web".to_owned(), routes: vec![route], ..TicketView::default() };
@@ -98,7 +99,7 @@ fn a_running_agent_is_asked_for_its_own_sessions() {
     let script = vec![vec![say(status(true))], vec![say(status(true))], vec![say(status(false))]];
     let daemon = Daemon::new(Path::new(dir.path()), script);
     let shown = tierce_at(&daemon.socket, &["route", "show"]).ok();
-    for word in ["4294967286", "holder", "weak: web", "restarts gracefully"] {
+    for word in ["4294967286", "holder", "weak: web", "restarts gracefully; next: tierce route"] {
         assert!(shown.out.contains(word), "{word}: {shown:#?}");
     }
     tierce_at(&daemon.socket, &["route", "test", "web"]).ok();

@@ -63,7 +63,7 @@ impl Disk {
     ) -> Result<(Self, Journal), StoreError> {
         let owner = Owner { tenant: "site".to_owned(), member: node.to_owned() };
         let mut disk = Self {
-            folder: folder.join("journal"),
+            folder: folder.join(crate::settings::JOURNAL_DIR),
             owner,
             done,
             writer: None,

@@ -24,6 +24,8 @@ pub const USUAL_SOCKET: &str = "/run/tierce/site.sock";
 
 /// The name of the file in which the agent hands the settings over.
 pub const FILE_NAME: &str = "node.toml";
+/// The directory in the node's folder that holds the journal of the site's agent.
+pub const JOURNAL_DIR: &str = "journal";
 
 /// See the module.
 #[derive(Clone, Debug, Serialize, Deserialize)]

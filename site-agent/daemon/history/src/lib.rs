@@ -158,8 +158,9 @@ impl Index {
     }
 }
 
-/// The version of a marker in `dir` that is not ours.
-fn unknown_format(dir: &Path) -> io::Result<Option<String>> {
+/// Returns the version of the index in `dir` if this release does not know it. It fails if `dir`
+/// cannot be listed.
+pub fn unknown_format(dir: &Path) -> io::Result<Option<String>> {
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name();
         let version = name.to_str().and_then(|name| name.strip_prefix(FORMAT_PREFIX));

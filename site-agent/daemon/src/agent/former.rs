@@ -11,7 +11,8 @@ use tierce_config::Config;
 use tierce_ticket::configuration::Role;
 
 use super::Agent;
-use super::start::{StartError, store_dir};
+use super::start::StartError;
+use crate::stores::store_dir;
 
 fn path(config: &Config) -> PathBuf {
     config.data.join("known-sites")

@@ -39,6 +39,7 @@ use crate::history::{History, HistoryError};
 use crate::limits::{MAX_REQUESTS, ROOM_EVERY, ROOM_PATIENCE};
 use crate::runner::{Runner, RunnerError, RunnerOptions};
 use crate::shared::{InForce, Shared};
+use crate::stores::{history_dir, store_dir};
 use crate::{control, metrics, report};
 
 /// Why the agent did not start.
@@ -214,10 +215,6 @@ pub(super) fn newest(config: Config, path: &Path) -> Config {
     config
 }
 
-pub(super) fn store_dir(config: &Config) -> PathBuf {
-    config.data.join("store")
-}
-
 /// Starts all parts. The caller holds the lock.
 pub(super) async fn start(
     backend: Arc<dyn SiteBackend>,
@@ -235,7 +232,7 @@ pub(super) async fn start(
         super::former::check(&config)?;
     }
     let name = config.site.parse()?;
-    let history = History::open(&config.data.join("index"))?;
+    let history = History::open(&history_dir(&config))?;
 
     let timing = config.timing();
     let link = Settings::for_period(timing.renew_every, timing.losses);

@@ -343,12 +343,15 @@ impl Client<'_> {
                     Some(to) => format!("or: {}", Tierce::TicketsMoveForce(&n, &to)),
                     None => format!("or at the holder: {}", Tierce::TicketsRevokeForce(&n)),
                 };
-                let (look, next) = (inspect(Some(n.as_str())), remedy!("remove the cause, {next}"));
-                return Err(error(code::NOT_NOW, why, "nothing has changed", look, next).into());
+                let (look, next) =
+                    (inspect(Some(n.as_str())), remedy!("remove the cause ({}), {next}", why.next));
+                return Err(
+                    error(code::NOT_NOW, why.text, "nothing has changed", look, next).into()
+                );
             }
             if !std::mem::replace(&mut announced, true) {
                 let limit = crate::format::about(timeout);
-                let text = format!("waiting up to {limit} for a newer report: {why}");
+                let text = format!("waiting up to {limit} for a newer report: {}", why.text);
                 let _ = self.progress.send(Reply::Progress { text }).await;
             }
             tokio::time::sleep(PUBLISH_PAUSE).await;

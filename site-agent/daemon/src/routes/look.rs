@@ -3,12 +3,15 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use tierce_api::control::{RouteFinding, RouteGrade, RoutePeer, RouteView};
+use tierce_api::check::{Check, Outcome};
+use tierce_api::control::{RoutePeer, RouteView};
+use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_config::RouteConfig;
 use tierce_config::limits::BGP_HOLD;
 use tierce_config::speakers::RouteError;
 use tierce_gate::GateError;
-use tierce_routing::{Grade, RouteStatus, preflight};
+use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_routing::{Diagnostic, Grade, RouteStatus, Subject, preflight};
 use tierce_routing_daemons::Speaks;
 use tokio::time::Instant;
 
@@ -24,34 +27,48 @@ fn by(route: &RouteConfig) -> String {
     }
 }
 
-fn bad(what: impl Display) -> RouteFinding {
-    RouteFinding { grade: RouteGrade::Bad, text: what.to_string() }
+fn repair_and_test() -> Remedy {
+    remedy!("repair it, then: {}", Tierce::RouteTest)
 }
 
-fn weak(what: impl Display) -> RouteFinding {
-    RouteFinding { grade: RouteGrade::Weak, text: what.to_string() }
+fn route_finding(text: String) -> Finding {
+    Finding::new(Severity::Degraded, Cause::PathLost, text, repair_and_test())
 }
 
-fn good(what: impl Display) -> RouteFinding {
-    RouteFinding { grade: RouteGrade::Good, text: what.to_string() }
+fn to_check(Diagnostic { grade, subject, text }: Diagnostic) -> Check {
+    let name = match &subject {
+        Subject::Backend => "speaker",
+        Subject::Peer(peer) => peer,
+        Subject::Daemon(_) => "routing daemon",
+    };
+    match grade {
+        Grade::Good => Check::good(name, text),
+        Grade::Weak => Check::new(name, Outcome::Weak(route_finding(text))),
+        Grade::Bad => Check::new(name, Outcome::Bad(route_finding(text))),
+    }
 }
 
 /// Tests, in a private network, whether this kernel shuts a gate by itself when its lease ends.
-pub fn kernel_lease() -> RouteFinding {
+pub fn kernel_lease() -> Check {
     /// How late a gate may shut, according to switchover.md.
     const LATE: Duration = Duration::from_millis(20);
     match tierce_gate::try_out() {
         Ok(trial) if trial.late <= LATE => {
-            good(format!("the kernel shuts a gate by itself ({:?} after its lease)", trial.late))
+            let text =
+                format!("the kernel shuts a gate by itself ({:?} after its lease)", trial.late);
+            Check::good("gate", text)
         }
-        Ok(trial) => weak(format!(
-            "the kernel shut a gate {:?} after its lease: a busy machine; try again when it is not",
-            trial.late
-        )),
-        Err(GateError::NotPermitted) => {
-            weak("whether the kernel shuts a gate was not tried: run it as root")
-        }
-        Err(error) => bad(error),
+        Ok(trial) => Check::weak(
+            "gate",
+            format!("the kernel shut a gate {:?} after its lease", trial.late),
+            remedy!("when the machine is less busy: {}", Tierce::RouteTest),
+        ),
+        Err(GateError::NotPermitted) => Check::weak(
+            "gate",
+            "whether the kernel shuts a gate was not tried",
+            remedy!("run it as root"),
+        ),
+        Err(error) => Check::bad("gate", error.to_string(), repair_and_test()),
     }
 }
 
@@ -62,21 +79,17 @@ pub(super) fn view(route: &RouteConfig, status: RouteStatus) -> RouteView {
         state: peer.session.to_string(),
         name: peer.name,
     });
-    let findings = status.diagnostics.into_iter().map(|diagnostic| match diagnostic.grade {
-        Grade::Good => good(diagnostic.text),
-        Grade::Weak => weak(diagnostic.text),
-        Grade::Bad => bad(diagnostic.text),
-    });
     RouteView {
         prefix: route.prefix().to_string(),
         by: by(route),
         peers: peers.collect(),
-        findings: findings.collect(),
+        checks: status.diagnostics.into_iter().map(to_check).collect(),
     }
 }
 
 pub(super) fn failed(route: &RouteConfig, error: impl Display) -> RouteView {
-    RouteView { findings: vec![bad(error)], ..view(route, RouteStatus::default()) }
+    let check = Check::new("speaker", Outcome::Bad(route_finding(error.to_string())));
+    RouteView { checks: vec![check], ..view(route, RouteStatus::default()) }
 }
 
 /// The protection that an announced route gives its ticket. It disappears when the node is silent
@@ -84,7 +97,7 @@ pub(super) fn failed(route: &RouteConfig, error: impl Display) -> RouteView {
 pub(super) fn lines(route: &RouteConfig, view: &RouteView) -> Vec<String> {
     let told = view.peers.iter().filter(|peer| peer.up && peer.metric.is_some()).count();
     if told == 0 {
-        let why = view.findings.iter().find(|finding| finding.grade == RouteGrade::Bad);
+        let why = view.checks.iter().find_map(Check::failure);
         let why = why.map_or("no router has been told", |finding| &finding.text);
         return vec![format!("no L4 route ({}): {why}", view.by)];
     }

@@ -27,7 +27,13 @@ fn read_logs() -> Remedy {
     remedy!("journalctl -u 'tierce*' -n 50")
 }
 
-fn of(t: &Ticket, severity: Severity, cause: Cause, text: String, next: Remedy) -> Finding {
+pub(super) fn ticket_finding(
+    t: &Ticket,
+    severity: Severity,
+    cause: Cause,
+    text: String,
+    next: Remedy,
+) -> Finding {
     Finding { ticket: Some(t.name.to_string()), ..Finding::new(severity, cause, text, next) }
 }
 
@@ -37,7 +43,7 @@ fn of_data(t: &Ticket) -> Option<Finding> {
         "the data of {name} may have diverged: both sites have had it, and {site} gave way"
     );
     let next = remedy!("compare the data of both sites, then: {}", Tierce::TicketsResume(&name));
-    Some(of(t, Degraded, Cause::Diverged, text, next))
+    Some(ticket_finding(t, Degraded, Cause::Diverged, text, next))
 }
 
 /// Whether the ledger shows anything of a ticket that could be a finding.
@@ -88,7 +94,13 @@ impl Scene {
                 RunPhase::Running if frozen && fault.is_none() => {
                     let text = format!("{} runs at {} without a lease", t.name, f.me);
                     let next = remedy!("bring the other members back: {}", Tierce::Sites);
-                    Some(of(t, Degraded, Cause::NoTicket, text + " (loss policy freeze)", next))
+                    Some(ticket_finding(
+                        t,
+                        Degraded,
+                        Cause::NoTicket,
+                        text + " (loss policy freeze)",
+                        next,
+                    ))
                 }
                 // Alone, it does not start again by itself: the other site may have forced it.
                 RunPhase::Failed if frozen => {
@@ -108,9 +120,13 @@ impl Scene {
         let mut all: Vec<Finding> = tickets.iter().filter_map(known).collect();
         let severity =
             if !all.is_empty() && all.len() == tickets.len() { Degraded } else { Unknown };
-        let text = format!("no majority is reached: {}", f.why_not_quorate());
-        all.push(Finding::new(severity, Cause::NoMajority, text, next_alone(f)));
+        all.push(self.no_majority(severity));
         all
+    }
+
+    pub(super) fn no_majority(&self, severity: Severity) -> Finding {
+        let text = format!("no majority is reached: {}", self.facts.why_not_quorate());
+        Finding::new(severity, Cause::NoMajority, text, next_alone(&self.facts))
     }
 
     // ----- the service ---------------------------------------------------------------------
@@ -128,16 +144,16 @@ impl Scene {
                 None => format!("{site} is stopping {}", t.name),
             };
             let next = remedy!("wait; if {site} hangs: {}", Tierce::TicketsRevokeExpire(&t.name));
-            Some(of(t, Critical, Cause::Moving, text, next))
+            Some(ticket_finding(t, Critical, Cause::Moving, text, next))
         })
     }
 
-    fn of_free(&self, t: &Ticket) -> Option<Finding> {
+    pub(super) fn of_free(&self, t: &Ticket) -> Option<Finding> {
         let Holding::Free { because, wanted, .. } = &t.holding else { return None };
         let (line, name) = (self.line_free(t, because, *wanted), &t.name);
         if let Some(site) = self.frozen_at(t).filter(|site| !self.facts.alive.contains_key(*site)) {
             let text = format!("{name} may still run at {site}, which does not answer");
-            return Some(of(t, Unknown, Cause::NoTicket, text, line.next));
+            return Some(ticket_finding(t, Unknown, Cause::NoTicket, text, line.next));
         }
         let cause = match (t.proof_missing(), wanted) {
             (Some(_), _) => Cause::NoProof,
@@ -146,7 +162,7 @@ impl Scene {
         };
         let since = crate::format::utc(t.since_ms / 1_000 * 1_000);
         let text = format!("no site has run {name} since {since}: {}", line.because);
-        Some(of(t, Critical, cause, text, line.next))
+        Some(ticket_finding(t, Critical, cause, text, line.next))
     }
 
     /// The member that has lost this ticket and may run it on, by loss policy freeze.
@@ -162,11 +178,11 @@ impl Scene {
         let (other, name) = (self.facts.left_behind()?, &t.name);
         if site == other {
             let text = format!("{name} may still run at {site}, which has not rejoined");
-            return Some(of(t, Unknown, Cause::NoTicket, text, self.force(t, other)));
+            return Some(ticket_finding(t, Unknown, Cause::NoTicket, text, self.force(t, other)));
         }
         let stopped = *proof != Proof::Operator && self.run_of(t)?.phase == RunPhase::Stopped;
         let text = format!("{name} does not start at {site}: {other} may have forced it");
-        stopped.then(|| of(t, Critical, Cause::NotRunning, text, self.force(t, other)))
+        stopped.then(|| ticket_finding(t, Critical, Cause::NotRunning, text, self.force(t, other)))
     }
 
     pub(super) fn force(&self, t: &Ticket, other: &MemberName) -> Remedy {
@@ -259,13 +275,13 @@ impl Scene {
             }
             _ => (Degraded, format!("{name} runs at {site}, but {why}"), repair),
         };
-        of(t, severity, fault.cause, text, next)
+        ticket_finding(t, severity, fault.cause, text, next)
     }
 
     // ----- the next failure ----------------------------------------------------------------
 
     /// What is wrong with the ticket at a site that does not hold it.
-    fn of_standby(&self, t: &Ticket, site: &MemberName) -> Option<Finding> {
+    pub(super) fn of_standby(&self, t: &Ticket, site: &MemberName) -> Option<Finding> {
         if t.holder().is_some_and(|(_, holder, _)| holder == site) {
             return None;
         }
@@ -283,18 +299,18 @@ impl Scene {
         if let Some(why) = self.nothing_to_run(t, site) {
             let text = format!("{site} could not take {} over: {why}", t.name);
             let next = remedy!("at {site}: add the resources to agent.toml, or to the CIB");
-            return Some(of(t, Degraded, Cause::StandbyUnfit, text, next));
+            return Some(ticket_finding(t, Degraded, Cause::StandbyUnfit, text, next));
         }
         let (name, why) = (&t.name, t.start_at(site)?.result.err()?);
         let text = format!("{name} failed at {site} the last time: {why}");
         let next = remedy!("repair it, then: {}", Tierce::TicketsResume(&name));
-        Some(of(t, Degraded, Cause::StandbyUnfit, text, next))
+        Some(ticket_finding(t, Degraded, Cause::StandbyUnfit, text, next))
     }
 
     /// Why the ticket would stay down if its holder were lost now.
     fn of_failover(&self, t: &Ticket, sites: &[MemberName]) -> Option<Finding> {
         let ((_, holder, _), name) = (t.holder()?, &t.name);
-        let finding = |text, next| Some(of(t, Degraded, Cause::NoFailover, text, next));
+        let finding = |text, next| Some(ticket_finding(t, Degraded, Cause::NoFailover, text, next));
         if let (Some(Hold::Operator(note)), Mode::Auto) = (&t.hold, t.policy.mode) {
             let text = format!("{name} has no automatic failover until its hold ends: {note}");
             return finding(text, Remedy::from(Tierce::TicketsResume(&name)));
@@ -375,9 +391,6 @@ impl Scene {
                 all.push(degraded(Cause::MemberLost, text, next));
             } else if let Some(finding) = rules::member(&m) {
                 all.push(finding);
-            } else if m.promise_left_ms == Some(0) {
-                let text = format!("{name} is connected, but does not renew the leases");
-                all.push(degraded(Cause::NoVote, text, remedy!("at {name}: {}", Tierce::Status)));
             }
             for other in &m.cut_from {
                 let (a, b) = (name.min(other), name.max(other));
@@ -401,7 +414,7 @@ impl Scene {
         let finding = |t: &&Ticket| {
             let text = format!("agent.toml has no ticket {}, so nothing is started for it", t.name);
             let next = remedy!("add it to the file of each site, then: {}", Tierce::ConfigReload);
-            of(t, Degraded, Cause::Config, text, next)
+            ticket_finding(t, Degraded, Cause::Config, text, next)
         };
         tickets.iter().filter(lacks).filter(|t| t.holder().is_some()).map(finding).collect()
     }
@@ -412,10 +425,7 @@ impl Scene {
         let others = f.alive.iter().filter(|(site, _)| **site != f.me && f.quorate());
         let mut all = Vec::new();
         for (site, concerns) in others.chain([(&f.me, &own)]) {
-            for Finding { text, next, .. } in concerns {
-                let (text, next) = (format!("{site}: {text}"), remedy!("at {site}: {next}"));
-                all.push(Finding::site(text, next));
-            }
+            all.extend(concerns.iter().map(|finding| rules::at_site(site.as_str(), finding)));
         }
         all
     }
@@ -424,10 +434,7 @@ impl Scene {
     pub(crate) fn own_findings(&self) -> Vec<Finding> {
         let (local, mut all) = (&self.local, Vec::new());
 
-        if let Some(why) = &self.facts.distrusted {
-            let next = remedy!("repair the clock, then: systemctl restart tierce-agent");
-            all.push(Finding::site(why, next));
-        }
+        all.extend(self.facts.distrusted.as_deref().map(rules::distrusted_clock));
         let guarded = self.config.guard.is_on();
         if guarded && local.runner.no_guard.is_some() && !local.runner.tickets.is_empty() {
             all.push(Finding::site("the guard does not answer", read_logs()));

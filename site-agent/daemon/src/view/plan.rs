@@ -5,12 +5,13 @@
 use std::time::Duration;
 
 use tierce_api::control::{PlanStep, PlanView, StepKind};
-use tierce_api::finding::Cause;
-use tierce_remedy::Tierce;
+use tierce_api::finding::{Cause, Finding, Severity};
+use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::registry::Ticket;
 
 use super::Scene;
+use super::findings::ticket_finding;
 use crate::abilities::{unmanaged_reason, would_not_stop};
 use crate::format::ms;
 
@@ -124,12 +125,11 @@ impl Scene {
     }
 
     /// Why the nodes of a site would start nothing under this ticket, and what helps.
-    fn nodes_unfit(&self, t: &Ticket, site: &MemberName) -> Option<String> {
+    fn nodes_unfit(&self, t: &Ticket, site: &MemberName) -> Option<&Finding> {
         let own = &self.local.runner.concerns;
         let all = if *site == self.facts.me { own } else { self.facts.alive.get(site)? };
         let mut unfit = all.iter().filter(|finding| finding.cause == Cause::StandbyUnfit);
-        let finding = unfit.find(|finding| finding.ticket.as_deref() == Some(t.name.as_str()))?;
-        Some(format!("{}; at {site}: {}", finding.text, finding.next))
+        unfit.find(|finding| finding.ticket.as_deref() == Some(t.name.as_str()))
     }
 
     fn refusal(
@@ -137,37 +137,46 @@ impl Scene {
         t: &Ticket,
         from: Option<&MemberName>,
         to: Option<&MemberName>,
-    ) -> Option<String> {
+    ) -> Option<Finding> {
         if !self.facts.quorate() {
-            return Some(format!("no majority is reached: {}", self.facts.why_not_quorate()));
+            return Some(self.no_majority(Severity::Unknown));
         }
         let ineligible = match (from, to) {
             (None, None) => Some("it is not held by any site".to_owned()),
             (Some(from), Some(to)) if from == to => Some(format!("{to} holds it already")),
             (_, None) => None,
             (None, _) if t.proof_missing().is_some() => {
-                Some("it waits for proof that its old holder is down".to_owned())
+                let text = "it waits for proof that its old holder is down".to_owned();
+                return self.of_free(t).map(|finding| Finding { text, ..finding });
             }
             (_, Some(to)) => match self.facts.eligible.get(&t.id).and_then(|s| s.get(to)) {
                 Some(eligible) => eligible.as_ref().err().map(ToString::to_string),
                 None => Some(format!("{to} is not a site")),
             },
         };
-        ineligible.or_else(|| self.handover_obstacle(t, to))
+        let Some(text) = ineligible else { return self.handover_obstacle(t, to) };
+        let next = Tierce::TicketsShow(&t.name).into();
+        Some(ticket_finding(t, Severity::Degraded, Cause::StandbyUnfit, text, next))
     }
 
     /// Why a move or a revoke would stop the service in vain, by the reports of the sites. A site
     /// that has reported nothing is no obstacle.
-    pub(crate) fn handover_obstacle(&self, t: &Ticket, to: Option<&MemberName>) -> Option<String> {
+    pub(crate) fn handover_obstacle(&self, t: &Ticket, to: Option<&MemberName>) -> Option<Finding> {
         let (_, from, _) = t.holder().filter(|(_, from, _)| Some(*from) != to)?;
         if would_not_stop(self.facts.registry.as_ref()?, t, from) {
             return Some(unmanaged_reason(from));
         }
         let to = to?;
         let fault = self.fault(t, to).filter(|f| f.term().is_none()).map(|f| f.reason);
-        let why =
-            fault.or_else(|| self.nodes_unfit(t, to)).or_else(|| self.nothing_to_run(t, to))?;
-        Some(format!("{to} could not run it: {why}"))
+        let (why, next) = match (fault, self.nodes_unfit(t, to)) {
+            (None, Some(nodes)) => (nodes.text.clone(), remedy!("at {to}: {}", nodes.next)),
+            (fault, _) => {
+                let why = fault.or_else(|| self.nothing_to_run(t, to))?;
+                (why, self.of_standby(t, to).map_or(Tierce::Status.into(), |finding| finding.next))
+            }
+        };
+        let text = format!("{to} could not run it: {why}");
+        Some(ticket_finding(t, Severity::Degraded, Cause::StandbyUnfit, text, next))
     }
 }
 

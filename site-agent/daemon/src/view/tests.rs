@@ -492,12 +492,15 @@ fn a_plan_shows_steps_outage_and_the_way_back() {
     let unfit = Finding::new(Degraded, Cause::StandbyUnfit, "no node", remedy!("add one"));
     w.report("rome", "web", vec![Finding { ticket: Some("web".to_owned()), ..unfit }]);
     let empty = w.scene.plan_view(&t, Some(&name("rome")));
-    assert_eq!(empty.refused.as_deref(), Some("rome could not run it: no node; at rome: add one"));
+    assert_eq!(
+        empty.refused.unwrap().to_string(),
+        "rome could not run it: no node; next: at rome: add one"
+    );
     let fault = Fault::standby("no disk".to_owned());
     w.record("rome", TicketUpdate::Fault(Some(fault)));
     let unfit = w.scene.plan_view(w.scene.facts.ticket("web").unwrap(), Some(&name("rome")));
-    assert_eq!(unfit.refused.as_deref(), Some("rome could not run it: no disk"));
+    assert_eq!(unfit.refused.unwrap().text, "rome could not run it: no disk");
     let same = w.scene.plan_view(&t, Some(&name("paris")));
-    assert!(same.refused.is_some_and(|r| r.contains("holds it already")));
+    assert!(same.refused.is_some_and(|r| r.text.contains("holds it already")));
     assert!(t.last_term.index() > LogIndex(0));
 }

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tierce_api::check::Check;
+use tierce_remedy::remedy;
 
-use super::report::{Check, Report, Verdict};
+use super::report::{Report, Verdict};
 use crate::format::span;
 
 /// What is expected of a run.
@@ -37,16 +39,19 @@ impl Expectations {
         if let Some(most) = self.outage {
             let was = r.outage_ms();
             let text = format!("was {was:.0} ms; the limit is {}", span(most));
-            found.push(Check::new("expected outage", was <= most.as_secs_f64() * 1e3, text));
+            let next = remedy!("shorten the slowest phase, or raise the limit in the drill's file");
+            let is_met = was <= most.as_secs_f64() * 1e3;
+            found.push(Check::require("expected outage", is_met, text, next));
         }
         if let (Some(least), Some(score)) = (self.score, &r.score) {
             let text = format!("{}; expected: {least}", score.total);
-            found.push(Check::new("expected score", score.total >= least, text));
+            let next = remedy!("improve the parts of the score that have lost points");
+            found.push(Check::require("expected score", score.total >= least, text, next));
         }
         let missed: Vec<String> = found
             .iter()
-            .filter(|c| !c.passed)
-            .map(|c| format!("{} {}", c.name, c.reason))
+            .filter(|c| !c.passed())
+            .map(|c| format!("{} {}", c.name, c.text()))
             .collect();
         r.validation.extend(found);
         if !missed.is_empty() {

@@ -7,8 +7,9 @@
 use std::ops::Range;
 
 use maud::{Markup, html};
+use tierce_api::check::Check;
 
-use super::report::{Check, DEMO, Report};
+use super::report::{DEMO, Report};
 use super::timeline::Kind;
 use crate::format::ms;
 use crate::html::timeline::{Bar, BarKind, Timeline, Track};
@@ -155,7 +156,7 @@ fn checks(title: &str, checks: &[Check]) -> Markup {
         @if !checks.is_empty() {
             h2 { (title) }
             div.scroll { table { @for check in checks {
-                tr { td { (check.name) } td { (result(check.passed)) } td.w { (check.reason) } }
+                tr { td { (check.name) } td { (result(check.passed())) } td.w { (check.outcome) } }
             } } }
         }
     }
@@ -187,7 +188,7 @@ fn losses(r: &Report) -> Markup {
                 td { (loss.to.as_deref().unwrap_or("nobody")) }
                 td { (mark(grade(loss.unattended), if loss.unattended { "yes" } else { "no" })) }
                 td.n { (loss.predicted_ms.map_or_else(|| "open".to_owned(), ms)) }
-                td.w { (loss.why) }
+                td.w { (loss.why) @if !loss.next.is_empty() { "; next: " (loss.next) } }
             } }
         } }
     }

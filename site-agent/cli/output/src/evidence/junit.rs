@@ -13,7 +13,7 @@ pub fn page(r: &Report) -> String {
         cases.push((group.to_owned(), name.to_owned(), ms, failure));
     };
     for c in &r.preflight {
-        case("preflight", &c.name, 0.0, (!c.passed).then(|| c.reason.clone()));
+        case("preflight", &c.name, 0.0, c.failure().map(ToString::to_string));
     }
     for p in &r.phases {
         let wrong = || match p.wrong.as_slice() {
@@ -23,7 +23,7 @@ pub fn page(r: &Report) -> String {
         case("phase", &p.name, p.end_ms - p.start_ms, (!p.passed).then(wrong));
     }
     for c in &r.validation {
-        case("validation", &c.name, 0.0, (!c.passed).then(|| c.reason.clone()));
+        case("validation", &c.name, 0.0, c.failure().map(ToString::to_string));
     }
     for l in &r.losses {
         let failure = (!l.unattended).then(|| l.why.clone());

@@ -9,7 +9,9 @@ use std::time::SystemTime;
 use jiff::Timestamp;
 use nix::unistd::{Uid, User, gethostname};
 use serde::{Deserialize, Serialize};
+use tierce_api::check::Check;
 use tierce_api::control::API_VERSION;
+use tierce_remedy::Remedy;
 
 use super::clock::At;
 use super::judge::Lane;
@@ -63,24 +65,6 @@ pub struct Scope {
     pub hypothesis: String,
 }
 
-/// Something that was looked at.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Check {
-    /// What was looked at.
-    pub name: String,
-    /// Whether it is well.
-    pub passed: bool,
-    /// What was found.
-    pub reason: String,
-}
-
-impl Check {
-    /// Something that was looked at, and what was found.
-    pub fn new(name: &str, passed: bool, reason: impl Into<String>) -> Self {
-        Self { name: name.to_owned(), passed, reason: reason.into() }
-    }
-}
-
 /// What would become of a ticket if its site were lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
@@ -96,6 +80,8 @@ pub struct Loss {
     pub predicted_ms: Option<u64>,
     /// What the answer rests on.
     pub why: String,
+    /// The step towards an unattended failover. It is empty if there is nothing to repair.
+    pub next: Remedy,
 }
 
 /// When an instance of the service ran.
@@ -415,8 +401,8 @@ pub(crate) mod tests {
         report.sites = vec!["paris".to_owned(), "rome".to_owned()];
         let (from, to) = (At::now(), At(At::now().0 + Duration::from_secs(1).as_nanos() as u64));
         report.put_lanes(&[Lane { site: 1, term: 9, from, to }], &timeline);
-        report.preflight = vec![Check::new("quorum", true, "zurich leads")];
-        report.validation = vec![Check::new("term", false, "9 <= 9")];
+        report.preflight = vec![Check::good("quorum", "zurich leads")];
+        report.validation = vec![Check::bad("term", "9 <= 9", tierce_remedy::Tierce::Status)];
         report.summary = "failed: <script>".to_owned();
         report.close(&timeline);
         report

@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
-use super::report::{Check, Report};
+use tierce_api::check::Check;
+
+use super::report::Report;
 use crate::format::{ms, plain};
 use crate::table::{Cell, Paint, Table};
 
@@ -123,17 +125,14 @@ pub fn checks(out: &mut String, title: &str, checks: &[Check], colour: bool) {
     if checks.is_empty() {
         return;
     }
-    let mut table = Table::new(&["CHECK", "RESULT", "FOUND"]);
-    for c in checks {
-        let (word, paint) = if c.passed { ("ok", Paint::Good) } else { ("FAILED", Paint::Bad) };
-        table.row(vec![(&c.name).into(), Cell::painted(word, paint), (&c.reason).into()]);
-    }
+    let table = Table::of_checks(checks);
     let _ = write!(out, "{title}\n{}", table.text(colour));
 }
 
 /// What losses would do.
 pub fn losses(out: &mut String, r: &Report, colour: bool) {
-    let mut table = Table::new(&["WITHOUT", "TICKET", "GOES TO", "BY ITSELF", "OUTAGE", "BECAUSE"]);
+    let mut table =
+        Table::new(&["WITHOUT", "TICKET", "GOES TO", "BY ITSELF", "OUTAGE", "BECAUSE", "NEXT"]);
     for l in &r.losses {
         let by_itself = if l.unattended {
             Cell::painted("yes", Paint::Good)
@@ -148,6 +147,7 @@ pub fn losses(out: &mut String, r: &Report, colour: bool) {
             by_itself,
             outage.into(),
             (&l.why).into(),
+            l.next.to_string().into(),
         ]);
     }
     let _ = write!(out, "{}", table.text(colour));

@@ -19,17 +19,19 @@ use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{ForkResult, Pid, fork, getpid, setsid};
 use serde::{Deserialize, Serialize};
 use tierce_agent::runner::trial::{Trial, TrialData, TrialError, register};
+use tierce_api::check::Check;
 use tierce_config::Config;
+use tierce_remedy::remedy;
 use tierce_ticket::data::Unit;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep};
 
 use super::super::limits::{TRIAL_NICE, TRIAL_PROGRESS};
 use super::super::probe::{ProbeError, Target};
-use super::super::writer::Writer;
+use super::super::writer::{Writer, WriterError};
 use super::sandbox::{self, SCRATCH, SNAPSHOT, Scratch, TEMPORARY, at};
 use crate::evidence::clock::ms;
-use crate::evidence::report::Check;
+use crate::evidence::writes::Writes;
 
 /// The name under which `tierce` is the first process of a trial.
 pub(crate) const PROGRAM: &str = "tierce-trial";
@@ -66,6 +68,19 @@ pub(super) enum News {
     Done,
 }
 
+/// The service in the trial has not stored the writes.
+#[derive(Debug, thiserror::Error)]
+enum RoundTripError {
+    #[error(transparent)]
+    Command(WriterError),
+    #[error("{}", .0.wrong().unwrap_or_default())]
+    Audit(Writes),
+}
+
+fn failed_step(name: &str, error: &impl Display) -> Check {
+    Check::bad(name, error.to_string(), remedy!("repair it at this site, then repeat the drill"))
+}
+
 fn tell(news: &News) -> Result<()> {
     writeln!(std::io::stdout(), "{}", serde_json::to_string(news)?)
 }
@@ -82,7 +97,7 @@ pub(crate) fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     if let Err(why) = first() {
-        let _ = tell(&News::Step(Check::new("isolation", false, why.to_string()), None));
+        let _ = tell(&News::Step(failed_step("isolation", &why), None));
     }
     ExitCode::SUCCESS
 }
@@ -145,7 +160,7 @@ fn work(order: &Order, trial: &Trial, folder: &Path) -> Result<()> {
     fs::write("/etc/hosts", order.hosts.clone() + &hosts).map_err(at("/etc/hosts"))?;
     let _ = std::env::set_current_dir(folder); // the trial may not see it
     let reason = "it has its own network, processes and files";
-    tell(&News::Step(Check::new("isolation", true, reason), None))?;
+    tell(&News::Step(Check::good("isolation", reason), None))?;
     runtime()?.block_on(try_out(order, trial)).map_or(Ok(()), |()| tell(&News::Done))
 }
 
@@ -158,8 +173,11 @@ async fn step<T, E: Display>(
     let begun = Instant::now();
     let done = work.await;
     let took = ms(begun.elapsed());
-    let reason = done.as_ref().map_or_else(E::to_string, |_| format!("{took:.0} ms"));
-    tell(&News::Step(Check::new(name, done.is_ok(), reason), counts.then_some(took))).ok()?;
+    let check = match &done {
+        Ok(_) => Check::good(name, format!("{took:.0} ms")),
+        Err(error) => failed_step(name, error),
+    };
+    tell(&News::Step(check, counts.then_some(took))).ok()?;
     done.ok()
 }
 
@@ -194,7 +212,11 @@ async fn try_out(order: &Order, trial: &Trial) -> Option<()> {
     if let Some((write, read)) = &order.write_and_read {
         let round_trip = async {
             let (writes, wrong) = Writer::start(write, read, order.every).count().await;
-            wrong.into_iter().chain(writes.wrong()).next().map_or(Ok(()), Err)
+            match wrong.into_iter().next() {
+                Some(error) => Err(RoundTripError::Command(error)),
+                None if writes.wrong().is_some() => Err(RoundTripError::Audit(writes)),
+                None => Ok(()),
+            }
         };
         step("write and read", false, round_trip).await?;
     }

@@ -4,6 +4,7 @@
 //! the report. The kernel kills the trial if this process dies.
 
 mod inside;
+mod obstacle;
 mod prepare;
 mod sandbox;
 
@@ -44,7 +45,27 @@ use crate::{Ctx, local};
 
 use inside::{News, Order};
 pub(crate) use inside::{PROGRAM, main};
+use obstacle::Obstacle;
 use prepare::{Prepared, prepare};
+
+/// Why a trial has ended without a result.
+#[derive(Debug, thiserror::Error)]
+enum Abort {
+    #[error("{0}")]
+    Signal(&'static str),
+    #[error("{}", .0.view.error)]
+    Agent(Failure),
+    #[error(transparent)]
+    Obstacle(#[from] Obstacle),
+    #[error("the trial cannot be started: {0}")]
+    Io(#[from] Error),
+}
+
+impl Abort {
+    fn exit_code(&self) -> u8 {
+        if matches!(self, Self::Signal(_)) { codes::INTERRUPTED } else { codes::ERROR }
+    }
+}
 
 fn look(client: &Client, drill: &Drill) -> Result<(Seen, Prepared), Failure> {
     let seen = ask_member(client, drill.ticket())?;
@@ -103,7 +124,7 @@ pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> 
         match news {
             // A real start that has begun since the preflight could not end the trial.
             News::Registered => {
-                let now = ask_member(&client, drill.ticket()).map_err(|e| e.view.error.clone())?;
+                let now = ask_member(&client, drill.ticket()).map_err(Abort::Agent)?;
                 prepare::standby(&now.status, &now.ticket)?;
             }
             News::Progress(words) => timeline.say(Kind::Drill, words),
@@ -119,15 +140,14 @@ pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> 
         }
         Ok(())
     };
-    let stopped = conduct(&prepared.order, hear)
-        .unwrap_or_else(|e| Some((codes::ERROR, format!("the trial cannot be started: {e}"))));
+    let stopped = conduct(&prepared.order, hear).err();
     timeline.say(Kind::Drill, "the trial is thrown away");
 
-    let failed = report.validation.iter().find(|check| !check.passed);
+    let failed = report.validation.iter().find(|check| !check.passed());
     let (verdict, code, words) = match (stopped, failed) {
-        (Some((code, why)), _) => (Verdict::Aborted, code, why),
+        (Some(abort), _) => (Verdict::Aborted, abort.exit_code(), abort.to_string()),
         (None, Some(step)) => {
-            (Verdict::Failed, codes::ERROR, format!("{}: {}", step.name, step.reason))
+            (Verdict::Failed, codes::ERROR, format!("{}: {}", step.name, step.text()))
         }
         (None, None) if done => {
             let phase = recovery(&seen, &prepared, &steps);
@@ -185,13 +205,9 @@ fn begin(drill: &Drill, seen: &Seen, prepared: &Prepared) -> Report {
     }
 }
 
-/// Runs the trial until all its processes have ended. If a signal or an error of `hear` has ended
-/// it, returns the exit code and the reason.
+/// Runs the trial until all its processes have ended. A signal or an error of `hear` aborts it.
 #[expect(clippy::disallowed_methods, reason = "follows the output line by line")]
-fn conduct(
-    order: &Order,
-    mut hear: impl FnMut(News) -> Result<(), String>,
-) -> std::io::Result<Option<(u8, String)>> {
+fn conduct(order: &Order, mut hear: impl FnMut(News) -> Result<(), Abort>) -> Result<(), Abort> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut signals = runtime.block_on(async { listen() })?;
     let (lines, mut news) = mpsc::unbounded_channel();
@@ -227,16 +243,16 @@ fn conduct(
     let stopped = runtime.block_on(async {
         loop {
             tokio::select! {
-                name = again(&mut signals) => break Some((codes::INTERRUPTED, name.to_owned())),
+                name = again(&mut signals) => break Some(Abort::Signal(name)),
                 news = news.recv() => if let Err(why) = hear(news?) {
-                    break Some((codes::ERROR, why));
+                    break Some(why);
                 },
             }
         }
     });
     let _ = first.recv().map(|pid| kill(pid, Signal::SIGTERM));
     thread.join().map_err(|_| Error::other("its thread has failed"))??.wait()?;
-    Ok(stopped)
+    stopped.map_or(Ok(()), Err)
 }
 
 /// The recovery that the trial predicts. `steps` has the end of each step, from the first one on.

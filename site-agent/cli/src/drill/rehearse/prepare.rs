@@ -11,6 +11,7 @@ use std::time::Duration;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use tierce_agent::runner::trial::{Trial, TrialResource};
+use tierce_api::check::Check;
 use tierce_api::control::{CopyState, StatusView, TicketState, TicketView};
 use tierce_config::{Config, TicketConfig};
 use tierce_sys::process::Runner;
@@ -21,8 +22,8 @@ use super::super::limits::{TRIAL_PATIENCE, TRIAL_ROOM, TRIAL_SCRATCH, TRIAL_SPAR
 use super::super::preflight::Seen;
 use super::super::probe::Target;
 use super::inside::Order;
+use super::obstacle::Obstacle;
 use super::sandbox;
-use crate::evidence::report::Check;
 
 /// A trial before its start.
 #[derive(Default)]
@@ -38,21 +39,21 @@ pub(super) struct Prepared {
     pub(super) longest: Duration,
 }
 
-fn check(name: &str, found: Result<String, String>) -> Check {
-    Check::new(name, found.is_ok(), found.unwrap_or_else(|why| why))
-}
-
 pub(super) fn prepare(drill: &Drill, path: &Path, config: &Config, seen: &Seen) -> Prepared {
+    let check = |name, result: Result<String, Obstacle>| match result {
+        Ok(text) => Check::good(name, text),
+        Err(obstacle) => Check::bad(name, obstacle.to_string(), obstacle.remedy(drill.ticket())),
+    };
     let mut p = Prepared::default();
     p.checks.push(check("machine", machine(config, seen)));
     p.checks.push(check("standby", standby(&seen.status, &seen.ticket)));
-    if p.checks.iter().any(|check| !check.passed) {
+    if p.checks.iter().any(|check| !check.passed()) {
         return p;
     }
     let nothing = TicketConfig::default();
     let ticket = config.ticket(drill.ticket()).unwrap_or(&nothing);
     let term = seen.ticket.term.unwrap_or(0) + 1;
-    let trial = Trial::new(config, ticket, term, &drill.skip).map_err(|e| e.to_string());
+    let trial = Trial::new(config, ticket, term, &drill.skip).map_err(Obstacle::Trial);
     let parts = trial.and_then(|trial| {
         let data = trial.data.iter().map(|_| "the data");
         let tried: Vec<&str> = data.chain(trial.resources.iter().map(TrialResource::id)).collect();
@@ -61,8 +62,8 @@ pub(super) fn prepare(drill: &Drill, path: &Path, config: &Config, seen: &Seen) 
         p.not_tried.clone_from(&trial.not_tried);
         match (tried.is_empty(), trial.not_tried.is_empty()) {
             (false, _) => Ok(format!("it starts {}", tried.join(", "))),
-            (true, true) => Err(format!("the ticket starts nothing in {}", path.display())),
-            (true, false) => Err(format!("none can be tried: {}", trial.not_tried.join(", "))),
+            (true, true) => Err(Obstacle::NoResources(path.to_owned())),
+            (true, false) => Err(Obstacle::AllSkipped(trial.not_tried.clone())),
         }
     });
     p.checks.push(check("parts", parts));
@@ -72,7 +73,8 @@ pub(super) fn prepare(drill: &Drill, path: &Path, config: &Config, seen: &Seen) 
 
     let scratch = drill.scratch.clone().unwrap_or_else(|| TRIAL_SCRATCH.into());
     let room = room(&scratch, ticket);
-    p.checks.push(check("disk space", room.clone().map(|(_, words)| words)));
+    let scratch_bytes = room.as_ref().map_or(0, |(bytes, _)| *bytes);
+    p.checks.push(check("disk space", room.map(|(_, words)| words)));
 
     // An overlay keeps its file system busy, so a resource could not hand that disk over.
     let all = config.tickets.iter().flat_map(|ticket| &ticket.resources);
@@ -92,7 +94,7 @@ pub(super) fn prepare(drill: &Drill, path: &Path, config: &Config, seen: &Seen) 
         ticket: ticket.name.clone(),
         term,
         skip: drill.skip.clone(),
-        scratch: (scratch, room.map_or(0, |(bytes, _)| bytes)),
+        scratch: (scratch, scratch_bytes),
         mounts: mounts.into_iter().map(|(point, _)| point).collect(),
         addresses: addresses(ticket).into_iter().collect(),
         hosts: hosts(ticket, probes.iter().filter_map(|probe| probe.host())),
@@ -104,49 +106,50 @@ pub(super) fn prepare(drill: &Drill, path: &Path, config: &Config, seen: &Seen) 
     p
 }
 
-fn machine(config: &Config, seen: &Seen) -> Result<String, String> {
-    let (site, asked) = (&config.site, &seen.status.member);
+fn machine(config: &Config, seen: &Seen) -> Result<String, Obstacle> {
+    let (site, agent) = (&config.site, &seen.status.member);
     let is_roots = |path: PathBuf| path.metadata().is_ok_and(|file| file.uid() == 0);
-    if asked != site {
-        Err(format!("this machine is {site}, and the agent is {asked}; type the command there"))
+    if agent != site {
+        Err(Obstacle::RemoteAgent { site: site.clone(), agent: agent.clone() })
     } else if config.cluster.is_some() {
-        Err("a site of many nodes cannot run a trial; use a switch-over drill".to_owned())
+        Err(Obstacle::Clustered)
     } else if !nix::unistd::geteuid().is_root() || !is_roots(config.data.join("locks")) {
-        Err("both this command and the agent must run as root".to_owned())
+        Err(Obstacle::NotRoot)
     } else {
         Ok(format!("the trial runs on this machine, at {site}"))
     }
 }
 
 /// Whether the site that answers stands by, and no start is about to come.
-pub(super) fn standby(status: &StatusView, ticket: &TicketView) -> Result<String, String> {
+pub(super) fn standby(status: &StatusView, ticket: &TicketView) -> Result<String, Obstacle> {
     let (site, name) = (&status.member, &ticket.name);
     let copy = ticket.copies.iter().find(|copy| copy.site == *site);
     let usable = [CopyState::Synchronous, CopyState::Standby, CopyState::Lagging];
     let at_rest = [TicketState::Held, TicketState::Hold, TicketState::Free];
     if ticket.site.as_ref() == Some(site) && ticket.state != TicketState::Free {
-        let others: Vec<&str> =
-            ticket.sites.keys().filter(|other| *other != site).map(String::as_str).collect();
-        let others = if others.is_empty() { "a standby".to_owned() } else { others.join(" or ") };
-        Err(format!(
-            "{site} holds {name}; a trial needs a standby site of one machine; try {others}"
-        ))
+        let standbys = ticket.sites.keys().filter(|other| *other != site).cloned().collect();
+        Err(Obstacle::Holder { site: site.clone(), ticket: name.clone(), standbys })
     } else if !at_rest.contains(&ticket.state) {
-        Err(format!("the state of {name} is {}, so a real start may come", ticket.state))
+        Err(Obstacle::Unsettled { ticket: name.clone(), state: ticket.state })
     } else if let Some(copy) = copy {
-        let words = format!("the copy at {site} is {}: {}", copy.state, copy.detail);
-        if usable.contains(&copy.state) { Ok(words) } else { Err(words) }
+        let (state, detail) = (copy.state, copy.detail.clone());
+        if usable.contains(&state) {
+            Ok(format!("the copy at {site} is {state}: {detail}"))
+        } else {
+            Err(Obstacle::UnusableCopy { site: site.clone(), state, detail })
+        }
     } else {
         Ok(format!("{site} does not hold {name}"))
     }
 }
 
 /// The size of the scratch file system, and the same in words.
-fn room(scratch: &Path, ticket: &TicketConfig) -> Result<(u64, String), String> {
-    let (folder, other) = (scratch.display(), "name a folder on another disk with --scratch");
-    let disk = statfs(scratch).map_err(|e| format!("{folder}: {e}; {other}"))?;
+fn room(scratch: &Path, ticket: &TicketConfig) -> Result<(u64, String), Obstacle> {
+    let folder = scratch.to_owned();
+    let disk = statfs(scratch)
+        .map_err(|source| Obstacle::ScratchUnreadable { folder: folder.clone(), source })?;
     if disk.filesystem_type() == TMPFS_MAGIC {
-        return Err(format!("{folder} is in memory; {other}"));
+        return Err(Obstacle::ScratchInMemory(folder));
     }
     let free = disk.blocks_available() * disk.block_size() as u64;
     // Without a directory, only the size of the file system limits the snapshot.
@@ -157,13 +160,12 @@ fn room(scratch: &Path, ticket: &TicketConfig) -> Result<(u64, String), String> 
     let bytes = Unit::Bytes;
     match fit(data, free) {
         Ok(most) => {
+            let folder = folder.display();
             Ok((most, format!("it may use {} of {} in {folder}", bytes.of(most), bytes.of(free))))
         }
-        Err(least) => Err(format!(
-            "it needs {}, and may use only half of the {} that are free in {folder}; {other}",
-            bytes.of(least),
-            bytes.of(free)
-        )),
+        Err(needed_bytes) => {
+            Err(Obstacle::ScratchTooSmall { folder, needed_bytes, free_bytes: free })
+        }
     }
 }
 

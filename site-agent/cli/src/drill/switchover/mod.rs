@@ -13,9 +13,10 @@ mod verdict;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tierce_api::check::Check;
 use tierce_api::control::{Ask, Done, TicketState, TicketView};
 use tierce_api::query::GetPlan;
-use tierce_remedy::Tierce;
+use tierce_remedy::{Tierce, remedy};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -31,7 +32,7 @@ use crate::codes;
 use crate::evidence::ask::{Unanswered, ask};
 use crate::evidence::clock::{At, ms};
 use crate::evidence::phase::{Begun, Found, Prediction, known_start, surest};
-use crate::evidence::report::{Check, Report};
+use crate::evidence::report::Report;
 use crate::evidence::timeline::{Kind, Timeline};
 use crate::evidence::writes::Writes;
 use crate::format::span;
@@ -147,7 +148,8 @@ impl<'a> Switchover<'a> {
         let ended = match self.baseline().await {
             Err(why) if why.code == codes::INTERRUPTED => self.aborted(&why).await,
             Err(why) => {
-                let check = Check::new("baseline", false, why.text);
+                let next = remedy!("check the probes and the service: {}", Tierce::Status);
+                let check = Check::bad("baseline", why.text, next);
                 say(std::slice::from_ref(&check), self.timeline);
                 self.report.preflight.push(check);
                 Ended::Refused
@@ -526,7 +528,7 @@ impl<'a> Switchover<'a> {
 async fn count(writer: &mut Option<Writer>) -> (Option<Writes>, Vec<String>) {
     let Some(writer) = writer else { return (None, Vec::new()) };
     let (writes, failed) = writer.count().await;
-    (Some(writes), failed)
+    (Some(writes), failed.iter().map(ToString::to_string).collect())
 }
 
 fn refused(what: &str, e: &Unanswered) -> Why {

@@ -1,12 +1,14 @@
 //! Checks the state after each move and at the end, and gives the verdict.
 
+use tierce_api::check::Check;
 use tierce_api::control::{PolicyView, TicketView};
 use tierce_api::control::{Proof, TicketState};
+use tierce_remedy::Tierce;
 
 use super::super::switch::say;
 use super::{Ended, Switchover, Why};
 use crate::evidence::clock::ms;
-use crate::evidence::report::{Check, Verdict};
+use crate::evidence::report::Verdict;
 use crate::evidence::score::{Grounds, Score};
 
 impl Switchover<'_> {
@@ -37,11 +39,17 @@ impl Switchover<'_> {
             (false, true) => format!("the ledger has its release by {from}, which means stopped"),
             (false, false) => format!("{from} was not watched and has not released it"),
         };
+        let show = Tierce::TicketsShow(&after.name);
         vec![
-            Check::new(&format!("runs at {to}"), runs, format!("{} by {to}", after.state)),
-            Check::new(&format!("stopped at {from}"), stopped, basis),
-            Check::new("term grew", term > was, format!("{was} to {term}")),
-            Check::new("proof", released, format!("granted on proof `{proof}`")),
+            Check::require(
+                &format!("runs at {to}"),
+                runs,
+                format!("{} by {to}", after.state),
+                show,
+            ),
+            Check::require(&format!("stopped at {from}"), stopped, basis, show),
+            Check::require("term grew", term > was, format!("{was} to {term}"), show),
+            Check::require("proof", released, format!("granted on proof `{proof}`"), show),
         ]
     }
 
@@ -51,17 +59,25 @@ impl Switchover<'_> {
         let state = after.state;
         let here = after.site.as_deref() == Some(self.home.as_str());
         let same = |a: &PolicyView, b: &PolicyView| a == b;
+        let show = Tierce::TicketsShow(&after.name);
         let found = vec![
-            Check::new(
+            Check::require(
                 "at home",
                 here && state == TicketState::Held,
                 format!("{state} by {}", after.site.as_deref().unwrap_or("nobody")),
+                Tierce::TicketsMovePlan(&after.name, &self.home),
             ),
-            Check::new("free to move", !after.held_in_place, after.because.clone()),
-            Check::new(
+            Check::require(
+                "free to move",
+                !after.held_in_place,
+                after.because.clone(),
+                Tierce::TicketsResume(&after.name),
+            ),
+            Check::require(
                 "policy",
                 same(&after.policy, &self.first.policy),
                 if same(&after.policy, &self.first.policy) { "as before" } else { "it differs" },
+                show,
             ),
         ];
         say(&found, self.timeline);
@@ -100,7 +116,7 @@ impl Switchover<'_> {
             places: &places,
         }));
         let kept = r.phases.iter().filter(|p| p.passed).count();
-        let sound = r.validation.iter().filter(|c| !c.passed).count() == 0;
+        let sound = r.validation.iter().filter(|c| !c.passed()).count() == 0;
         let well = ended == Ended::Passed && kept == r.phases.len() && sound && answers > 0;
         let ended = match ended {
             Ended::Passed if !well || twice => Ended::Failed,

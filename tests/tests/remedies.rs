@@ -25,9 +25,6 @@ const NOT_ADVICE: &[&str] = &[
     "findings of tierce status",
 ];
 
-/// Drills still spell the commands that repeat them.
-const UNCHECKED_FOLDER: &str = "site-agent/cli/src/drill/";
-
 /// Matches a string literal. Comments and characters match too, because they can contain quotes.
 static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r##"(?s)//[^\n]*|'\\?"'|(r#".*?"#|\br"[^"]*"|"(?:\\.|[^"\\])*")"##;
@@ -69,7 +66,7 @@ fn is_product_code(path: &str) -> bool {
 fn product_code_spells_no_command_in_a_string() {
     let mut untyped = Vec::new();
     for (path, source) in sources() {
-        if is_product_code(&path) && !path.starts_with(UNCHECKED_FOLDER) {
+        if is_product_code(&path) {
             untyped.extend(untyped_commands(&source).iter().map(|text| format!("{path}: {text}")));
         }
     }

@@ -109,6 +109,8 @@ commands! {
     DrillRunHelp = "drill run --help",
     DrillRun(file: Display) = "drill run {file}",
     DrillRunLab = "drill run lab",
+    DrillRunTo(level: Display, ticket: TicketArg, site: MemberArg) =
+        "drill run {level} --ticket {ticket} --to {site}",
     DrillSchedule = "drill schedule",
     DrillSwitchOver(ticket: TicketArg) = "drill run switch-over --ticket {ticket}",
     FenceHistory = "fence history",

@@ -46,7 +46,7 @@ pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> 
     report.digest = Some(status.digest.clone());
     report.timing = status.timing.iter().map(|(k, v)| (k.clone(), v.clone().into())).collect();
     conclude(&mut report, &status, &lost);
-    "tierce drill run plan".clone_into(&mut report.again);
+    report.again = Tierce::DrillRun(&"plan").into();
     drill.aim().judge(&mut report);
     report.close(&timeline);
     wrote(&report, way.report.as_deref())?;

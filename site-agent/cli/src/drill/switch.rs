@@ -253,8 +253,7 @@ fn begin(scene: &Scene, drill: &Drill) -> Report {
     }
     report.verdict = Verdict::Refused;
     "refused: not begun yet".clone_into(&mut report.summary);
-    report.again =
-        format!("tierce drill run {} --ticket {} --to {to}", drill.level.word(), drill.ticket());
+    report.again = Tierce::DrillRunTo(&drill.level.word(), &drill.ticket(), &to).into();
     let aim = drill.aim();
     (report.name, report.aim) = (aim.name, aim.hypothesis);
     report

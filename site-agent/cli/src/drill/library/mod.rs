@@ -234,7 +234,8 @@ pub(super) fn due(ctx: &Ctx, place: &DrillFolders, run: bool) -> Result<Exit, Fa
     }
     let due: Vec<&Planned> = planned.iter().filter(|p| p.due).collect();
     for p in due.iter().filter(|p| !p.by_itself()) {
-        eprintln!("{} is due and waits for a person: tierce drill run {0}", p.drill.name);
+        let name = &p.drill.name;
+        eprintln!("{name} is due and waits for a person: {}", Tierce::DrillRun(name));
     }
     let mut own = due.into_iter().filter(|p| p.by_itself());
     let Some(first) = own.next() else { return Ok(sound) };

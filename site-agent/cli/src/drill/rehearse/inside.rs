@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tierce_agent::runner::trial::{Trial, TrialData, TrialError, register};
 use tierce_api::check::Check;
 use tierce_config::Config;
-use tierce_remedy::remedy;
+use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::data::Unit;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep};
@@ -93,7 +93,7 @@ pub(super) fn signals() -> SigSet {
 /// The main function of [`PROGRAM`].
 pub(crate) fn main() -> ExitCode {
     if getpid().as_raw() != 1 {
-        eprintln!("only `tierce drill run rehearse` starts this program");
+        eprintln!("only `{}` starts this program", Tierce::DrillRun(&"rehearse"));
         return ExitCode::FAILURE;
     }
     if let Err(why) = first() {

@@ -180,7 +180,7 @@ fn command(drill: &Drill) -> String {
         .chain(drill.read.clone().map(|read| ("read", read)))
         .chain(drill.skip.iter().map(|resource| ("skip", resource.clone())))
         .chain(drill.scratch.iter().map(|folder| ("scratch", folder.display().to_string())));
-    options.fold("tierce drill run rehearse".to_owned(), |line, (name, value)| {
+    options.fold(Tierce::DrillRun(&"rehearse").to_string(), |line, (name, value)| {
         format!("{line} --{name} {}", shlex::try_quote(&value).unwrap_or_default())
     })
 }

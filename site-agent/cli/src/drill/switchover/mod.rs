@@ -114,7 +114,7 @@ impl<'a> Switchover<'a> {
             every: drill.every(),
             first_term: first.term.unwrap_or(0),
         })?;
-        let note = format!("tierce drill {} by {}", drill.level.word(), report.operator);
+        let note = format!("{} {} by {}", Tierce::Drill, drill.level.word(), report.operator);
         let note = note.chars().filter(|c| !c.is_control()).take(200).collect();
         let commands = drill.write.as_ref().zip(drill.read.as_ref());
         runtime.block_on(async {

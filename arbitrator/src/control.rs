@@ -8,8 +8,10 @@ use std::time::Instant;
 
 use tierce_api::control::{
     API_VERSION, AlarmView, Ask, Done, ErrorView, Health, Reply, Request, Role, StatusView,
+    TenantView,
 };
 use tierce_api::finding::Finding;
+use tierce_api::query::{GetStatus, Handler, ListTenants, dispatch};
 use tierce_remedy::{Tierce, remedy};
 use tierce_rpc::{Connection, FrameError, Limits, Listener, Server};
 
@@ -27,7 +29,7 @@ pub(crate) fn server(listener: Listener) -> std::io::Result<Server> {
         reply_timeout: COMMAND_TIMEOUT,
     };
     let forbidden = refuse(Code::Error, "this socket answers its own user and root only");
-    Server::new(listener, limits)?.with_forbidden_reply(&forbidden)
+    Server::new(listener, limits)?.with_forbidden_reply(&Reply::Error(forbidden))
 }
 
 /// Serves until the process ends.
@@ -46,85 +48,81 @@ async fn client(mut connection: Connection, shared: Arc<Shared>) {
     }
 }
 
-fn refuse(code: Code, error: &str) -> Reply {
-    Reply::Error(ErrorView {
+fn refuse(code: Code, error: &str) -> ErrorView {
+    ErrorView {
         code: code as u8,
         error: error.to_owned(),
         effect: "nothing was done".to_owned(),
         inspect: remedy!("tierce-arbitrator --help"),
         safer: remedy!("ask what this daemon answers"),
-    })
+    }
 }
 
 fn usage(error: &str) -> Reply {
-    refuse(Code::Usage, error)
-}
-
-fn done(text: String, since: Instant) -> Reply {
-    let took_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-    Reply::Done(Done { text, term: None, index: None, took_ms })
+    Reply::Error(refuse(Code::Usage, error))
 }
 
 async fn answer(request: Request, shared: &Arc<Shared>) -> Reply {
     if request.api_version != API_VERSION {
         return usage(&format!("this daemon speaks {API_VERSION}"));
     }
-    let since = Instant::now();
-    let outcome = carry_out(request.ask, shared).await;
-    outcome.map_or_else(
-        |trouble: Trouble| Reply::Error(trouble.view()),
-        |result| match result {
-            Answer::Text(text) => done(text, since),
-            Answer::Reply(reply) => reply,
-        },
-    )
+    dispatch(&Control(shared), request.ask).await.unwrap_or_else(Reply::Error)
 }
 
-enum Answer {
-    Text(String),
-    Reply(Reply),
-}
+struct Control<'a>(&'a Arc<Shared>);
 
-async fn carry_out(ask: Ask, shared: &Arc<Shared>) -> Result<Answer, Trouble> {
-    let tenants = &shared.tenants;
-    Ok(match ask {
-        Ask::TenantList { .. } => {
-            let seen = shared.stats.anew(tenants).await;
-            let tenants = seen.iter().map(crate::stats::Seen::view).collect();
-            Answer::Reply(Reply::Tenants { tenants })
-        }
-        Ask::TenantAdd { tenant } => {
-            tierce_link::Tenant::new(&tenant)?;
-            tenants.add(&tenant).await?;
-            Answer::Text(format!("tenant {tenant} is served"))
-        }
-        Ask::TenantRemove { tenant, purge } => {
-            tierce_link::Tenant::new(&tenant)?;
-            Answer::Text(tenants.remove(&tenant, purge).await?)
-        }
-        Ask::Reload => {
-            shared.reload().await?;
-            Answer::Text(tenants.summary())
-        }
-        Ask::Status { .. } => Answer::Reply(Reply::Status(Box::new(status(shared).await))),
-        Ask::Dump { reason } => {
-            let dir = tenants.data.dumps();
-            let dumping =
-                tokio::task::spawn_blocking(move || tierce_trace::dump(&reason, &dir)).await;
-            match dumping {
-                Ok(path) => Answer::Text(path?.display().to_string()),
-                Err(e) => Answer::Reply(refuse(Code::Error, &format!("dumping failed: {e}"))),
+impl Handler for Control<'_> {
+    type Error = ErrorView;
+
+    fn unsupported() -> ErrorView {
+        refuse(Code::Usage, "an arbitrator holds no tickets; ask the agent of a site")
+    }
+
+    async fn get_status(&self, _: GetStatus) -> Result<StatusView, ErrorView> {
+        Ok(status(self.0).await)
+    }
+
+    async fn list_tenants(&self, _: ListTenants) -> Result<Vec<TenantView>, ErrorView> {
+        let tenants = self.0.stats.anew(&self.0.tenants).await;
+        Ok(tenants.iter().map(crate::stats::Seen::view).collect())
+    }
+
+    async fn execute(&self, ask: Ask) -> Result<Done, ErrorView> {
+        let (shared, since) = (self.0, Instant::now());
+        let tenants = &shared.tenants;
+        let text = match ask {
+            Ask::TenantAdd { tenant } => {
+                tierce_link::Tenant::new(&tenant).map_err(error_view)?;
+                tenants.add(&tenant).await.map_err(error_view)?;
+                format!("tenant {tenant} is served")
             }
-        }
-        Ask::Stop { .. } => {
-            shared.stop.notify_one();
-            Answer::Text("the daemon ends; leases run on at the other voters".to_owned())
-        }
-        _ => Answer::Reply(refuse(
-            Code::Usage,
-            "an arbitrator holds no tickets; ask the agent of a site",
-        )),
-    })
+            Ask::TenantRemove { tenant, purge } => {
+                tierce_link::Tenant::new(&tenant).map_err(error_view)?;
+                tenants.remove(&tenant, purge).await.map_err(error_view)?
+            }
+            Ask::Reload => {
+                shared.reload().await.map_err(error_view)?;
+                tenants.summary()
+            }
+            Ask::Dump { reason } => {
+                let dir = tenants.data.dumps();
+                let dump = tokio::task::spawn_blocking(move || tierce_trace::dump(&reason, &dir));
+                let failed = |e| refuse(Code::Error, &format!("dumping failed: {e}"));
+                dump.await.map_err(failed)?.map_err(error_view)?.display().to_string()
+            }
+            Ask::Stop { .. } => {
+                shared.stop.notify_one();
+                "the daemon ends; leases run on at the other voters".to_owned()
+            }
+            _ => return Err(Self::unsupported()),
+        };
+        let took_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Ok(Done { text, term: None, index: None, took_ms })
+    }
+}
+
+fn error_view(error: impl Into<Trouble>) -> ErrorView {
+    error.into().view()
 }
 
 async fn status(shared: &Arc<Shared>) -> StatusView {

@@ -45,40 +45,83 @@ macro_rules! impl_call {
 macro_rules! queries {
     ($(
         $name:ident = $ask:ident { $($field:ident: $type:ty),* } -> $response:ty,
-        $reply:pat => $value:expr;
-    )+) => {$(
-        #[doc = concat!("The typed form of [`Ask::", stringify!($ask), "`].")]
-        #[derive(Clone, Debug)]
-        #[allow(missing_docs)] // the variant describes the fields
-        pub struct $name { $(pub $field: $type),* }
+        $reply:pat => $value:expr,
+        $method:ident => $wrap:expr;
+    )+) => {
+        $(
+            #[doc = concat!("The typed form of [`Ask::", stringify!($ask), "`].")]
+            #[derive(Clone, Debug)]
+            #[allow(missing_docs)] // the variant describes the fields
+            pub struct $name { $(pub $field: $type),* }
 
-        impl From<$name> for Request {
-            fn from($name { $($field),* }: $name) -> Self {
-                Ask::$ask { $($field),* }.into()
+            impl From<$name> for Request {
+                fn from($name { $($field),* }: $name) -> Self {
+                    Ask::$ask { $($field),* }.into()
+                }
             }
+
+            impl_call!($name, $response, $reply => $value);
+        )+
+
+        /// A server of the control socket. Each method returns the response that its client needs.
+        pub trait Handler {
+            /// The reason for a refusal.
+            type Error: Send;
+
+            /// Returns the refusal of a request that this kind of daemon does not serve.
+            fn unsupported() -> Self::Error;
+
+            /// Carries out a request that has no method of its own.
+            fn execute(&self, ask: Ask) -> impl Future<Output = Result<Done, Self::Error>> + Send;
+
+            $(
+                #[doc = concat!("Answers [`", stringify!($name), "`]. The default refuses it.")]
+                fn $method(
+                    &self,
+                    _query: $name,
+                ) -> impl Future<Output = Result<$response, Self::Error>> + Send {
+                    std::future::ready(Err(Self::unsupported()))
+                }
+            )+
         }
 
-        impl_call!($name, $response, $reply => $value);
-    )+};
+        /// Passes a request to its method of `handler`, and wraps the response for the wire.
+        pub async fn dispatch<H: Handler>(handler: &H, ask: Ask) -> Result<Reply, H::Error> {
+            match ask {
+                $(Ask::$ask { $($field),* } => {
+                    handler.$method($name { $($field),* }).await.map($wrap)
+                })+
+                command => handler.execute(command).await.map(Reply::Done),
+            }
+        }
+    };
 }
 
 impl_call!(Ask, Done, Reply::Done(done) => done);
 
 queries! {
     GetStatus = Status { linear: bool } -> StatusView,
-        Reply::Status(view) => *view;
+        Reply::Status(view) => *view,
+        get_status => |view| Reply::Status(Box::new(view));
     GetTicket = Ticket { name: String } -> TicketView,
-        Reply::Ticket(view) => *view;
+        Reply::Ticket(view) => *view,
+        get_ticket => |view| Reply::Ticket(Box::new(view));
     GetPlan = Plan { name: String, to: Option<String> } -> PlanView,
-        Reply::Plan(view) => *view;
+        Reply::Plan(view) => *view,
+        get_plan => |view| Reply::Plan(Box::new(view));
     GetHistory = History { name: Option<String>, limit: u32 } -> Vec<DecisionView>,
-        Reply::History { decisions } => decisions;
+        Reply::History { decisions } => decisions,
+        get_history => |decisions| Reply::History { decisions };
     GetAlerts = Alerts { test: bool } -> Vec<HookView>,
-        Reply::Alerts { hooks } => hooks;
+        Reply::Alerts { hooks } => hooks,
+        get_alerts => |hooks| Reply::Alerts { hooks };
     GetCopies = Copies { node: String, unless: Vec<u64> } -> BTreeMap<String, CopyFacts>,
-        Reply::Copies { tickets } => tickets;
+        Reply::Copies { tickets } => tickets,
+        get_copies => |tickets| Reply::Copies { tickets };
     CommitCopy = CommitCopy { name: String, op: Box<DataOp> } -> BTreeMap<String, CopyFacts>,
-        Reply::Copies { tickets } => tickets;
+        Reply::Copies { tickets } => tickets,
+        commit_copy => |tickets| Reply::Copies { tickets };
     ListTenants = TenantList {} -> Vec<TenantView>,
-        Reply::Tenants { tenants } => tenants;
+        Reply::Tenants { tenants } => tenants,
+        list_tenants => |tenants| Reply::Tenants { tenants };
 }

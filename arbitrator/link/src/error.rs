@@ -9,21 +9,17 @@ use std::path::{Path, PathBuf};
 
 use quinn::{ConnectionError, VarInt};
 use thiserror::Error;
-use tierce_remedy::{Remedy, Tierce, Verb, remedy};
+use tierce_remedy::{Diagnose, Diagnosis, Remedy, Tierce, Verb, remedy};
 
 use crate::identity::{Identity, IdentityError, Tenant};
 
 /// Why the link could not do what the daemon asked.
 #[derive(Debug, Error)]
+#[error("{}", self.diagnose())]
 pub enum LinkError {
     /// The settings contradict each other.
-    #[error("link settings refused: {0}; nothing was started; correct them and start again")]
     Settings(String),
     /// The socket could not be had.
-    #[error(
-        "cannot listen on {addr}: {source}; no member can reach this process; \
-         check that the address is local and the port is free"
-    )]
     Bind {
         /// The address asked for.
         addr: std::net::SocketAddr,
@@ -34,16 +30,10 @@ pub enum LinkError {
     #[error(transparent)]
     Pki(#[from] PkiError),
     /// The tenant is already served.
-    #[error("tenant {0} is already on this link; nothing changed; reload it instead")]
     TenantExists(Tenant),
     /// The tenant is not served.
-    #[error("tenant {0} is not on this link; nothing changed; add its credentials first")]
     UnknownTenant(Tenant),
     /// A reload would change who we are.
-    #[error(
-        "the folder now holds a certificate of {found}, but this link runs as {running}; \
-         the old certificate stays in use; restart to change identity"
-    )]
     IdentityChanged {
         /// Who the link runs as.
         running: Box<Identity>,
@@ -51,13 +41,11 @@ pub enum LinkError {
         found: Box<Identity>,
     },
     /// The bound on tenants is reached.
-    #[error("{limit} tenants are on this link, which is its bound; the tenant was not added")]
     TooManyTenants {
         /// The bound.
         limit: usize,
     },
     /// The peer cannot be registered.
-    #[error("peer {peer} refused: {why}; it is not dialled; correct its entry")]
     Peer {
         /// Who was to be dialled.
         peer: Identity,
@@ -65,8 +53,49 @@ pub enum LinkError {
         why: &'static str,
     },
     /// TLS could not be set up.
-    #[error("TLS could not be set up: {0}; nothing was started; report this as a defect")]
     Tls(String),
+}
+
+impl Diagnose for LinkError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Settings(reason) => Diagnosis::new(format!("link settings refused: {reason}"))
+                .effect("nothing was started")
+                .remedy(remedy!("correct them and start again")),
+            Self::Bind { addr, source } => {
+                Diagnosis::new(format!("cannot listen on {addr}: {source}"))
+                    .effect("no member can reach this process")
+                    .remedy(remedy!("check that the address is local and the port is free"))
+            }
+            Self::Pki(error) => error.diagnose(),
+            Self::TenantExists(tenant) => {
+                Diagnosis::new(format!("tenant {tenant} is already on this link"))
+                    .effect("nothing changed")
+                    .remedy(remedy!("reload it instead"))
+            }
+            Self::UnknownTenant(tenant) => {
+                Diagnosis::new(format!("tenant {tenant} is not on this link"))
+                    .effect("nothing changed")
+                    .remedy(remedy!("add its credentials first"))
+            }
+            Self::IdentityChanged { running, found } => Diagnosis::new(format!(
+                "the folder now holds a certificate of {found}, but this link runs as \
+                     {running}"
+            ))
+            .effect("the old certificate stays in use")
+            .remedy(remedy!("restart to change identity")),
+            Self::TooManyTenants { limit } => {
+                Diagnosis::new(format!("{limit} tenants are on this link, which is its bound"))
+                    .effect("the tenant was not added")
+            }
+            Self::Peer { peer, why } => Diagnosis::new(format!("peer {peer} refused: {why}"))
+                .effect("it is not dialled")
+                .remedy(remedy!("correct its entry")),
+            Self::Tls(reason) => Diagnosis::new(format!("TLS could not be set up: {reason}"))
+                .effect("nothing was started")
+                .remedy(remedy!("report this as a defect")),
+        }
+    }
 }
 
 /// Why bytes were not sent. Nothing was queued.
@@ -332,11 +361,9 @@ impl DownReason {
 
 /// What can go wrong with certificates and their folders.
 #[derive(Debug, Error)]
+#[error("{}", self.diagnose())]
 pub enum PkiError {
     /// A file could not be read or written.
-    #[error(
-        "{}: {source}; nothing was changed; check the path, its owner and the disk", path.display()
-    )]
     File {
         /// Which file.
         path: PathBuf,
@@ -344,7 +371,6 @@ pub enum PkiError {
         source: io::Error,
     },
     /// A file does not hold what it should.
-    #[error("{}: {what}; it is not used; restore it from a copy or issue it again", path.display())]
     Damaged {
         /// Which file.
         path: PathBuf,
@@ -352,18 +378,11 @@ pub enum PkiError {
         what: String,
     },
     /// The folder holds an authority already.
-    #[error(
-        "{} holds a certificate authority already; it was not touched; \
-         choose another folder for the new tenant", .0.display()
-    )]
     CaExists(PathBuf),
     /// A name is not a name.
     #[error(transparent)]
     Identity(IdentityError),
     /// The member is not of this authority's tenant.
-    #[error(
-        "{found} does not belong to tenant {tenant}; nothing was signed; use its own authority"
-    )]
     OtherTenant {
         /// The authority's tenant.
         tenant: Tenant,
@@ -371,10 +390,6 @@ pub enum PkiError {
         found: Identity,
     },
     /// The member is of this authority's tenant, and another authority made its folder.
-    #[error(
-        "the authority in {} did not make {}; nothing was changed; \
-         name the one that did: `ca` in agent.toml, or --ca", ca.display(), member.display()
-    )]
     OtherAuthority {
         /// The authority's folder.
         ca: PathBuf,
@@ -382,10 +397,6 @@ pub enum PkiError {
         member: PathBuf,
     },
     /// The authority has forgotten some of its revocations.
-    #[error(
-        "the authority has forgotten {lost} of the revoked certificates in {}; \
-         that older list stays in force; copy the file into the authority's folder", path.display()
-    )]
     Forgotten {
         /// The member's list.
         path: PathBuf,
@@ -393,31 +404,73 @@ pub enum PkiError {
         lost: usize,
     },
     /// The name is taken by a member with the other role.
-    #[error(
-        "the name `{}` belongs to {taken} already; nothing was signed; \
-         names are unique within a tenant: choose another", taken.name
-    )]
     NameTaken {
         /// Who has the name.
         taken: Identity,
     },
     /// Nothing matches what is to be revoked.
-    #[error(
-        "no certificate of this authority matches `{0}`; nothing was revoked; see {next}",
-        next = Tierce::Pki
-    )]
     NothingToRevoke(String),
     /// An invitation that cannot be written.
-    #[error("invitation refused: {0}; none was made")]
-    BadInvite(String),
+    BadInvite(Diagnosis),
     /// The certificate library refused.
-    #[error("{what}: {why}; nothing was changed; report this as a defect")]
     Crypto {
         /// What was being done.
         what: &'static str,
         /// What the library said.
         why: String,
     },
+}
+
+impl Diagnose for PkiError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::File { path, source } => {
+                Diagnosis::unchanged(format!("{}: {source}", path.display()))
+                    .remedy(remedy!("check the path, its owner and the disk"))
+            }
+            Self::Damaged { path, what } => Diagnosis::new(format!("{}: {what}", path.display()))
+                .effect("it is not used")
+                .remedy(remedy!("restore it from a copy or issue it again")),
+            Self::CaExists(path) => {
+                Diagnosis::new(format!("{} holds a certificate authority already", path.display()))
+                    .effect("it was not touched")
+                    .remedy(remedy!("choose another folder for the new tenant"))
+            }
+            Self::Identity(error) => error.diagnose(),
+            Self::OtherTenant { tenant, found } => {
+                Diagnosis::new(format!("{found} does not belong to tenant {tenant}"))
+                    .effect("nothing was signed")
+                    .remedy(remedy!("use its own authority"))
+            }
+            Self::OtherAuthority { ca, member } => Diagnosis::unchanged(format!(
+                "the authority in {} did not make {}",
+                ca.display(),
+                member.display()
+            ))
+            .remedy(remedy!("name the one that did: `ca` in agent.toml, or --ca")),
+            Self::Forgotten { path, lost } => Diagnosis::new(format!(
+                "the authority has forgotten {lost} of the revoked certificates in {}",
+                path.display()
+            ))
+            .effect("that older list stays in force")
+            .remedy(remedy!("copy the file into the authority's folder")),
+            Self::NameTaken { taken } => {
+                Diagnosis::new(format!("the name `{}` belongs to {taken} already", taken.name))
+                    .effect("nothing was signed")
+                    .remedy(remedy!("names are unique within a tenant: choose another"))
+            }
+            Self::NothingToRevoke(selector) => {
+                Diagnosis::new(format!("no certificate of this authority matches `{selector}`"))
+                    .effect("nothing was revoked")
+                    .remedy(remedy!("see {}", Tierce::Pki))
+            }
+            Self::BadInvite(reason) => {
+                reason.clone().context("invitation refused").effect("none was made")
+            }
+            Self::Crypto { what, why } => Diagnosis::unchanged(format!("{what}: {why}"))
+                .remedy(remedy!("report this as a defect")),
+        }
+    }
 }
 
 impl PkiError {

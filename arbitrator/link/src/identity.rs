@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use tierce_remedy::{Diagnose, Diagnosis, remedy};
 
 /// Longest label, in bytes: `[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?`.
 pub const MAX_LABEL_BYTES: usize = 32;
@@ -22,19 +23,31 @@ const SNI_SUFFIX: &str = ".tierce.internal";
 
 /// Why a text is not an identity, a tenant or a name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{}", self.diagnose())]
 pub enum IdentityError {
     /// The label breaks the rule for names.
-    #[error(
-        "`{0}` is not a valid name; use 1 to 32 of a-z, 0-9 and `-`, \
-         beginning and ending with a letter or digit"
-    )]
     Label(String),
     /// The role is neither `site` nor `arbitrator`.
-    #[error("`{0}` is not a role; use `site` or `arbitrator`")]
     Role(String),
     /// The URI does not have the form `tierce://TENANT/ROLE/NAME`.
-    #[error("`{0}` is not an identity; expected tierce://TENANT/site|arbitrator/NAME")]
     Uri(String),
+}
+
+impl Diagnose for IdentityError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Label(text) => {
+                Diagnosis::new(format!("`{text}` is not a valid name")).remedy(remedy!(
+                    "use 1 to 32 of a-z, 0-9 and `-`, beginning and ending with a letter or \
+                     digit"
+                ))
+            }
+            Self::Role(text) => Diagnosis::new(format!("`{text}` is not a role"))
+                .remedy(remedy!("use `site` or `arbitrator`")),
+            Self::Uri(text) => Diagnosis::new(format!("`{text}` is not an identity"))
+                .remedy(remedy!("expected tierce://TENANT/site|arbitrator/NAME")),
+        }
+    }
 }
 
 fn valid_label(text: &str) -> bool {

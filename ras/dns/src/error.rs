@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use hickory_proto::op::ResponseCode;
+use tierce_remedy::{Diagnose, Diagnosis, remedy};
 
 use crate::fence::{DnsTerm, SiteName};
 
@@ -32,12 +33,9 @@ impl std::fmt::Display for Peer {
 
 /// Errors of this crate. Each says what happened, its effect, and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.diagnose())]
 pub enum DnsError {
     /// A newer term is already in the fence: this site is no longer the holder.
-    #[error(
-        "the name is already held by {site} with the newer term {term}; nothing was written; \
-         stop serving and ask the ledger who holds the ticket"
-    )]
     Superseded {
         /// DnsTerm found in the fence.
         term: DnsTerm,
@@ -45,10 +43,6 @@ pub enum DnsError {
         site: SiteName,
     },
     /// The same term was written by another site. A term has one holder, so this is an alarm.
-    #[error(
-        "term {term} of this name was already written by {site}; nothing was written; two sites \
-         claim one term: stop serving and compare both sites' ticket state"
-    )]
     TermTaken {
         /// The contested term.
         term: DnsTerm,
@@ -56,10 +50,6 @@ pub enum DnsError {
         site: SiteName,
     },
     /// The fence name holds something that is not a fence of this version.
-    #[error(
-        "the fence record {name} is not readable ({why}); nothing was written; look at it with \
-         `dig TXT {name}` and repair it by hand"
-    )]
     FenceUnreadable {
         /// Owner name of the record.
         name: String,
@@ -67,25 +57,16 @@ pub enum DnsError {
         why: String,
     },
     /// The update may or may not have been carried out.
-    #[error(
-        "the answer of {server} to an update was lost and could not be read back before the \
-         deadline; the record may be old or new; repeat the same update, which is safe"
-    )]
     Ambiguous {
         /// Who was asked.
         server: Peer,
     },
     /// Attempts ran out while other writers kept winning; nothing of ours was written.
-    #[error(
-        "other writers won {attempts} times in a row; nothing was written; see who writes \
-         the name besides the sites"
-    )]
     Contended {
         /// Attempts made.
         attempts: u8,
     },
     /// The name server could not be reached; nothing was sent.
-    #[error("{server} cannot be reached ({why}); nothing was written; check the path and repeat")]
     Unreachable {
         /// Who was asked.
         server: Peer,
@@ -93,13 +74,11 @@ pub enum DnsError {
         why: String,
     },
     /// Nothing usable came back in time.
-    #[error("{server} gave no answer before the deadline; nothing is known; repeat")]
     NoAnswer {
         /// Who was asked.
         server: Peer,
     },
     /// The name server answered with something that is not an answer to the question.
-    #[error("{server} sent a wrong answer ({why}); it was ignored; check what listens there")]
     BadAnswer {
         /// Name server asked.
         server: SocketAddr,
@@ -107,7 +86,6 @@ pub enum DnsError {
         why: String,
     },
     /// The name server refused the operation.
-    #[error("{server} refused with {code}; nothing was written; {}", next_step(*code))]
     Refused {
         /// Name server asked.
         server: SocketAddr,
@@ -115,10 +93,6 @@ pub enum DnsError {
         code: ResponseCode,
     },
     /// The name server is no authority for the zone.
-    #[error(
-        "{server} does not serve the zone {zone} ({code}); nothing was written; compare the zone's \
-         name, and see that it is loaded there: dig SOA {zone} @{}", server.ip()
-    )]
     ZoneMissing {
         /// Name server asked.
         server: SocketAddr,
@@ -128,11 +102,6 @@ pub enum DnsError {
         code: ResponseCode,
     },
     /// The name server serves the zone, but is not its primary.
-    #[error(
-        "{server} takes no updates for {zone}: the zone names {primary} as its primary; nothing \
-         was written; use that server, or, where {server} is the primary and hidden, allow this \
-         site's key to write there"
-    )]
     NotPrimary {
         /// Name server asked.
         server: SocketAddr,
@@ -142,11 +111,6 @@ pub enum DnsError {
         primary: String,
     },
     /// The name server serves the zone, and its policy refuses this writer or this name.
-    #[error(
-        "{server} does not let this site write {name} ({code}); nothing was written; allow its key \
-         to change A and AAAA of the name and TXT of _ticket.{name} (BIND: update-policy, Knot: \
-         acl, PowerDNS: TSIG-ALLOW-DNSUPDATE)"
-    )]
     NotPermitted {
         /// Name server asked.
         server: SocketAddr,
@@ -156,19 +120,11 @@ pub enum DnsError {
         code: ResponseCode,
     },
     /// Over TCP there is room for every answer.
-    #[error(
-        "the answer of {server} was cut short although it came over TCP; it was not used; look for \
-         a proxy in between, or a limit on answers in the server's settings"
-    )]
     Truncated {
         /// Name server asked.
         server: SocketAddr,
     },
     /// An authority still serves something older.
-    #[error(
-        "{server} still serves {serves}; clients that ask it go there; see that the primary \
-         notifies it (BIND: also-notify, notify-delay 0) and lets it transfer the zone"
-    )]
     Behind {
         /// Name server asked.
         server: SocketAddr,
@@ -176,10 +132,6 @@ pub enum DnsError {
         serves: String,
     },
     /// The name server did not accept our signature.
-    #[error(
-        "{server} did not accept the signature: {fault}; nothing was written; {}",
-        fault.next_step()
-    )]
     Signature {
         /// Name server asked.
         server: SocketAddr,
@@ -187,10 +139,6 @@ pub enum DnsError {
         fault: TsigFault,
     },
     /// The answer's own signature is missing or wrong.
-    #[error(
-        "the answer of {server} is not signed with the key ({why}); it was not trusted and the \
-         record may be old or new; check the key on both ends and repeat"
-    )]
     AnswerUnsigned {
         /// Name server asked.
         server: SocketAddr,
@@ -198,7 +146,6 @@ pub enum DnsError {
         why: String,
     },
     /// Route 53 refused the request.
-    #[error("Route 53 refused with {code} ({message}); nothing was written; {}", aws_step(code))]
     Route53 {
         /// Its error code.
         code: String,
@@ -206,16 +153,11 @@ pub enum DnsError {
         message: String,
     },
     /// EC2's metadata service gave no key.
-    #[error(
-        "this machine got no key from EC2's metadata service ({why}); nothing was sent; attach a \
-         role to the instance, or name an AWS credentials file in key-file"
-    )]
     NoRole {
         /// What went wrong.
         why: String,
     },
     /// The name has a record that an update must not replace.
-    #[error("{name} has {what}; nothing was written; remove that record, or choose another name")]
     ForeignRecord {
         /// The service's name.
         name: String,
@@ -223,19 +165,146 @@ pub enum DnsError {
         what: &'static str,
     },
     /// The request itself makes no sense.
-    #[error("{what}; nothing was sent; correct the configuration")]
     Invalid {
         /// What is wrong.
         what: String,
     },
     /// A key file cannot be used.
-    #[error("the key file {path} is refused ({why}); nothing was sent; correct the file")]
     KeyFile {
         /// The file.
         path: String,
         /// What is wrong with it.
         why: String,
     },
+}
+
+impl Diagnose for DnsError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Superseded { term, site } => Diagnosis::new(format!(
+                "the name is already held by {site} with the newer term {term}"
+            ))
+            .effect("nothing was written")
+            .remedy(remedy!("stop serving and ask the ledger who holds the ticket")),
+            Self::TermTaken { term, site } => Diagnosis::new(format!(
+                "term {term} of this name was already written by {site}"
+            ))
+            .effect("nothing was written")
+            .remedy(remedy!(
+                "two sites claim one term: stop serving and compare both sites' ticket state"
+            )),
+            Self::FenceUnreadable { name, why } => {
+                Diagnosis::new(format!("the fence record {name} is not readable ({why})"))
+                    .effect("nothing was written")
+                    .remedy(remedy!("look at it with `dig TXT {name}` and repair it by hand"))
+            }
+            Self::Ambiguous { server } => Diagnosis::new(format!(
+                "the answer of {server} to an update was lost and could not be read back \
+                     before the deadline"
+            ))
+            .effect("the record may be old or new")
+            .remedy(remedy!("repeat the same update, which is safe")),
+            Self::Contended { attempts } => {
+                Diagnosis::new(format!("other writers won {attempts} times in a row"))
+                    .effect("nothing was written")
+                    .remedy(remedy!("see who writes the name besides the sites"))
+            }
+            Self::Unreachable { server, why } => {
+                Diagnosis::new(format!("{server} cannot be reached ({why})"))
+                    .effect("nothing was written")
+                    .remedy(remedy!("check the path and repeat"))
+            }
+            Self::NoAnswer { server } => {
+                Diagnosis::new(format!("{server} gave no answer before the deadline"))
+                    .effect("nothing is known")
+                    .remedy(remedy!("repeat"))
+            }
+            Self::BadAnswer { server, why } => {
+                Diagnosis::new(format!("{server} sent a wrong answer ({why})"))
+                    .effect("it was ignored")
+                    .remedy(remedy!("check what listens there"))
+            }
+            Self::Refused { server, code } => {
+                Diagnosis::new(format!("{server} refused with {code}"))
+                    .effect("nothing was written")
+                    .remedy(remedy!("{}", next_step(*code)))
+            }
+            Self::ZoneMissing { server, zone, code } => {
+                Diagnosis::new(format!("{server} does not serve the zone {zone} ({code})"))
+                    .effect("nothing was written")
+                    .remedy(remedy!(
+                        "compare the zone's name, and see that it is loaded there: dig SOA {zone} \
+                     @{}",
+                        server.ip()
+                    ))
+            }
+            Self::NotPrimary { server, zone, primary } => Diagnosis::new(format!(
+                "{server} takes no updates for {zone}: the zone names {primary} as its \
+                     primary"
+            ))
+            .effect("nothing was written")
+            .remedy(remedy!(
+                "use that server, or, where {server} is the primary and hidden, allow this \
+                     site's key to write there"
+            )),
+            Self::NotPermitted { server, name, code } => {
+                Diagnosis::new(format!("{server} does not let this site write {name} ({code})"))
+                    .effect("nothing was written")
+                    .remedy(remedy!(
+                        "allow its key to change A and AAAA of the name and TXT of _ticket.{name} \
+                     (BIND: update-policy, Knot: acl, PowerDNS: TSIG-ALLOW-DNSUPDATE)"
+                    ))
+            }
+            Self::Truncated { server } => Diagnosis::new(format!(
+                "the answer of {server} was cut short although it came over TCP"
+            ))
+            .effect("it was not used")
+            .remedy(remedy!(
+                "look for a proxy in between, or a limit on answers in the server's settings"
+            )),
+            Self::Behind { server, serves } => {
+                Diagnosis::new(format!("{server} still serves {serves}"))
+                    .effect("clients that ask it go there")
+                    .remedy(remedy!(
+                        "see that the primary notifies it (BIND: also-notify, notify-delay 0) and \
+                     lets it transfer the zone"
+                    ))
+            }
+            Self::Signature { server, fault } => {
+                Diagnosis::new(format!("{server} did not accept the signature: {fault}"))
+                    .effect("nothing was written")
+                    .remedy(remedy!("{}", fault.next_step()))
+            }
+            Self::AnswerUnsigned { server, why } => {
+                Diagnosis::new(format!("the answer of {server} is not signed with the key ({why})"))
+                    .effect("it was not trusted and the record may be old or new")
+                    .remedy(remedy!("check the key on both ends and repeat"))
+            }
+            Self::Route53 { code, message } => {
+                Diagnosis::new(format!("Route 53 refused with {code} ({message})"))
+                    .effect("nothing was written")
+                    .remedy(remedy!("{}", aws_step(code)))
+            }
+            Self::NoRole { why } => Diagnosis::new(format!(
+                "this machine got no key from EC2's metadata service ({why})"
+            ))
+            .effect("nothing was sent")
+            .remedy(remedy!(
+                "attach a role to the instance, or name an AWS credentials file in key-file"
+            )),
+            Self::ForeignRecord { name, what } => Diagnosis::new(format!("{name} has {what}"))
+                .effect("nothing was written")
+                .remedy(remedy!("remove that record, or choose another name")),
+            Self::Invalid { what } => Diagnosis::new(what)
+                .effect("nothing was sent")
+                .remedy(remedy!("correct the configuration")),
+            Self::KeyFile { path, why } => {
+                Diagnosis::new(format!("the key file {path} is refused ({why})"))
+                    .effect("nothing was sent")
+                    .remedy(remedy!("correct the file"))
+            }
+        }
+    }
 }
 
 /// Why a name server did not accept a signature (RFC 8945 section 5.2).

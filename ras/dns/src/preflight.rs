@@ -13,6 +13,7 @@ use std::fmt;
 
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{DNSClass, Record, RecordType};
+use tierce_remedy::{Diagnose, Diagnosis};
 use tokio::time::Instant;
 
 use crate::error::{DnsError, Peer, TsigFault};
@@ -81,12 +82,9 @@ impl CheckResult {
         Self::new(check, Severity::Ok, what, "", "")
     }
 
-    /// Errors of this crate are "what; effect; next step" already.
     fn of(check: &'static str, severity: Severity, error: &DnsError) -> Self {
-        let text = error.to_string();
-        let mut parts = text.splitn(3, "; ");
-        let mut part = || parts.next().unwrap_or_default();
-        Self::new(check, severity, part(), part(), part())
+        let Diagnosis { cause, effect, remedy } = error.diagnose();
+        Self::new(check, severity, cause, effect.unwrap_or_default(), remedy.unwrap_or_default())
     }
 }
 

@@ -16,7 +16,7 @@ use tierce_dns::{
     CheckResult, DnsError, Peer, Served, Settings, Severity, client_bound, look, look_at_primary,
     preflight,
 };
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Diagnose, Tierce, remedy};
 use tokio::time::Instant;
 
 use crate::Ctx;
@@ -156,7 +156,7 @@ impl Named {
         let inspect = remedy!("{}; ls -l on the file", Tierce::ConfigCheck);
         let settings = dns
             .settings(site)
-            .map_err(|e| Failure::sentence(codes::CONFIG, &e.to_string(), inspect))?;
+            .map_err(|e| Failure::diagnosed(codes::CONFIG, e.diagnose(), inspect))?;
         Ok(Self { ticket: ticket.to_owned(), settings })
     }
 }

@@ -9,7 +9,7 @@ use tierce_cluster::control::{ControlError, USUAL_SOCKET, call_node};
 use tierce_cluster::request::GetCib;
 use tierce_cluster::settings::File;
 use tierce_config::{Config, NODE_SOCKET, SiteKind};
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Diagnose, Tierce, remedy};
 
 use crate::Ctx;
 use crate::codes::{self, Exit};
@@ -114,7 +114,7 @@ pub(crate) fn failed(e: &ControlError) -> Failure {
         ControlError::Nobody { .. } | ControlError::TimedOut(_) => codes::NOT_CONNECTED,
         ControlError::Refused(_) | ControlError::AgentRunning => codes::ERROR,
     };
-    Failure::sentence(code, &e.to_string(), remedy!("journalctl -u tierce-agent"))
+    Failure::diagnosed(code, e.diagnose(), remedy!("journalctl -u tierce-agent"))
 }
 
 /// A change of the CIB was refused.

@@ -21,7 +21,7 @@ use tierce_link::pki::{InviteState, IssuedInfo, KEY_FILE, MemberDir, Revoke, Ser
 use tierce_link::{
     Ca, CertInfo, IdentityError, JoinError, JoinRefusal, Name, PkiError, Role, Tenant,
 };
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_store::secret;
 use tierce_sys::fs::AtomicWrite;
 
@@ -368,7 +368,7 @@ fn revoke(
     let (what, text) = match (serial, member) {
         (Some(serial), _) => {
             let parsed = serial.parse::<Serial>().map_err(|e| {
-                Failure::sentence(codes::USAGE, &e.to_string(), Tierce::PkiCa(&"DIR"))
+                Failure::diagnosed(codes::USAGE, e.diagnose(), Tierce::PkiCa(&"DIR"))
             })?;
             (Revoke::Serial(parsed), format!("certificate {serial}"))
         }
@@ -471,7 +471,7 @@ pub(crate) fn name(text: &str) -> Result<Name, Failure> {
 }
 
 pub(crate) fn identity(e: &IdentityError) -> Failure {
-    Failure::sentence(codes::USAGE, &e.to_string(), Tierce::PkiHelp)
+    Failure::diagnosed(codes::USAGE, e.diagnose(), Tierce::PkiHelp)
 }
 
 pub(crate) fn failed(e: &PkiError) -> Failure {
@@ -484,7 +484,7 @@ pub(crate) fn failed(e: &PkiError) -> Failure {
         }
         _ => codes::ERROR,
     };
-    Failure::sentence(code, &e.to_string(), remedy!("{}; ls -l the folder", Tierce::Pki))
+    Failure::diagnosed(code, e.diagnose(), remedy!("{}; ls -l the folder", Tierce::Pki))
 }
 
 pub(crate) fn joining(e: &JoinError) -> Failure {
@@ -499,14 +499,12 @@ pub(crate) fn joining(e: &JoinError) -> Failure {
         _ => codes::ERROR,
     };
     let inspect = remedy!("{}, at the authority", Tierce::PkiCa(&"DIR"));
-    let text = e.to_string();
-    match (e, text.split_once("; ")) {
+    let diagnosis = match e {
         // Nobody but this side can say what a refusal changed here.
-        (JoinError::Refused(_), Some((error, safer))) => {
-            Failure::new(code, error, "nothing was changed here", inspect, remedy!("{safer}"))
-        }
-        _ => Failure::sentence(code, &text, inspect),
-    }
+        JoinError::Refused(_) => e.diagnose().effect("nothing was changed here"),
+        _ => e.diagnose(),
+    };
+    Failure::diagnosed(code, diagnosis, inspect)
 }
 
 /// The role that a member's certificate states.

@@ -14,7 +14,7 @@ use tierce_agent::routes;
 use tierce_api::check::{Check, Grade};
 use tierce_api::control::RouteView;
 use tierce_config::{Config, RouteConfig};
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Diagnosis, Tierce, remedy};
 
 use crate::Ctx;
 use crate::codes::{self, Exit};
@@ -209,7 +209,7 @@ fn setup(ctx: &Ctx, which: &Selection) -> Result<Exit, Failure> {
     for (ticket, route) in which.routes()? {
         let Some(lines) = routes::needed_config(&route) else { continue };
         let lines = lines.map_err(|why| {
-            Failure::sentence(codes::CONFIG, &why.to_string(), Tierce::ConfigCheck)
+            Failure::diagnosed(codes::CONFIG, Diagnosis::new(why.to_string()), Tierce::ConfigCheck)
         })?;
         let _ = writeln!(text, "# ticket {ticket}\n{}", lines.trim_end());
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 use tierce_cib::schema::{Problem, Schema, Severity};
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
 use tierce_scheduler::simulate::{self, Outcome, Request, Usage};
 
 use crate::Ctx;
@@ -28,20 +28,22 @@ pub(crate) fn run(ctx: &Ctx, args: Vec<OsString>) -> Result<Exit, Failure> {
             return Ok(Exit::Ok);
         }
         Err(usage) => {
-            return Err(Failure::sentence(
+            return Err(Failure::diagnosed(
                 codes::USAGE,
-                &usage.to_string(),
+                usage.diagnose(),
                 remedy!("crm_simulate --help"),
             ));
         }
     };
-    let refused = |input: &str, e: &str| {
-        Failure::sentence(codes::CONFIG, &format!("{input}: {e}"), Tierce::CibVerifyFile(&"FILE"))
+    let refused = |input: &str, e: Diagnosis| {
+        Failure::diagnosed(codes::CONFIG, e.context(input), Tierce::CibVerifyFile(&"FILE"))
     };
     let (doc, input) = match request.input.as_deref() {
         Some(input) => {
             let text = cib::file::read(Path::new(input)).map_err(|e| file_failure(input, &e))?;
-            (Document::parse(text).map_err(|e| refused(input, &e.to_string()))?, input.to_owned())
+            let doc =
+                Document::parse(text).map_err(|e| refused(input, Diagnosis::new(e.to_string())))?;
+            (doc, input.to_owned())
         }
         None if request.in_place => {
             return Err(Failure::new(
@@ -66,7 +68,7 @@ pub(crate) fn run(ctx: &Ctx, args: Vec<OsString>) -> Result<Exit, Failure> {
     }
     valid(input, &doc)?;
     let outcome = simulate::run_document(doc, &request, clock()?)
-        .map_err(|e| refused(input, &e.to_string()))?;
+        .map_err(|e| refused(input, e.diagnose()))?;
     write_all(&request, input, &outcome)?;
     ctx.out.text(&outcome.text)?;
     Ok(if outcome.failed { Exit::Unwell(codes::ERROR) } else { Exit::Ok })

@@ -123,7 +123,8 @@ impl ResourceSpec {
 
     /// Whether all names can be used in a path and in an environment. `run` checks it, too.
     pub fn check(&self) -> Result<()> {
-        check_file_name("resource id", &self.id)?;
+        // Clone instances are named "id:0".
+        check_name("resource id", &self.id, &[':'])?;
         check_file_name("agent", &self.agent.agent_type)?;
         if let Class::Ocf { provider } = &self.agent.class {
             check_file_name("provider", provider)?;
@@ -234,9 +235,12 @@ impl Context {
 
 /// Names become parts of paths and environments: nothing that could leave the folder.
 fn check_file_name(what: &'static str, name: &str) -> Result<()> {
+    check_name(what, name, &[])
+}
+
+fn check_name(what: &'static str, name: &str, also_allowed: &[char]) -> Result<()> {
     let safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '@' | '\\');
-    let unit_colon = what == "resource id"; // clone instances are named "id:0"
-    let all_safe = name.chars().all(|c| safe(c) || (unit_colon && c == ':'));
+    let all_safe = name.chars().all(|c| safe(c) || also_allowed.contains(&c));
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.starts_with('.') || !all_safe {
         return Err(Error::Name {
             what,

@@ -1,14 +1,13 @@
 //! Errors that are found before anything is switched.
 
+use tierce_remedy::{Diagnose, Diagnosis, remedy};
+
 /// Errors of configuration and of the fencer itself. What goes wrong at a device is a
 /// [`Failure`](crate::Failure), and part of the [`Outcome`](crate::Outcome).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.diagnose())]
 pub enum FencingError {
     /// The agent's name cannot be read.
-    #[error(
-        "device {device}: {found:?} names no fence agent; the device is not used; write \
-         stonith:fence_NAME or stonith:external/NAME"
-    )]
     Agent {
         /// The device.
         device: String,
@@ -16,7 +15,6 @@ pub enum FencingError {
         found: String,
     },
     /// A parameter makes no sense or would be dangerous.
-    #[error("device {device}: {name}: {why}; the device is not used; {next}")]
     Parameter {
         /// The device.
         device: String,
@@ -28,7 +26,6 @@ pub enum FencingError {
         next: String,
     },
     /// A level of the topology makes no sense.
-    #[error("fencing level {level} of {target}: {why}; no device is used; correct the topology")]
     Level {
         /// Its number.
         level: u8,
@@ -38,13 +35,11 @@ pub enum FencingError {
         why: String,
     },
     /// Something was given twice, or too much of it.
-    #[error("{what}; nothing is used; correct the configuration")]
     Configuration {
         /// What is wrong.
         what: String,
     },
     /// A confirmation that is not accepted.
-    #[error("not confirmed: {why}; {node} counts as before; {next}")]
     Confirmation {
         /// The node.
         node: String,
@@ -54,9 +49,45 @@ pub enum FencingError {
         next: &'static str,
     },
     /// There is no such device.
-    #[error("there is no fence device {0}; nothing was done; see the list of devices")]
     NoSuchDevice(String),
     /// The fencer has ended.
-    #[error("fencing has ended with its process; nothing was done; start it again")]
     Ended,
+}
+
+impl Diagnose for FencingError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Agent { device, found } => {
+                Diagnosis::new(format!("device {device}: {found:?} names no fence agent"))
+                    .effect("the device is not used")
+                    .remedy(remedy!("write stonith:fence_NAME or stonith:external/NAME"))
+            }
+            Self::Parameter { device, name, why, next } => {
+                Diagnosis::new(format!("device {device}: {name}: {why}"))
+                    .effect("the device is not used")
+                    .remedy(remedy!("{next}"))
+            }
+            Self::Level { level, target, why } => {
+                Diagnosis::new(format!("fencing level {level} of {target}: {why}"))
+                    .effect("no device is used")
+                    .remedy(remedy!("correct the topology"))
+            }
+            Self::Configuration { what } => Diagnosis::new(what)
+                .effect("nothing is used")
+                .remedy(remedy!("correct the configuration")),
+            Self::Confirmation { node, why, next } => {
+                Diagnosis::new(format!("not confirmed: {why}"))
+                    .effect(format!("{node} counts as before"))
+                    .remedy(remedy!("{next}"))
+            }
+            Self::NoSuchDevice(device) => {
+                Diagnosis::new(format!("there is no fence device {device}"))
+                    .effect("nothing was done")
+                    .remedy(remedy!("see the list of devices"))
+            }
+            Self::Ended => Diagnosis::new("fencing has ended with its process")
+                .effect("nothing was done")
+                .remedy(remedy!("start it again")),
+        }
+    }
 }

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
+
 use crate::lab::No;
 
 /// Result of the rig's operations.
@@ -10,9 +12,9 @@ pub type Result<T> = std::result::Result<T, RigError>;
 
 /// Why the rig cannot go on.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.diagnose())]
 pub enum RigError {
     /// A call to the system failed.
-    #[error("{what}: {source}; the rig cannot go on; it needs root, /dev/net/tun and namespaces")]
     System {
         /// What was tried.
         what: String,
@@ -20,7 +22,6 @@ pub enum RigError {
         source: std::io::Error,
     },
     /// A program did not do what it was told.
-    #[error("{what} ended with {code:?}: {said}; the rig cannot go on; run it by hand")]
     Program {
         /// Which.
         what: String,
@@ -30,7 +31,6 @@ pub enum RigError {
         said: String,
     },
     /// A program is missing.
-    #[error("{} is not there; the rig runs real programs; {next}", path.display())]
     Missing {
         /// Where it was looked for.
         path: PathBuf,
@@ -38,7 +38,6 @@ pub enum RigError {
         next: String,
     },
     /// Something did not happen in time.
-    #[error("not within {within:?}: {what}; the rig cannot go on; look at the members' logs{logs}")]
     Late {
         /// What was waited for.
         what: String,
@@ -48,7 +47,6 @@ pub enum RigError {
         logs: String,
     },
     /// An answer that was not to be expected.
-    #[error("{what}: {said}; the rig cannot go on; look at the members' logs")]
     Answer {
         /// What was asked.
         what: String,
@@ -56,7 +54,6 @@ pub enum RigError {
         said: String,
     },
     /// A lab's file is wrong.
-    #[error("{}: {}; nothing was built; correct the file", file.display(), findings.join("\n  "))]
     Topology {
         /// Which.
         file: PathBuf,
@@ -64,7 +61,6 @@ pub enum RigError {
         findings: Vec<String>,
     },
     /// A lab has no such node, interface or program.
-    #[error("there is no {what}; nothing was done; there are: {there}")]
     NoSuch {
         /// What was named.
         what: String,
@@ -72,40 +68,71 @@ pub enum RigError {
         there: String,
     },
     /// A plain cable was to be slow.
-    #[error(
-        "{0} is a plain cable; nothing was changed; write `switched = true` for it in the lab's \
-         file"
-    )]
     PlainCable(String),
     /// A lab of this name runs.
-    #[error(
-        "a lab {0} is up; nothing was built; end it (tierce lab down), or name this one another"
-    )]
     Taken(String),
     /// No lab, or several.
-    #[error("{}", which_lab(.0))]
     WhichLab(Vec<String>),
     /// A lab's owner says no.
-    #[error("{why}")]
     Refused {
         /// What kind of no it is.
         no: No,
         /// Why.
-        why: String,
+        why: Diagnosis,
     },
     /// A machine that is off was told to do something.
-    #[error("machine {0} is off; nothing was started; power it on first")]
     Off(String),
 }
 
-fn which_lab(running: &[String]) -> String {
-    if running.is_empty() {
-        return "no lab is up; nothing was done; tierce lab up".to_owned();
+impl Diagnose for RigError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::System { what, source } => Diagnosis::new(format!("{what}: {source}"))
+                .effect("the rig cannot go on")
+                .remedy(remedy!("it needs root, /dev/net/tun and namespaces")),
+            Self::Program { what, code, said } => {
+                Diagnosis::new(format!("{what} ended with {code:?}: {said}"))
+                    .effect("the rig cannot go on")
+                    .remedy(remedy!("run it by hand"))
+            }
+            Self::Missing { path, next } => {
+                Diagnosis::new(format!("{} is not there", path.display()))
+                    .effect("the rig runs real programs")
+                    .remedy(remedy!("{next}"))
+            }
+            Self::Late { what, within, logs } => {
+                Diagnosis::new(format!("not within {within:?}: {what}"))
+                    .effect("the rig cannot go on")
+                    .remedy(remedy!("look at the members' logs{logs}"))
+            }
+            Self::Answer { what, said } => Diagnosis::new(format!("{what}: {said}"))
+                .effect("the rig cannot go on")
+                .remedy(remedy!("look at the members' logs")),
+            Self::Topology { file, findings } => {
+                Diagnosis::new(format!("{}: {}", file.display(), findings.join("\n  ")))
+                    .effect("nothing was built")
+                    .remedy(remedy!("correct the file"))
+            }
+            Self::NoSuch { what, there } => Diagnosis::new(format!("there is no {what}"))
+                .effect("nothing was done")
+                .remedy(remedy!("there are: {there}")),
+            Self::PlainCable(link) => Diagnosis::unchanged(format!("{link} is a plain cable"))
+                .remedy(remedy!("write `switched = true` for it in the lab's file")),
+            Self::Taken(name) => Diagnosis::new(format!("a lab {name} is up"))
+                .effect("nothing was built")
+                .remedy(remedy!("end it ({}), or name this one another", Tierce::LabDown)),
+            Self::WhichLab(running) if running.is_empty() => {
+                Diagnosis::new("no lab is up").effect("nothing was done").remedy(Tierce::LabUp)
+            }
+            Self::WhichLab(running) => Diagnosis::new("which lab is not clear")
+                .effect("nothing was done")
+                .remedy(remedy!("name one: --lab {}", running.join(", --lab "))),
+            Self::Refused { why, .. } => why.clone(),
+            Self::Off(machine) => Diagnosis::new(format!("machine {machine} is off"))
+                .effect("nothing was started")
+                .remedy(remedy!("power it on first")),
+        }
     }
-    format!(
-        "which lab is not clear; nothing was done; name one: --lab {}",
-        running.join(", --lab ")
-    )
 }
 
 impl RigError {

@@ -121,6 +121,7 @@ commands! {
     Invite(member: MemberArg) = "invite {member}",
     Join(invitation: Display) = "join {invitation}",
     JoinFromStdin(dir: Display) = "join - --dir {dir}",
+    LabDown = "lab down",
     LabStatus = "lab status",
     LabTemplate = "lab template",
     LabUp = "lab up",

@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod command;
+mod diagnosis;
 
 use std::fmt;
 use std::ops::Deref;
@@ -16,6 +17,7 @@ use std::ops::Deref;
 use serde::{Deserialize, Serialize};
 
 pub use command::{MemberArg, TicketArg, Tierce, Verb};
+pub use diagnosis::{Diagnose, Diagnosis};
 
 /// The name of the program, for a sentence that names no command.
 pub const PROGRAM: &str = "tierce";

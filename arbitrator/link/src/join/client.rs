@@ -10,6 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use thiserror::Error;
+use tierce_remedy::{Diagnose, Diagnosis, remedy};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -27,33 +28,21 @@ const MAX_RESOLVED: usize = 4;
 
 /// Why a join or a renewal failed. The member's folder is as it was.
 #[derive(Debug, Error)]
+#[error("{}", self.diagnose())]
 pub enum JoinError {
     /// The folder has a certificate already.
-    #[error(
-        "{} holds a member's certificate already; it was not touched; \
-         renew it, or choose another folder", .0.display()
-    )]
     Occupied(PathBuf),
     /// Nobody answered.
-    #[error(
-        "no address answered ({tried}); nothing was changed; check that a member that serves \
-         joins is running and that UDP passes, then try again: the string is still good"
-    )]
     Unreachable {
         /// Each address and what happened there.
         tried: String,
     },
     /// Whoever answered does not belong to the authority that the string pins.
-    #[error(
-        "{address} showed a certificate that the tenant's authority did not sign; \
-         the secret was not sent; check the address, or ask for a new join string"
-    )]
     WrongCa {
         /// Where.
         address: String,
     },
     /// The other side refused the connection.
-    #[error("{address} refused: {refusal}")]
     Link {
         /// Where.
         address: String,
@@ -61,13 +50,8 @@ pub enum JoinError {
         refusal: Refusal,
     },
     /// The authority said no.
-    #[error("{0}")]
     Refused(JoinRefusal),
     /// The answer makes no sense.
-    #[error(
-        "{address} gave an answer that does not fit: {what}; nothing was changed; \
-         check the versions on both sides"
-    )]
     Answer {
         /// Where.
         address: String,
@@ -75,14 +59,50 @@ pub enum JoinError {
         what: &'static str,
     },
     /// The addresses cannot be used.
-    #[error("addresses refused: {0}; nothing was tried")]
-    Addresses(String),
+    Addresses(Diagnosis),
     /// A file or a certificate.
     #[error(transparent)]
     Pki(#[from] PkiError),
     /// TLS or the socket.
     #[error(transparent)]
     Local(#[from] LinkError),
+}
+
+impl Diagnose for JoinError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Occupied(path) => {
+                Diagnosis::new(format!("{} holds a member's certificate already", path.display()))
+                    .effect("it was not touched")
+                    .remedy(remedy!("renew it, or choose another folder"))
+            }
+            Self::Unreachable { tried } => {
+                Diagnosis::unchanged(format!("no address answered ({tried})")).remedy(remedy!(
+                    "check that a member that serves joins is running and that UDP passes, then \
+                     try again: the string is still good"
+                ))
+            }
+            Self::WrongCa { address } => Diagnosis::new(format!(
+                "{address} showed a certificate that the tenant's authority did not sign"
+            ))
+            .effect("the secret was not sent")
+            .remedy(remedy!("check the address, or ask for a new join string")),
+            Self::Link { address, refusal } => {
+                Diagnosis::new(format!("{address} refused: {}", refusal.as_str()))
+                    .remedy(refusal.hint())
+            }
+            Self::Refused(refusal) => refusal.diagnose(),
+            Self::Answer { address, what } => {
+                Diagnosis::unchanged(format!("{address} gave an answer that does not fit: {what}"))
+                    .remedy(remedy!("check the versions on both sides"))
+            }
+            Self::Addresses(reason) => {
+                reason.clone().context("addresses refused").effect("nothing was tried")
+            }
+            Self::Pki(error) => error.diagnose(),
+            Self::Local(error) => error.diagnose(),
+        }
+    }
 }
 
 /// Joins a tenant: makes a key, redeems the string, writes the member's folder.
@@ -269,7 +289,7 @@ async fn ask_any(
     show: Option<&Arc<TenantTls>>,
     request: &JoinRequest,
 ) -> Result<(JoinResponse, String), JoinError> {
-    check_addresses(addresses).map_err(|e| JoinError::Addresses(e.to_string()))?;
+    check_addresses(addresses).map_err(|e| JoinError::Addresses(e.diagnose()))?;
     let bytes =
         request.encode().ok_or_else(|| LinkError::Tls("a request cannot be encoded".into()))?;
     let mut refused = None;

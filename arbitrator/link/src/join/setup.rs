@@ -13,6 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use data_encoding::HEXLOWER;
+use tierce_remedy::{Diagnose, Diagnosis};
 use tierce_sys::clock::unix_time;
 use tierce_sys::fs::{AtomicWrite, sync_dir};
 
@@ -50,10 +51,10 @@ impl Invitation {
         ttl: Duration,
         mut setup: Vec<u8>,
     ) -> Result<Self, PkiError> {
-        check_addresses(&addresses).map_err(|e| PkiError::BadInvite(e.to_string()))?;
+        check_addresses(&addresses).map_err(|e| PkiError::BadInvite(e.diagnose()))?;
         if setup.len() > MAX_SETUP_BYTES {
             let why = format!("the set-up is larger than {MAX_SETUP_BYTES} bytes");
-            return Err(PkiError::BadInvite(why));
+            return Err(PkiError::BadInvite(Diagnosis::new(why)));
         }
         let mut secret = Secret([0; 32]);
         aws_lc_rs::rand::fill(&mut secret.0).map_err(PkiError::crypto("making a secret"))?;

@@ -15,6 +15,7 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
+use tierce_remedy::Diagnose;
 use tierce_sys::fs::AtomicWrite;
 use time::OffsetDateTime;
 
@@ -289,7 +290,7 @@ impl Ca {
         addresses: &[String],
         ttl: Duration,
     ) -> Result<JoinString, PkiError> {
-        check_addresses(addresses).map_err(|e| PkiError::BadInvite(e.to_string()))?;
+        check_addresses(addresses).map_err(|e| PkiError::BadInvite(e.diagnose()))?;
         let identity = Identity { tenant: self.tenant.clone(), role, name: name.clone() };
         let now = unix_now();
         let mut ledger = self.ledger()?;

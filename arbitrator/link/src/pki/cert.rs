@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::digest;
 use serde::{Deserialize, Serialize};
-use tierce_remedy::Tierce;
+use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -73,8 +73,15 @@ impl fmt::Debug for Serial {
 
 /// The text is not a serial number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a serial number; use the hexadecimal digits from {}", Tierce::Pki)]
+#[error("{}", self.diagnose())]
 pub struct BadSerial;
+
+impl Diagnose for BadSerial {
+    fn diagnose(&self) -> Diagnosis {
+        Diagnosis::new("not a serial number")
+            .remedy(remedy!("use the hexadecimal digits from {}", Tierce::Pki))
+    }
+}
 
 impl FromStr for Serial {
     type Err = BadSerial;

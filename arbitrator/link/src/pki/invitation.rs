@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use data_encoding::BASE64URL_NOPAD;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use tierce_remedy::Verb;
+use tierce_remedy::{Diagnose, Diagnosis, Verb, remedy};
 
 use super::Fingerprint;
 use crate::identity::Identity;
@@ -49,25 +49,29 @@ pub struct JoinString {
 
 /// Why a text is not a join string.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{}", self.diagnose())]
 pub enum JoinStringError {
     /// It does not begin as one.
-    #[error(
-        "this is no invitation, or not of this kind; copy it again from `{next}`",
-        next = Verb::Invite
-    )]
     Prefix,
     /// It is cut short, or a character changed.
-    #[error(
-        "the join string is damaged or incomplete; copy it again from `{next}`",
-        next = Verb::Invite
-    )]
     Damaged,
     /// It says something that cannot be.
-    #[error(
-        "the join string is not usable: {0}; make a new one with `{next}`",
-        next = Verb::Invite
-    )]
     Content(String),
+}
+
+impl Diagnose for JoinStringError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Prefix => Diagnosis::new("this is no invitation, or not of this kind")
+                .remedy(remedy!("copy it again from `{}`", Verb::Invite)),
+            Self::Damaged => Diagnosis::new("the join string is damaged or incomplete")
+                .remedy(remedy!("copy it again from `{}`", Verb::Invite)),
+            Self::Content(reason) => {
+                Diagnosis::new(format!("the join string is not usable: {reason}"))
+                    .remedy(remedy!("make a new one with `{}`", Verb::Invite))
+            }
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -139,49 +143,82 @@ impl FromStr for JoinString {
 
 /// Why a join or a renewal was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
+#[error("{}", self.diagnose())]
 pub enum JoinRefusal {
     /// No invitation has this secret.
-    #[error("no invitation of this authority has this secret; ask for a new join string")]
     UnknownSecret,
     /// The invitation was used before.
-    #[error(
-        "this join string was used already; if it was not you, revoke that member; \
-         ask for a new join string"
-    )]
     Used,
     /// The invitation's time is over.
-    #[error("this join string has expired; ask for a new one")]
     Expired,
     /// The invitation is for somebody else.
-    #[error("this join string invites {invited}; join under that name or ask for another string")]
     WrongName {
         /// Who was invited.
         invited: Box<Identity>,
     },
     /// The request names another tenant.
-    #[error("this authority is another tenant's; use an address of your own tenant's members")]
     WrongTenant,
     /// The signing request is not one.
-    #[error("the signing request is malformed; update the joining member's software")]
     BadRequest,
     /// The certificate shown is revoked.
-    #[error("the certificate is revoked; ask the tenant's operator for a new join string")]
     Revoked,
     /// A renewal without a certificate.
-    #[error("a renewal needs the member's present certificate; use a join string instead")]
     NoCertificate,
     /// The authority's folder cannot be used now.
-    #[error("the authority cannot sign now; its operator finds the reason in the trace there")]
     Internal,
+}
+
+impl Diagnose for JoinRefusal {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::UnknownSecret => {
+                Diagnosis::new("no invitation of this authority has this secret")
+                    .remedy(remedy!("ask for a new join string"))
+            }
+            Self::Used => Diagnosis::new("this join string was used already").remedy(remedy!(
+                "if it was not you, revoke that member; ask for a new join string"
+            )),
+            Self::Expired => {
+                Diagnosis::new("this join string has expired").remedy(remedy!("ask for a new one"))
+            }
+            Self::WrongName { invited } => {
+                Diagnosis::new(format!("this join string invites {invited}"))
+                    .remedy(remedy!("join under that name or ask for another string"))
+            }
+            Self::WrongTenant => Diagnosis::new("this authority is another tenant's")
+                .remedy(remedy!("use an address of your own tenant's members")),
+            Self::BadRequest => Diagnosis::new("the signing request is malformed")
+                .remedy(remedy!("update the joining member's software")),
+            Self::Revoked => Diagnosis::new("the certificate is revoked")
+                .remedy(remedy!("ask the tenant's operator for a new join string")),
+            Self::NoCertificate => {
+                Diagnosis::new("a renewal needs the member's present certificate")
+                    .remedy(remedy!("use a join string instead"))
+            }
+            Self::Internal => Diagnosis::new("the authority cannot sign now")
+                .remedy(remedy!("its operator finds the reason in the trace there")),
+        }
+    }
 }
 
 /// Why a member's list of addresses is unusable.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.diagnose())]
 pub(crate) enum AddressError {
-    #[error("1 to {MAX_ADDRESSES} addresses are needed, not {0}")]
     Count(usize),
-    #[error("`{0}` is not an address; use HOST:PORT")]
     Malformed(String),
+}
+
+impl Diagnose for AddressError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Count(count) => {
+                Diagnosis::new(format!("1 to {MAX_ADDRESSES} addresses are needed, not {count}"))
+            }
+            Self::Malformed(text) => Diagnosis::new(format!("`{text}` is not an address"))
+                .remedy(remedy!("use HOST:PORT")),
+        }
+    }
 }
 
 /// `host:port`, a few of them, each of a sane length.

@@ -7,7 +7,7 @@ use std::io::Write as _;
 use clap::CommandFactory;
 use clap::error::ContextKind;
 use tierce_api::control::ErrorView;
-use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_remedy::{Diagnosis, Remedy, Tierce, remedy};
 
 use crate::codes;
 use crate::format::plain;
@@ -46,18 +46,11 @@ impl Failure {
         })
     }
 
-    /// Out of an error of a library: "what happened; what follows; what to do".
-    pub fn sentence(code: u8, text: &str, inspect: impl Into<Remedy>) -> Self {
-        let parts: Vec<&str> = text.split("; ").collect();
-        let (error, effect, safer) = match parts.as_slice() {
-            [error] => ((*error).to_owned(), "nothing was changed", remedy!("remove the cause")),
-            [error, safer] => ((*error).to_owned(), "nothing was changed", remedy!("{safer}")),
-            [error, effect, safer @ ..] => {
-                ((*error).to_owned(), *effect, remedy!("{}", safer.join("; ")))
-            }
-            [] => (String::new(), "", Remedy::default()),
-        };
-        Self::new(code, error, effect, inspect, safer)
+    /// Reports the error of a library. A missing effect or remedy gets a general text.
+    pub fn diagnosed(code: u8, diagnosis: Diagnosis, inspect: impl Into<Remedy>) -> Self {
+        let effect = diagnosis.effect.as_deref().unwrap_or("nothing was changed");
+        let safer = diagnosis.remedy.unwrap_or_else(|| remedy!("remove the cause"));
+        Self::new(code, diagnosis.cause, effect, inspect, safer)
     }
 
     /// stdout was closed by its reader.
@@ -166,12 +159,13 @@ mod tests {
     }
 
     #[test]
-    fn a_library_error_is_taken_apart_at_its_semicolons() {
-        let f = Failure::sentence(1, "a: b; nothing was signed; do c; or d", remedy!("look"));
-        assert_eq!(f.view.error, "a: b");
+    fn a_library_error_keeps_its_parts_even_if_they_contain_semicolons() {
+        let error = Diagnosis::new("a; b").effect("nothing was signed");
+        let f = Failure::diagnosed(1, error.remedy(remedy!("do c; or d")), remedy!("look"));
+        assert_eq!(f.view.error, "a; b");
         assert_eq!(f.view.effect, "nothing was signed");
         assert_eq!(f.view.safer, "do c; or d");
-        let f = Failure::sentence(1, "a; do c", remedy!("look"));
+        let f = Failure::diagnosed(1, Diagnosis::new("a").remedy(remedy!("do c")), remedy!("look"));
         assert_eq!((f.view.effect.as_str(), &*f.view.safer), ("nothing was changed", "do c"));
     }
 }

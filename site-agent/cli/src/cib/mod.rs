@@ -19,7 +19,7 @@ use clap::{Args, Subcommand};
 use tierce_cib::schema::{Schema, SchemaError, upgrade};
 use tierce_cib::xml::Document;
 use tierce_cluster::store::{StoreError, peek};
-use tierce_remedy::remedy;
+use tierce_remedy::{Diagnose, remedy};
 
 use crate::Ctx;
 use crate::codes::{self, Exit};
@@ -189,5 +189,5 @@ fn store_failure(folder: &Path, error: &StoreError) -> Failure {
         StoreError::Io { .. } => codes::ERROR,
         _ => codes::CONFIG,
     };
-    Failure::sentence(code, &error.to_string(), remedy!("ls -l {}", folder.display()))
+    Failure::diagnosed(code, error.diagnose(), remedy!("ls -l {}", folder.display()))
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::{ArgGroup, Parser};
 use tierce_cluster::control::{call_node, fencings, state};
 use tierce_cluster::request::{ConfirmNodeDown, FenceNode};
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_scheduler::{Work, schedule};
 
 use crate::cluster::waiting;
@@ -151,7 +151,7 @@ pub(super) fn fencing(socket: &Path, args: Fencing) -> Result<String, Failure> {
         let by = tierce_output::evidence::report::operator();
         let note = "confirmed with stonith_admin".to_owned();
         call_node(socket, ConfirmNodeDown { node, by, note, ignore_power_state: false }).map_err(
-            |e| Failure::sentence(codes::ERROR, &e.to_string(), Tierce::NodesConfirmOffHelp),
+            |e| Failure::diagnosed(codes::ERROR, e.diagnose(), Tierce::NodesConfirmOffHelp),
         )?;
     } else if let Some(node) = args.history {
         text = history(&of(&node)?, false);

@@ -23,7 +23,7 @@ use std::process::{Command, ExitCode};
 use clap::Parser;
 use tierce_cluster::commands::{CommandError, call};
 use tierce_output::args::Globals;
-use tierce_remedy::{Remedy, Tierce, Verb, remedy};
+use tierce_remedy::{Diagnose, Remedy, Tierce, Verb, remedy};
 
 use crate::failure::Failure;
 use crate::{Ctx, codes, node};
@@ -63,7 +63,7 @@ fn answer(ctx: &Ctx, name: &str, raw: &[OsString]) -> Result<ExitCode, Failure> 
         Route::Refused(instead) => return Err(unsupported(name, words, instead)),
         Route::Node => call(name, words, socket).map_err(|e| match e {
             CommandError::Usage(_) => unsupported(name, words, Tierce::ClusterHelp),
-            e => Failure::sentence(e.code(), &e.to_string(), Tierce::Cluster),
+            e => Failure::diagnosed(e.code(), e.diagnose(), Tierce::Cluster),
         })?,
         Route::Resource => live::resource(socket, &parse(name, words, Verb::ClusterRestart)?)?,
         Route::Controller => live::controller(socket, &parse(name, words, Tierce::Cluster)?)?,

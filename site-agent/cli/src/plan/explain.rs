@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Value, json};
 use tierce_cib::values::show_score;
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_scheduler::simulate::moment;
 use tierce_scheduler::{ActionReason, Explanation, Fate, NodeReason, schedule};
 
@@ -34,7 +34,11 @@ pub(crate) fn explain(ctx: &Ctx, args: &ExplainArgs) -> Result<Exit, Failure> {
     let (mut doc, name) = args.source.load(ctx)?;
     crate::simulate::valid(&name, &doc)?;
     let refused = |e: tierce_scheduler::Error| {
-        Failure::sentence(codes::CONFIG, &format!("{name}: {e}"), Tierce::CibVerifyFile(&"FILE"))
+        Failure::diagnosed(
+            codes::CONFIG,
+            e.diagnose().context(&name),
+            Tierce::CibVerifyFile(&"FILE"),
+        )
     };
     let mut text = first_of_all(&doc);
     let now = moment(&doc, None, crate::simulate::clock()?).map_err(refused)?;

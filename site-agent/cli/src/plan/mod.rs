@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use tierce_cib::xml::Document;
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
 use tierce_scheduler::history::{self, Change, Presence};
 use tierce_scheduler::simulate::{self, Outcome, Request};
 
@@ -122,7 +122,7 @@ fn simulate(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
     let (doc, name) = args.source.load(ctx)?;
     if let Some(why) = args.what_if.iter().find_map(|event| event.unknown(&doc)) {
         let next = Tierce::CibShowFileResources(&"FILE");
-        return Err(Failure::sentence(codes::NO_SUCH, &format!("{name}: {why}"), next));
+        return Err(Failure::diagnosed(codes::NO_SUCH, Diagnosis::new(why).context(name), next));
     }
     let (first, mut outcome) = ask(doc, &name, &request)?;
     let missed = args.what_if.iter().filter_map(|event| event.missed(&outcome));
@@ -148,7 +148,11 @@ fn ask(mut doc: Document, name: &str, request: &Request) -> Result<(String, Outc
     }
     let first = first_of_all(&doc);
     let outcome = simulate::run_document(doc, request, crate::simulate::clock()?).map_err(|e| {
-        Failure::sentence(codes::CONFIG, &format!("{name}: {e}"), Tierce::CibVerifyFile(&"FILE"))
+        Failure::diagnosed(
+            codes::CONFIG,
+            e.diagnose().context(name),
+            Tierce::CibVerifyFile(&"FILE"),
+        )
     })?;
     Ok((first, outcome))
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 use tierce_config::Config;
 use tierce_link::join::{self, Invitation, JoinStringError};
 use tierce_link::{JoinError, JoinString, Role};
-use tierce_remedy::{Tierce, Verb, remedy};
+use tierce_remedy::{Diagnose, Tierce, Verb, remedy};
 use tierce_sys::fs::AtomicWrite;
 
 use super::{Credentials, PKI_FILES, Setup, finish, has_not_joined, make_folder_of};
@@ -46,7 +46,7 @@ pub(crate) struct JoinArgs {
 pub(crate) fn join(ctx: &Ctx, args: &JoinArgs) -> Result<Exit, Failure> {
     let text = if args.invitation == "-" { pasted() } else { args.invitation.clone() };
     let unread =
-        |e: JoinStringError| Failure::sentence(codes::USAGE, &e.to_string(), Tierce::InviteHelp);
+        |e: JoinStringError| Failure::diagnosed(codes::USAGE, e.diagnose(), Tierce::InviteHelp);
     let string: JoinString = match text.parse::<Invitation>() {
         Ok(invitation) if args.dir.is_none() => return set_up(ctx, &invitation, args.no_start),
         Err(e) if e != JoinStringError::Prefix => return Err(unread(e)),
@@ -161,8 +161,10 @@ fn install(path: &Path, has_file: bool, setup: &Setup) -> Result<Config, Failure
         make_folder_of(path)?;
         AtomicWrite::durable().write(path, bytes).map_err(|e| unwritten(path, &e))
     };
-    let offered = Config::parse(&setup.file, path)
-        .map_err(|e| Failure::sentence(codes::CONFIG, &e.to_string(), Tierce::Version))?;
+    let offered = Config::parse(&setup.file, path).map_err(|e| {
+        let next = remedy!("install the same version as the member that made the invitation");
+        Failure::new(codes::CONFIG, e.to_string(), "nothing was changed", Tierce::Version, next)
+    })?;
     let config = if has_file { load(path)? } else { offered.clone() };
     has_not_joined(&config.pki_dir())?;
     if let Some(node) = offered.node.as_ref().filter(|_| offered.node != config.node) {

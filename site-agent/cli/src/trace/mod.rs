@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use tierce_api::control::Ask;
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_trace::{Entry, Parcel, Recording, merge, render};
 
 use crate::Ctx;
@@ -167,5 +167,5 @@ fn note_damage(file: &Path, recording: &Recording) {
 }
 
 fn trouble(e: &tierce_trace::Error) -> Failure {
-    Failure::sentence(codes::ERROR, &e.to_string(), remedy!("ls -l the file"))
+    Failure::diagnosed(codes::ERROR, e.diagnose(), remedy!("ls -l the file"))
 }

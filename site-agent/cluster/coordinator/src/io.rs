@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_controller::Told;
-use tierce_remedy::Tierce;
+use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
 use tierce_ring::{Delivery, Guarantee, Refusal, View, VoteRules};
 use tierce_scheduler::history::Change;
 use tierce_scheduler::{Ending, Operation, Remains};
@@ -243,12 +243,11 @@ pub enum Role {
 
 /// The reason why a change was not made, or was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{}", self.diagnose())]
 pub enum Refused {
     /// There is no majority to keep it.
-    #[error("the site has no quorum: a change could be lost; nothing was changed")]
     NoQuorum,
     /// The ticket was granted anew since.
-    #[error("term {term} is over: the site knows of term {known}; nothing was changed")]
     OldTerm {
         /// The term that was named.
         term: u64,
@@ -256,50 +255,73 @@ pub enum Refused {
         known: u64,
     },
     /// Only the agent that acts can reopen what was given back.
-    #[error("term {term} was given back; nothing was changed")]
     Released {
         /// The term that was named.
         term: u64,
     },
     /// An agent is using the journal.
-    #[error("the agent of {node} acts by this journal; nothing was changed; stop it first")]
     InUse {
         /// Whose.
         node: String,
     },
     /// It would have effects that nobody intended.
-    #[error("{}; nothing was changed", list_consequences(.0))]
     Consequences(Vec<Consequence>),
     /// No patch leads to the new configuration. The text comes from the CIB library.
-    #[error("{0}; nothing was changed")]
     NoPatch(String),
     /// The patch is malformed, or was made for another version of the CIB.
-    #[error("{0}")]
     PatchRejected(String),
     /// The ring has not taken the message, for this reason.
-    #[error("{0}")]
     NotSubmitted(String),
     /// A release has overtaken the request to reopen a term, or its sender no longer acts.
-    #[error("the request is late, or no agent acts here; nothing was changed")]
     StaleReopen,
     /// Fencing this node would cost the quorum.
-    #[error("without {0} the site would have no quorum; nothing was changed")]
     NeededForQuorum(String),
     /// These resources may still run under the ticket that was to be released.
-    #[error("not all has ended: {}", list_resources(.0))]
     StillActive(Vec<Remains>),
     /// The ring broke before all members had the change.
-    #[error(
-        "the site has lost its quorum at that moment: the change may be lost, or come back; look \
-         at the CIB when all nodes are there"
-    )]
     OutcomeUnknown,
     /// A patch changes more than the configuration.
-    #[error("a patch must not change the status; nothing was changed; see {}", Tierce::TicketsHelp)]
     Status,
     /// This node has no copy yet.
-    #[error("this node is joining and has no copy of the CIB yet; nothing was changed")]
     Joining,
+}
+
+impl Diagnose for Refused {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::NoQuorum => {
+                Diagnosis::unchanged("the site has no quorum: a change could be lost")
+            }
+            Self::OldTerm { term, known } => {
+                Diagnosis::unchanged(format!("term {term} is over: the site knows of term {known}"))
+            }
+            Self::Released { term } => Diagnosis::unchanged(format!("term {term} was given back")),
+            Self::InUse { node } => {
+                Diagnosis::unchanged(format!("the agent of {node} acts by this journal"))
+                    .remedy(remedy!("stop it first"))
+            }
+            Self::Consequences(consequences) => {
+                Diagnosis::unchanged(list_consequences(consequences))
+            }
+            Self::NoPatch(reason) => Diagnosis::unchanged(reason),
+            Self::PatchRejected(reason) | Self::NotSubmitted(reason) => Diagnosis::new(reason),
+            Self::StaleReopen => Diagnosis::unchanged("the request is late, or no agent acts here"),
+            Self::NeededForQuorum(node) => {
+                Diagnosis::unchanged(format!("without {node} the site would have no quorum"))
+            }
+            Self::StillActive(resources) => {
+                Diagnosis::new(format!("not all has ended: {}", list_resources(resources)))
+            }
+            Self::OutcomeUnknown => Diagnosis::new("the site has lost its quorum at that moment")
+                .effect("the change may be lost, or come back")
+                .remedy(remedy!("look at the CIB when all nodes are there")),
+            Self::Status => Diagnosis::unchanged("a patch must not change the status")
+                .remedy(remedy!("see {}", Tierce::TicketsHelp)),
+            Self::Joining => {
+                Diagnosis::unchanged("this node is joining and has no copy of the CIB yet")
+            }
+        }
+    }
 }
 
 fn list_consequences(consequences: &[Consequence]) -> String {

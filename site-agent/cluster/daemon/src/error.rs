@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tierce_coordinator::Refused;
 use tierce_fencing::sbd::Obstacle;
-use tierce_remedy::Tierce;
+use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
 use tierce_transport::MembershipError;
 
 use crate::limits::ANSWER;
@@ -56,15 +56,15 @@ pub enum SiteError {
     #[error("not stopped: {0}")]
     NotStopped(tierce_executor::emergency::MayStillRun),
     /// It has ended.
-    #[error("this node of the site has ended; see its log")]
+    #[error("{}", NodeError::Ended)]
     Ended,
 }
 
 /// Why there is no answer.
 #[derive(Debug, Error)]
+#[error("{}", self.diagnose())]
 pub enum ControlError {
     /// Nobody answers.
-    #[error("no node of a site answers at {path}: {why}; nothing was changed; is it running?")]
     Nobody {
         /// The socket.
         path: String,
@@ -72,60 +72,64 @@ pub enum ControlError {
         why: String,
     },
     /// The node has not answered within this time. It may still carry the request out.
-    #[error("the node did not answer within {0:?}")]
     TimedOut(Duration),
     /// Another process holds the lock of this node's agent.
-    #[error("another agent of the site runs on this node; nothing was done; stop it first")]
     AgentRunning,
     /// The node has answered with an error.
     #[error(transparent)]
     Refused(NodeError),
 }
 
+impl Diagnose for ControlError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Nobody { path, why } => {
+                Diagnosis::unchanged(format!("no node of a site answers at {path}: {why}"))
+                    .remedy(remedy!("is it running?"))
+            }
+            Self::TimedOut(timeout) => {
+                Diagnosis::new(format!("the node did not answer within {timeout:?}"))
+                    .effect("it may still carry the request out")
+                    .remedy(remedy!("ask for its state"))
+            }
+            Self::AgentRunning => Diagnosis::new("another agent of the site runs on this node")
+                .effect("nothing was done")
+                .remedy(remedy!("stop it first")),
+            Self::Refused(error) => error.diagnose(),
+        }
+    }
+}
+
 /// An error that a node sends to its client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Error)]
+#[error("{}", self.diagnose())]
 pub enum NodeError {
     /// The request cannot be decoded.
-    #[error("the request cannot be read: {0}; nothing was changed")]
     Malformed(String),
     /// The request's XML cannot be parsed.
-    #[error("this is no CIB: {0}; nothing was changed")]
     InvalidCib(String),
     /// The node cannot evaluate its CIB, for this reason.
-    #[error("{0}")]
     Observation(String),
     /// The site has not finished the request in time.
-    #[error("not answered within {ANSWER:?}: the site may still do it; ask for its state")]
     TimedOut,
     /// The node's task has ended.
-    #[error("{}", SiteError::Ended)]
     Ended,
     /// The node keeps its old settings, for this reason.
-    #[error("{0}")]
     Reload(String),
     /// The site has refused a change.
     #[error(transparent)]
     Change(#[from] Refused),
     /// The site has refused the lease of this ticket.
-    #[error("ticket {0}: {1}")]
     Lease(String, Refused),
     /// The site has no node of this name.
-    #[error("there is no node {0}; nothing was changed")]
     UnknownNode(String),
     /// The node that an operator has confirmed as down is a member of the ring.
-    #[error("{0} is in the ring: it is not down; nothing was changed")]
     InRing(String),
     /// The fencer has rejected an operator's confirmation, for this reason.
-    #[error("{0}")]
-    ConfirmationRejected(String),
+    ConfirmationRejected(Diagnosis),
     /// The site cannot fence any node.
-    #[error("fencing is off, or no fence device is configured rightly; nothing was changed")]
     FencingDisabled,
     /// An SBD device could give no proof.
-    #[error(
-        "{device} cannot fence {node}: {obstacle}; nothing was changed; {}",
-        .obstacle.next_step(.device)
-    )]
     SbdUnusable {
         /// The device's name.
         device: String,
@@ -135,16 +139,8 @@ pub enum NodeError {
         obstacle: Obstacle,
     },
     /// No fence device covers this node.
-    #[error(
-        "no fence device is for {0}; nothing was changed; docs/fencing.md says which devices can"
-    )]
     NoDeviceFor(String),
     /// The node's devices can switch it, but cannot prove the result.
-    #[error(
-        "{} cannot prove that {node} is off; nothing was changed; docs/fencing.md says which \
-         devices can",
-        .devices.join(" and ")
-    )]
     NoProof {
         /// The node that was to be fenced.
         node: String,
@@ -152,15 +148,59 @@ pub enum NodeError {
         devices: Vec<String>,
     },
     /// The site has no device that could switch a node on.
-    #[error("this site has no fence device; nothing was changed; press the power button")]
     NoPowerSwitch,
     /// Power for this node could falsify the proof of a running fencing.
-    #[error("{0} is not known to be off; nothing was changed; see {next}", next = Tierce::Cluster)]
     NotKnownOff(String),
     /// The devices have failed to switch this node.
-    #[error(
-        "no device has switched {0}; it may still be off; {next} says why",
-        next = Tierce::FenceTest
-    )]
     NotSwitched(String),
+}
+
+impl Diagnose for NodeError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Malformed(reason) => {
+                Diagnosis::unchanged(format!("the request cannot be read: {reason}"))
+            }
+            Self::InvalidCib(reason) => Diagnosis::unchanged(format!("this is no CIB: {reason}")),
+            Self::Observation(reason) | Self::Reload(reason) => Diagnosis::new(reason),
+            Self::TimedOut => Diagnosis::new(format!("not answered within {ANSWER:?}"))
+                .effect("the site may still do it")
+                .remedy(remedy!("ask for its state")),
+            Self::Ended => {
+                Diagnosis::new("this node of the site has ended").remedy(remedy!("see its log"))
+            }
+            Self::Change(error) => error.diagnose(),
+            Self::Lease(ticket, refusal) => refusal.diagnose().context(format!("ticket {ticket}")),
+            Self::UnknownNode(node) => Diagnosis::unchanged(format!("there is no node {node}")),
+            Self::InRing(node) => {
+                Diagnosis::unchanged(format!("{node} is in the ring: it is not down"))
+            }
+            Self::ConfirmationRejected(diagnosis) => diagnosis.clone(),
+            Self::FencingDisabled => {
+                Diagnosis::unchanged("fencing is off, or no fence device is configured rightly")
+            }
+            Self::SbdUnusable { device, node, obstacle } => {
+                Diagnosis::unchanged(format!("{device} cannot fence {node}: {obstacle}"))
+                    .remedy(obstacle.next_step(device))
+            }
+            Self::NoDeviceFor(node) => {
+                Diagnosis::unchanged(format!("no fence device is for {node}"))
+                    .remedy(remedy!("docs/fencing.md says which devices can"))
+            }
+            Self::NoProof { node, devices } => Diagnosis::unchanged(format!(
+                "{} cannot prove that {node} is off",
+                devices.join(" and ")
+            ))
+            .remedy(remedy!("docs/fencing.md says which devices can")),
+            Self::NoPowerSwitch => Diagnosis::unchanged("this site has no fence device")
+                .remedy(remedy!("press the power button")),
+            Self::NotKnownOff(node) => {
+                Diagnosis::unchanged(format!("{node} is not known to be off"))
+                    .remedy(remedy!("see {}", Tierce::Cluster))
+            }
+            Self::NotSwitched(node) => Diagnosis::new(format!("no device has switched {node}"))
+                .effect("it may still be off")
+                .remedy(remedy!("{} says why", Tierce::FenceTest)),
+        }
+    }
 }

@@ -21,7 +21,7 @@ use tierce_cib::canonical::{self, disk_digest};
 use tierce_cib::version::{NoVersion, Version};
 use tierce_cib::xml::{Document, ParseError};
 use tierce_coordinator::to_keep;
-use tierce_remedy::Verb;
+use tierce_remedy::{Diagnose, Diagnosis, Verb, remedy};
 
 /// How many versions before the last are kept.
 pub const KEPT: usize = 10;
@@ -34,12 +34,9 @@ const LOCK: &str = "cib.lock";
 
 /// Why a store is not opened or written: what happened; what follows; what to do.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.diagnose())]
 pub enum StoreError {
     /// A file could not be read or written.
-    #[error(
-        "{}: {error}; the CIB on disk is as it was; see to the disk and try again",
-        path.display()
-    )]
     Io {
         /// The file.
         path: PathBuf,
@@ -47,19 +44,8 @@ pub enum StoreError {
         error: io::Error,
     },
     /// Another process has it.
-    #[error(
-        "{} is in use by another process; nothing was done; wait for it, or stop it first",
-        .0.display()
-    )]
     Locked(PathBuf),
     /// The file is not what was written.
-    #[error(
-        "{} was edited by hand: its digest is {found}, {expected} was written; it is not used, \
-         because no other node would hear of the change; move the file away, put the newest \
-         cib-N.raw in its place, and make the change with {}",
-        path.display(),
-        Verb::ClusterPush
-    )]
     Edited {
         /// The file.
         path: PathBuf,
@@ -69,10 +55,6 @@ pub enum StoreError {
         found: String,
     },
     /// The file is no XML.
-    #[error(
-        "{}: {error}; it is not used; move the file away and put the newest cib-N.raw in its place",
-        path.display()
-    )]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -80,19 +62,55 @@ pub enum StoreError {
         error: ParseError,
     },
     /// A CIB without version.
-    #[error("{0}; nothing was written; write all three numbers")]
     NoVersion(#[from] NoVersion),
     /// The new version is not newer.
-    #[error(
-        "the store has version {stored}, the new one is {new}; nothing was written; begin at the \
-         newest CIB and raise epoch (or admin_epoch, to have the last word)"
-    )]
     NotNewer {
         /// What is stored.
         stored: Version,
         /// What was to be written.
         new: Version,
     },
+}
+
+impl Diagnose for StoreError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Io { path, error } => Diagnosis::new(format!("{}: {error}", path.display()))
+                .effect("the CIB on disk is as it was")
+                .remedy(remedy!("see to the disk and try again")),
+            Self::Locked(path) => {
+                Diagnosis::new(format!("{} is in use by another process", path.display()))
+                    .effect("nothing was done")
+                    .remedy(remedy!("wait for it, or stop it first"))
+            }
+            Self::Edited { path, expected, found } => Diagnosis::new(format!(
+                "{} was edited by hand: its digest is {found}, {expected} was written",
+                path.display()
+            ))
+            .effect("it is not used, because no other node would hear of the change")
+            .remedy(remedy!(
+                "move the file away, put the newest cib-N.raw in its place, and make the \
+                     change with {}",
+                Verb::ClusterPush
+            )),
+            Self::Unreadable { path, error } => {
+                Diagnosis::new(format!("{}: {error}", path.display()))
+                    .effect("it is not used")
+                    .remedy(remedy!("move the file away and put the newest cib-N.raw in its place"))
+            }
+            Self::NoVersion(reason) => Diagnosis::new(reason.to_string())
+                .effect("nothing was written")
+                .remedy(remedy!("write all three numbers")),
+            Self::NotNewer { stored, new } => {
+                Diagnosis::new(format!("the store has version {stored}, the new one is {new}"))
+                    .effect("nothing was written")
+                    .remedy(remedy!(
+                        "begin at the newest CIB and raise epoch (or admin_epoch, to have the last \
+                     word)"
+                    ))
+            }
+        }
+    }
 }
 
 impl StoreError {

@@ -1,21 +1,16 @@
 //! What can go wrong before anything is decided.
 
+use tierce_remedy::{Diagnose, Diagnosis, remedy};
+
 /// Why there is no plan.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.diagnose())]
 pub enum Error {
     /// The text is no XML.
-    #[error("the CIB can not be read: {0}; look at the line that it names")]
     Xml(String),
     /// The root is something else.
-    #[error(
-        "the root element is <{0}>, not <cib>; give a whole CIB, as `cibadmin --query` prints it"
-    )]
     NotACib(String),
     /// Something that this scheduler does not do yet.
-    #[error(
-        "unsupported: {what} ({place}); take it out of the configuration or keep Pacemaker's own \
-         scheduler for this cluster"
-    )]
     Unsupported {
         /// What it is.
         what: &'static str,
@@ -23,19 +18,11 @@ pub enum Error {
         place: String,
     },
     /// Orderings contradict each other without end: a mistake of the scheduler.
-    #[error(
-        "the orderings around {action} do not come to rest, so there is no plan and nothing is \
-         changed; this is a mistake in tierce: report it with this CIB"
-    )]
     Unsettled {
         /// One of the actions.
         action: String,
     },
     /// A configuration of an old schema that does not mean the same by a newer one.
-    #[error(
-        "schema {schema} is older than 3.0, and this configuration means something else by 3.0: \
-         {problem}; raise it with cibadmin --upgrade on a cluster of Pacemaker 2.1"
-    )]
     TooOld {
         /// The schema that it declares.
         schema: String,
@@ -43,11 +30,41 @@ pub enum Error {
         problem: String,
     },
     /// Something that can not be understood.
-    #[error("{what} ({place}); correct it and try again")]
     Invalid {
         /// What is wrong.
         what: String,
         /// Which element has it.
         place: String,
     },
+}
+
+impl Diagnose for Error {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Xml(reason) => Diagnosis::new(format!("the CIB can not be read: {reason}"))
+                .remedy(remedy!("look at the line that it names")),
+            Self::NotACib(root) => {
+                Diagnosis::new(format!("the root element is <{root}>, not <cib>"))
+                    .remedy(remedy!("give a whole CIB, as `cibadmin --query` prints it"))
+            }
+            Self::Unsupported { what, place } => {
+                Diagnosis::new(format!("unsupported: {what} ({place})")).remedy(remedy!(
+                    "take it out of the configuration or keep Pacemaker's own scheduler for this \
+                     cluster"
+                ))
+            }
+            Self::Unsettled { action } => Diagnosis::new(format!(
+                "the orderings around {action} do not come to rest, so there is no plan and \
+                     nothing is changed"
+            ))
+            .remedy(remedy!("this is a mistake in tierce: report it with this CIB")),
+            Self::TooOld { schema, problem } => Diagnosis::new(format!(
+                "schema {schema} is older than 3.0, and this configuration means something \
+                     else by 3.0: {problem}"
+            ))
+            .remedy(remedy!("raise it with cibadmin --upgrade on a cluster of Pacemaker 2.1")),
+            Self::Invalid { what, place } => Diagnosis::new(format!("{what} ({place})"))
+                .remedy(remedy!("correct it and try again")),
+        }
+    }
 }

@@ -40,11 +40,8 @@ pub(crate) enum BackendError {
     CommandTimeout(&'static str),
     #[error("{0}: {1}; is Pacemaker installed here?")]
     CommandNotStarted(&'static str, io::Error),
-    /// The object that this command was asked about does not exist.
-    #[error("{0}: {1}")]
-    NotFound(&'static str, String),
-    #[error("{0}: {1}")]
-    CommandFailed(&'static str, String),
+    #[error("{program}: {stderr}")]
+    CommandFailed { program: &'static str, code: Option<i32>, stderr: String },
     #[error("cannot record this node's resources: {0}")]
     RecordNotWritten(io::Error),
     #[error(

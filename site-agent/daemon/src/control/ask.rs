@@ -5,11 +5,18 @@ mod authority;
 pub(super) mod data;
 mod remove;
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_api::control::{Ask, Done, PolicyView, Reply};
+use tierce_api::control::{
+    Ask, CopyFacts, DecisionView, Done, HookView, PlanView, PolicyView, Reply, StatusView,
+    TicketView,
+};
+use tierce_api::query::{
+    CommitCopy, GetAlerts, GetCopies, GetHistory, GetPlan, GetStatus, GetTicket, Handler, dispatch,
+};
 use tierce_config::TicketConfig;
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::command::{AttributeScope, Command, Outcome};
@@ -30,12 +37,12 @@ use crate::limits::{MAX_HISTORY, PROGRESS_EVERY, TICKET_APPEARS};
 use crate::shared::{LoopRequest, Shared};
 use crate::view::Scene;
 
-type Answer = Result<Reply, Failure>;
+type Answer<T = Done> = Result<T, Failure>;
 
 /// Answers one request.
 pub(super) async fn answer(shared: &Arc<Shared>, ask: Ask, progress: mpsc::Sender<Reply>) -> Reply {
     let c = Client { shared, progress, begun: Instant::now() };
-    answer::reply(c.answer(ask).await)
+    answer::reply(dispatch(&c, ask).await)
 }
 
 struct Client<'a> {
@@ -48,16 +55,15 @@ fn name<T: FromStr<Err = NameError>>(text: &str) -> Result<T, Failure> {
     text.parse().map_err(|e: NameError| usage(e.to_string()))
 }
 
-impl Client<'_> {
-    async fn answer(&self, ask: Ask) -> Answer {
+impl Handler for Client<'_> {
+    type Error = Failure;
+
+    fn unsupported() -> Failure {
+        usage("tenants belong to an arbitrator; this is a site's agent")
+    }
+
+    async fn execute(&self, ask: Ask) -> Answer {
         match ask {
-            Ask::Status { linear, .. } => self.status(linear).await,
-            Ask::Ticket { name: n, .. } => self.ticket(&n).await,
-            Ask::Plan { name: n, to, .. } => {
-                self.await_ticket(name(&n)?).await?;
-                self.plan(&n, to).await
-            }
-            Ask::History { name, limit, .. } => self.history(name, limit).await,
             Ask::SetTicket { name: n, policy } => self.set_ticket(name(&n)?, &policy).await,
             Ask::RemoveTicket { name: n } => self.remove_ticket(name(&n)?).await,
             Ask::Grant { name: n, to, wait_ms } => {
@@ -94,8 +100,6 @@ impl Client<'_> {
                 self.accept_loss(name(&n)?, name(&to)?, amount).await
             }
             Ask::Rejoin { name: n, how } => self.rejoin(name(&n)?, how).await,
-            Ask::Copies { node, unless, .. } => Ok(self.copies(node, &unless).await),
-            Ask::CommitCopy { name: n, op, .. } => self.commit_copy(name(&n)?, op).await,
             Ask::Resume { name: n } => self.resume(name(&n)?).await,
             Ask::SetAttribute { site, ticket, name: attribute, value } => {
                 self.set_attribute(&site, ticket.as_deref(), &attribute, value).await
@@ -127,20 +131,84 @@ impl Client<'_> {
             Ask::ForceGrant { name: n, wait_ms } => self.force_grant(name(&n)?, wait_ms).await,
             Ask::LocalRevoke { name: n, wait_ms } => self.local_revoke(name(&n)?, wait_ms).await,
             Ask::Dump { reason } => self.dump(reason).await,
-            Ask::Alerts { test, .. } => {
-                if test {
-                    crate::alerts::test(self.shared);
-                }
-                Ok(Reply::Alerts { hooks: self.shared.hooks.views() })
-            }
             Ask::Reload => self.reload().await,
             Ask::Stop { release } => self.stop(release).await,
-            Ask::TenantList { .. } | Ask::TenantAdd { .. } | Ask::TenantRemove { .. } => {
-                Err(usage("tenants belong to an arbitrator; this is a site's agent"))
-            }
+            // `dispatch` passes no query here. The list keeps the match exhaustive.
+            Ask::Status { .. }
+            | Ask::Ticket { .. }
+            | Ask::Plan { .. }
+            | Ask::History { .. }
+            | Ask::Copies { .. }
+            | Ask::CommitCopy { .. }
+            | Ask::Alerts { .. }
+            | Ask::TenantList { .. }
+            | Ask::TenantAdd { .. }
+            | Ask::TenantRemove { .. } => Err(Self::unsupported()),
         }
     }
 
+    async fn get_status(&self, query: GetStatus) -> Answer<StatusView> {
+        if query.linear {
+            self.command(Command::Read, None).await?;
+        }
+        let scene = self.look(Eligibility::All).await?;
+        self.off_thread(move || scene.status_view()).await
+    }
+
+    async fn get_ticket(&self, query: GetTicket) -> Answer<TicketView> {
+        let n = query.name.as_str();
+        let scene = self.look(Eligibility::Of(name(n)?)).await?;
+        match scene.facts.ticket(n) {
+            Some(t) => Ok(scene.ticket_view(t)),
+            None => Err(no_such(&scene, n)),
+        }
+    }
+
+    async fn get_plan(&self, query: GetPlan) -> Answer<PlanView> {
+        let n = query.name.as_str();
+        self.await_ticket(name(n)?).await?;
+        let to: Option<MemberName> = query.to.as_deref().map(name).transpose()?;
+        let scene = self.look(Eligibility::Of(name(n)?)).await?;
+        match scene.facts.ticket(n) {
+            Some(t) => Ok(scene.plan_view(t, to.as_ref())),
+            None => Err(no_such(&scene, n)),
+        }
+    }
+
+    async fn get_history(&self, query: GetHistory) -> Answer<Vec<DecisionView>> {
+        let limit = query.limit.min(MAX_HISTORY) as usize;
+        let reader = self.shared.history.reader();
+        let found = self.off_thread(move || reader.newest(query.name.as_deref(), limit)).await?;
+        found.map_err(|why| {
+            let effect = "decisions are taken and kept in the ledger nevertheless";
+            let safer = remedy!("restart the agent: a damaged index is set aside and rebuilt");
+            Failure::from(error(
+                code::ERROR,
+                why.to_string(),
+                effect,
+                remedy!("the agent's log"),
+                safer,
+            ))
+        })
+    }
+
+    async fn get_alerts(&self, query: GetAlerts) -> Answer<Vec<HookView>> {
+        if query.test {
+            crate::alerts::test(self.shared);
+        }
+        Ok(self.shared.hooks.views())
+    }
+
+    async fn get_copies(&self, query: GetCopies) -> Answer<BTreeMap<String, CopyFacts>> {
+        Ok(self.copies(query.node, &query.unless).await)
+    }
+
+    async fn commit_copy(&self, query: CommitCopy) -> Answer<BTreeMap<String, CopyFacts>> {
+        self.commit_data_op(name(&query.name)?, query.op).await
+    }
+}
+
+impl Client<'_> {
     // ----- looking -------------------------------------------------------------------------
 
     async fn look(&self, which: Eligibility) -> Result<Scene, Failure> {
@@ -188,49 +256,6 @@ impl Client<'_> {
         tokio::task::spawn_blocking(make).await.map_err(|_| answer::ended())
     }
 
-    async fn status(&self, linear: bool) -> Answer {
-        if linear {
-            self.command(Command::Read, None).await?;
-        }
-        let scene = self.look(Eligibility::All).await?;
-        let view = self.off_thread(move || scene.status_view()).await?;
-        Ok(Reply::Status(Box::new(view)))
-    }
-
-    async fn ticket(&self, n: &str) -> Answer {
-        let scene = self.look(Eligibility::Of(name(n)?)).await?;
-        match scene.facts.ticket(n) {
-            Some(t) => Ok(Reply::Ticket(Box::new(scene.ticket_view(t)))),
-            None => Err(no_such(&scene, n)),
-        }
-    }
-
-    async fn plan(&self, n: &str, to: Option<String>) -> Answer {
-        let to: Option<MemberName> = to.as_deref().map(name).transpose()?;
-        let scene = self.look(Eligibility::Of(name(n)?)).await?;
-        match scene.facts.ticket(n) {
-            Some(t) => Ok(Reply::Plan(Box::new(scene.plan_view(t, to.as_ref())))),
-            None => Err(no_such(&scene, n)),
-        }
-    }
-
-    async fn history(&self, ticket: Option<String>, limit: u32) -> Answer {
-        let limit = limit.min(MAX_HISTORY) as usize;
-        let reader = self.shared.history.reader();
-        let found = self.off_thread(move || reader.newest(ticket.as_deref(), limit)).await?;
-        found.map(|decisions| Reply::History { decisions }).map_err(|why| {
-            let effect = "decisions are taken and kept in the ledger nevertheless";
-            let safer = remedy!("restart the agent: a damaged index is set aside and rebuilt");
-            Failure::from(error(
-                code::ERROR,
-                why.to_string(),
-                effect,
-                remedy!("the agent's log"),
-                safer,
-            ))
-        })
-    }
-
     // ----- deciding ------------------------------------------------------------------------
 
     /// A command; a client that waits longer than a second hears for what.
@@ -261,9 +286,9 @@ impl Client<'_> {
         }
     }
 
-    fn done(&self, text: String, index: LogIndex, term: Option<Term>) -> Reply {
+    fn done(&self, text: String, index: LogIndex, term: Option<Term>) -> Done {
         let took_ms = ms(self.begun.elapsed());
-        Reply::Done(Done { text, term: term.map(|t| t.0), index: Some(index.0), took_ms })
+        Done { text, term: term.map(|t| t.0), index: Some(index.0), took_ms }
     }
 
     /// A command that is done when it is decided.
@@ -558,12 +583,12 @@ impl Client<'_> {
         let dir = self.shared.config().data.join("dumps");
         let copied = self.off_thread(move || tierce_trace::dump(&reason, &dir)).await?;
         match copied {
-            Ok(path) => Ok(Reply::Done(Done {
+            Ok(path) => Ok(Done {
                 text: path.display().to_string(),
                 term: None,
                 index: None,
                 took_ms: ms(self.begun.elapsed()),
-            })),
+            }),
             Err(e) => Err(Failure::from(error(
                 code::ERROR,
                 e.to_string(),
@@ -582,7 +607,7 @@ impl Client<'_> {
         match result.await {
             Ok(Ok(text)) => {
                 let took_ms = ms(self.begun.elapsed());
-                Ok(Reply::Done(Done { text, term: None, index: None, took_ms }))
+                Ok(Done { text, term: None, index: None, took_ms })
             }
             Ok(Err(why)) => Err(Failure::from(error(
                 code::CONFIG,
@@ -608,7 +633,7 @@ impl Client<'_> {
         } else {
             "the agent ends; what runs is stopped by the guard when the lease ends".to_owned()
         };
-        Ok(Reply::Done(Done { text, term: None, index: None, took_ms: ms(self.begun.elapsed()) }))
+        Ok(Done { text, term: None, index: None, took_ms: ms(self.begun.elapsed()) })
     }
 }
 

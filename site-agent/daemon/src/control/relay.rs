@@ -66,7 +66,9 @@ async fn client(mut connection: Connection, site: Arc<Site>) -> std::io::Result<
         // Each node manages its own copy.
         (Ask::Rejoin { name, how }, Some(_)) => {
             let handler = |progress| async move {
-                answer::reply(rejoin(backend, config, None, name, *how, &progress).await)
+                answer::reply(
+                    rejoin(backend, config, None, name, *how, &progress).await.map(Reply::Done),
+                )
             };
             connection.respond_with_progress(handler).await
         }

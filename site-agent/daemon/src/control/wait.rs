@@ -61,7 +61,7 @@ pub(super) async fn wait(
     begun: Instant,
     wait_ms: u64,
     progress: &mpsc::Sender<Reply>,
-) -> Result<Reply, Failure> {
+) -> Result<Done, Failure> {
     let limit = Duration::from_millis(wait_ms).min(MAX_WAIT);
     let deadline = begun + limit;
     let mut changed = shared.changed.subscribe();
@@ -105,7 +105,7 @@ pub(super) async fn wait(
                     Goal::Runs { index, .. } | Goal::Free { index, .. } => index.0,
                 });
                 let took_ms = ms(begun.elapsed());
-                return Ok(Reply::Done(Done { text, term: term.map(|t| t.0), index, took_ms }));
+                return Ok(Done { text, term: term.map(|t| t.0), index, took_ms });
             }
             WaitStep::Over { code, error, effect } => {
                 let (inspect, safer) = (answer::inspect(Some(name.as_str())), safer(code, name));

@@ -4,7 +4,7 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use tierce_cluster::control::Held;
-use tierce_dns::{DnsError, Peer, Sight};
+use tierce_dns::{Peer, Sight};
 use tierce_executor::{self as executor, Context, Outcome, Status, turn};
 use tierce_guard_client::Watch;
 use tierce_ticket::data::{CopyRole, CopyStep};
@@ -13,12 +13,12 @@ use tierce_ticket::time::HolderTime;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::endpoints::Endpoints;
+use super::endpoints::{EndpointError, Endpoints};
 use super::limits::{
     DNS_FOLLOW, DNS_RETRY, DNS_TIMEOUT, LOCK_WAIT, MAX_EVENTS, MAX_NOTES, ROUTE53_TIMEOUT, SETTLED,
 };
 use super::machine::{Action, Effect, Input, Telling, Verdict};
-use super::service::{DnsTrouble, Done, Full, Service};
+use super::service::{Done, Full, Service};
 use super::settings::{Work, lock_path};
 use super::{RunPhase, RunnerEvent, clock, guard};
 use crate::backend::{BackendError, SiteBackend};
@@ -52,8 +52,7 @@ impl Service {
             Effect::Shut { serial } => {
                 self.forget_names(index);
                 self.full[index].announce.clear();
-                let outcome =
-                    self.endpoints.shut(&self.full[index].setting).map_err(|e| e.to_string());
+                let outcome = self.endpoints.shut(&self.full[index].setting);
                 self.step(now, index, Input::Shut { serial, outcome });
             }
             Effect::Withdraw => self.endpoints.withdraw(&self.full[index].setting),
@@ -210,7 +209,7 @@ impl Service {
                     Endpoints::announce_times(&self.full[index].setting, now);
                 self.step(now, index, Input::Opened { serial, outcome: Ok(()) });
             }
-            Err(e) => self.step(now, index, Input::Opened { serial, outcome: Err(e.to_string()) }),
+            Err(e) => self.step(now, index, Input::Opened { serial, outcome: Err(e) }),
         }
     }
 
@@ -239,7 +238,7 @@ impl Service {
         let ready = self.full[index].dns.ready.take();
         let again = self.full[index].dns.opening.is_none();
         let write = async move {
-            let fresh = fresh.map_err(|e| DnsTrouble { why: e.to_string(), overruled: false })?;
+            let fresh = fresh?;
             let patient = again && fresh.settings().primary.peer() == Peer::Route53;
             let until = Instant::now() + if patient { ROUTE53_TIMEOUT } else { DNS_TIMEOUT };
             let mut names = match ready {
@@ -247,13 +246,7 @@ impl Service {
                 None => fresh,
             };
             let outcome = names.write(tierce_dns::DnsTerm(term.0), until).await;
-            outcome.map(|_| ()).map_err(|error| DnsTrouble {
-                overruled: matches!(
-                    error,
-                    DnsError::Superseded { .. } | DnsError::TermTaken { .. }
-                ),
-                why: error.to_string(),
-            })
+            outcome.map(drop).map_err(EndpointError::Dns)
         };
         let task = self.tasks.spawn(async move {
             let outcome = write.await;
@@ -267,7 +260,7 @@ impl Service {
         now: HolderTime,
         index: usize,
         term: Term,
-        outcome: Result<(), DnsTrouble>,
+        outcome: Result<(), EndpointError>,
     ) {
         let Full { dns: names, setting, .. } = &mut self.full[index];
         if names.task.is_none() || names.term != term {
@@ -276,17 +269,17 @@ impl Service {
         names.task = None;
         names.seen.extend(setting.dns.iter().map(|dns| (dns.peer(), outcome.is_ok())));
         let opening = names.opening.take();
-        names.trouble = outcome.as_ref().err().map(|t| t.why.clone());
+        names.trouble = outcome.as_ref().err().map(ToString::to_string);
         let what = match &outcome {
             Ok(()) => "names written".to_owned(),
-            Err(trouble) => format!("names not written: {}", trouble.why),
+            Err(trouble) => format!("names not written: {trouble}"),
         };
         match (outcome, opening) {
-            (Err(DnsTrouble { why, overruled: true }), Some(serial)) => {
+            (Err(why), Some(serial)) if why.is_overruled() => {
                 self.step(now, index, Input::Opened { serial, outcome: Err(why) });
             }
-            (Err(DnsTrouble { why, overruled: true }), None) => {
-                self.step(now, index, Input::Hopeless(why));
+            (Err(why), None) if why.is_overruled() => {
+                self.step(now, index, Input::Hopeless(why.to_string()));
             }
             (outcome, opening) => {
                 // A name server that is away does not keep the service down: it is tried again.

@@ -49,6 +49,14 @@ pub(crate) enum EndpointError {
     NoSockets,
 }
 
+impl EndpointError {
+    /// Returns true if another holder has written the name, so that this site must not serve.
+    pub(super) fn is_overruled(&self) -> bool {
+        use tierce_dns::DnsError::{Superseded, TermTaken};
+        matches!(self, Self::Dns(Superseded { .. } | TermTaken { .. }))
+    }
+}
+
 enum Kernel<T> {
     Unused,
     Ready(T),

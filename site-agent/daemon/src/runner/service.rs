@@ -23,7 +23,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
 use super::clock;
-use super::endpoints::Endpoints;
+use super::endpoints::{EndpointError, Endpoints};
 use super::guard;
 use super::last_lease::{Memory, grace};
 use super::limits::{MAX_HANDLERS, MAX_STOPS};
@@ -108,7 +108,7 @@ pub(super) enum Done {
     Named {
         ticket: usize,
         term: Term,
-        outcome: Result<(), DnsTrouble>,
+        outcome: Result<(), EndpointError>,
     },
     /// Which authorities serve the new records.
     Followed {
@@ -140,13 +140,6 @@ enum Woken {
     /// The agent takes events; false: it never will again.
     Room(bool),
     Other,
-}
-
-/// Why names were not written.
-pub(super) struct DnsTrouble {
-    pub(super) why: String,
-    /// Another holder is in place: this site must not serve.
-    pub(super) overruled: bool,
 }
 
 /// The runner's task.

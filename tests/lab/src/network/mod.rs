@@ -23,7 +23,7 @@ use tierce_output::failure::Failure;
 use tierce_output::format::span;
 use tierce_output::lab::{FaultCommand, LabCommand, Target, Which};
 use tierce_output::table::{Cell, Paint, Table};
-use tierce_remedy::{Tierce, remedy};
+use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_rig::RigError;
 use tierce_rig::lab::{Answer, Ask, BUILT_IN, Client, Fault, FaultKind, No, Status, enter};
 
@@ -197,5 +197,5 @@ fn failure(e: RigError) -> Failure {
         }
         _ => codes::ERROR,
     };
-    Failure::sentence(code, &e.to_string(), Tierce::LabStatus)
+    Failure::diagnosed(code, e.diagnose(), Tierce::LabStatus)
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use serde::{Deserialize, Serialize};
+use tierce_remedy::{Diagnose, Diagnosis};
 
 use super::{Fault, Lab, Status};
 use crate::error::{Result, RigError};
@@ -45,7 +46,7 @@ pub enum Answer {
         /// What kind of no it is.
         no: No,
         /// Why.
-        why: String,
+        why: Diagnosis,
     },
 }
 
@@ -129,7 +130,7 @@ fn answer(lab: &mut Lab, ask: &Ask) -> Answer {
         Ask::Fault(fault) => lab.fault(fault),
         Ask::Down => Ok(()),
     };
-    let refused = |e: RigError| Answer::Refused { no: No::from(&e), why: e.to_string() };
+    let refused = |e: RigError| Answer::Refused { no: No::from(&e), why: e.diagnose() };
     done.map_or_else(refused, |()| Answer::Done)
 }
 

@@ -3,6 +3,7 @@
 use clap::{ArgGroup, Parser};
 use tierce_cib::values::{add_scores, score, show_score};
 use tierce_cib::xml::{Document, Element};
+use tierce_remedy::{Diagnosis, remedy};
 use tierce_scheduler::history::Change;
 
 use super::pairs::{PairSet, part};
@@ -64,7 +65,7 @@ pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Co
         Some("") => {
             let unknown = || "say for which resource: this is not called by its agent";
             let resource =
-                world.resource.as_ref().ok_or_else(|| CommandError::Failed(unknown().into()))?;
+                world.resource.as_ref().ok_or_else(|| CommandError::failed(unknown().into()))?;
             Some(format!("master-{resource}"))
         }
         Some(resource) => Some(format!("master-{resource}")),
@@ -81,7 +82,7 @@ pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Co
         (None, false) => None,
         (Some(other), _) => {
             let why = format!("there is no lifetime {other:?}: it is reboot or forever");
-            return Err(CommandError::Failed(why));
+            return Err(CommandError::failed(why));
         }
     };
     let of_node = args.node.is_some() || args.utilization || lasting.is_some();
@@ -107,7 +108,7 @@ pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Co
         }
         Some(other) => {
             let why = format!("{other:?} has no attributes that this command knows");
-            return Err(CommandError::Failed(why));
+            return Err(CommandError::failed(why));
         }
     };
     let section = match element {
@@ -138,9 +139,7 @@ pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Co
 }
 
 fn named(name: Option<String>) -> Result<String, CommandError> {
-    name.ok_or_else(|| {
-        CommandError::Failed("say its name: --name NAME; nothing was changed".to_owned())
-    })
+    name.ok_or_else(|| CommandError::Failed(Diagnosis::unchanged("say its name: --name NAME")))
 }
 
 fn shown(
@@ -275,8 +274,8 @@ pub(super) fn attrd_updater(world: &World, line: Vec<String>) -> Result<Said, Co
     let node = args.node.unwrap_or_else(|| world.state.node.clone());
     if let Some(value) = args.update.or(args.update_both) {
         if value == "value++" || value.starts_with("value+=") {
-            let why = "increments are not supported; nothing was changed; give the new value";
-            return Err(CommandError::Failed(why.to_owned()));
+            let why = Diagnosis::unchanged("increments are not supported");
+            return Err(CommandError::Failed(why.remedy(remedy!("give the new value"))));
         }
         return transient(world, &node, Some(args.name), Wanted::Update(value));
     }

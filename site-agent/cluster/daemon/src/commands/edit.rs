@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tierce_cib::views::ties::TICKET;
 use tierce_cib::xml::{Document, Element, NodeId};
-use tierce_remedy::Verb;
+use tierce_remedy::{Diagnosis, Verb, remedy};
 
 use super::pairs::{PairSet, clean, part};
 use super::resource::{known, whole};
@@ -86,8 +86,8 @@ fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), CommandError> {
             if is_promotable(rsc) {
                 more.push(("role", "Promoted"));
             } else if rsc.name() == "clone" {
-                let why =
-                    format!("{id} is a clone and has no single node; use {}", Verb::NodesStandby);
+                let why = Diagnosis::new(format!("{id} is a clone and has no single node"))
+                    .remedy(remedy!("use {}", Verb::NodesStandby));
                 return Err(CommandError::Forbidden(why));
             }
             let rsc = rsc.id().unwrap_or(id).to_owned();
@@ -130,10 +130,10 @@ fn properties(doc: &mut Document) -> PairSet {
 
 fn remove_node(doc: &mut Document, name: &str) -> Result<(), CommandError> {
     if node(doc, name).is_ok() && !is_down(doc, name) {
-        return Err(CommandError::Forbidden(format!(
-            "{name} may still run resources; stop it, or use {}",
-            Verb::NodesConfirmOff
-        )));
+        return Err(CommandError::Forbidden(
+            Diagnosis::new(format!("{name} may still run resources"))
+                .remedy(remedy!("stop it, or use {}", Verb::NodesConfirmOff)),
+        ));
     }
     let only_its = |pair: Element<'_>| {
         pair.attr("name") == Some("pcmk_host_list")

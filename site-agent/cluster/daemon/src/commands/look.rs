@@ -3,6 +3,7 @@
 use clap::{ArgGroup, Parser, ValueEnum};
 use tierce_cib::xml::Element;
 use tierce_cib::xpath::{Found, Query};
+use tierce_remedy::Diagnose;
 use tierce_scheduler::simulate::{Request, monitor, run_document};
 
 use super::{CommandError, Said, World, lines, words};
@@ -32,7 +33,7 @@ struct Monitor {
 
 pub(super) fn crm_mon(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
     let args: Monitor = words("crm_mon", line)?;
-    let failed = |e: tierce_scheduler::Error| CommandError::Failed(e.to_string());
+    let failed = |e: tierce_scheduler::Error| CommandError::Failed(e.diagnose());
     let now = world.moment()?;
     let mut doc = world.cib.clone();
     if let Some(coordinator) = world.state.coordinator {
@@ -141,7 +142,7 @@ pub(super) fn cibadmin(world: &World, line: Vec<String>) -> Result<Said, Command
         return Ok(Said::out(format!("{}\n", section.ok_or_else(none)?.write())));
     }
     let Some(path) = args.xpath else { return Ok(Said::out(format!("{}\n", root.write()))) };
-    let query = Query::parse(&path).map_err(|e| CommandError::Failed(e.to_string()))?;
+    let query = Query::parse(&path).map_err(|e| CommandError::failed(e.to_string()))?;
     let found: Vec<String> = { query.find(root) }
         .into_iter()
         .map(|found| match found {

@@ -34,6 +34,7 @@ use tierce_cib::patch::make;
 use tierce_cib::time::Moment;
 use tierce_cib::version::{Change as Part, Version};
 use tierce_cib::xml::Document;
+use tierce_remedy::{Diagnose, Diagnosis};
 use tierce_scheduler::history::Change;
 use tierce_scheduler::{Job, schedule};
 
@@ -88,14 +89,14 @@ pub(crate) struct World {
 
 impl World {
     fn moment(&self) -> Result<Moment, CommandError> {
-        let wrong = || CommandError::Failed("this node's clock is out of range".to_owned());
+        let wrong = || CommandError::failed("this node's clock is out of range".to_owned());
         Moment::from_epoch(self.now, 0).ok_or_else(wrong)
     }
 
     /// What the site would do now if it had this CIB.
     fn jobs(&self, mut cib: Document) -> Result<Vec<Job>, CommandError> {
         let plan = schedule(&mut cib, self.moment()?);
-        Ok(plan.map_err(|e| CommandError::Failed(e.to_string()))?.jobs())
+        Ok(plan.map_err(|e| CommandError::Failed(e.diagnose()))?.jobs())
     }
 }
 
@@ -136,22 +137,34 @@ fn lines<S: AsRef<str>>(all: impl IntoIterator<Item = S>) -> String {
 
 /// Why a command has done nothing. The codes are Pacemaker's, which agents tell apart.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.diagnose())]
 pub enum CommandError {
     /// The words are none that it knows.
     #[error(transparent)]
     Usage(#[from] clap::Error),
     /// Something is not there.
-    #[error("{0}")]
     Missing(String),
     /// It may not be done this way.
-    #[error("{0}")]
-    Forbidden(String),
+    Forbidden(Diagnosis),
     /// Anything else.
-    #[error("{0}")]
-    Failed(String),
+    Failed(Diagnosis),
+}
+
+impl Diagnose for CommandError {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Usage(error) => Diagnosis::new(error.to_string()),
+            Self::Missing(reason) => Diagnosis::new(reason),
+            Self::Forbidden(reason) | Self::Failed(reason) => reason.clone(),
+        }
+    }
 }
 
 impl CommandError {
+    fn failed(cause: String) -> Self {
+        Self::Failed(Diagnosis::new(cause))
+    }
+
     /// The exit code.
     pub fn code(&self) -> u8 {
         match self {
@@ -172,7 +185,7 @@ fn words<P: Parser>(name: &str, words: Vec<String>) -> Result<P, CommandError> {
 /// Runs a command against the node at this socket. Returns its output, or why it did nothing.
 pub fn call(name: &str, words: &[String], socket: &Path) -> Result<String, CommandError> {
     let command = Command::named(name)
-        .ok_or_else(|| CommandError::Failed(format!("there is no command {name}")))?;
+        .ok_or_else(|| CommandError::failed(format!("there is no command {name}")))?;
     carried_out(command, words, socket)
 }
 
@@ -205,8 +218,8 @@ fn changed(
     socket: &Path,
     run: impl Fn(&World) -> Result<Said, CommandError>,
 ) -> Result<String, CommandError> {
-    let failed = |e: ControlError| CommandError::Failed(e.to_string());
-    let mut refused = String::new();
+    let failed = |e: ControlError| CommandError::Failed(e.diagnose());
+    let mut refused = Diagnosis::new("");
     for _ in 0..ATTEMPTS {
         let world = World {
             cib: read(call_node(socket, GetCib).map_err(failed)?)?,
@@ -221,7 +234,7 @@ fn changed(
         let Some(new) = said.configuration else { return Ok(said.out) };
         match call_node(socket, PatchCib(patch(&world.cib, new)?)) {
             Ok(()) => return Ok(said.out),
-            Err(ControlError::Refused(why)) => refused = why.to_string(),
+            Err(ControlError::Refused(why)) => refused = why.diagnose(),
             Err(e) => return Err(failed(e)),
         }
         if read(call_node(socket, GetCib).map_err(failed)?)?.write() == world.cib.write() {
@@ -232,13 +245,13 @@ fn changed(
 }
 
 fn read(text: String) -> Result<Document, CommandError> {
-    Document::parse(text).map_err(|e| CommandError::Failed(format!("the node's CIB: {e}")))
+    Document::parse(text).map_err(|e| CommandError::failed(format!("the node's CIB: {e}")))
 }
 
 fn patch(old: &Document, mut new: Document) -> Result<String, CommandError> {
-    let version = Version::of(old.root()).map_err(|e| CommandError::Failed(e.to_string()))?;
+    let version = Version::of(old.root()).map_err(|e| CommandError::failed(e.to_string()))?;
     version.bumped(Part::Configuration).set(&mut new);
-    Ok(make(old, &new).map_err(|e| CommandError::Failed(e.to_string()))?.write())
+    Ok(make(old, &new).map_err(|e| CommandError::failed(e.to_string()))?.write())
 }
 
 /// Makes the links in a folder; what is there under other names stays.

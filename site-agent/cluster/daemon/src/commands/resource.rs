@@ -5,6 +5,7 @@ use std::path::Path;
 use clap::{ArgGroup, Parser};
 use tierce_cib::views::ties::ties;
 use tierce_cib::xml::{Document, Element};
+use tierce_remedy::{Diagnose, Diagnosis};
 use tierce_scheduler::history::Change;
 use tierce_scheduler::simulate::monitor;
 use tierce_scheduler::{Task, Work};
@@ -73,9 +74,7 @@ pub(super) fn crm_resource(world: &World, line: Vec<String>) -> Result<Said, Com
         return cleaned(world, args.resource.as_deref(), args.node.as_deref(), args.refresh);
     }
     let Some(id) = args.resource else {
-        return Err(CommandError::Failed(
-            "say which: --resource ID; nothing was changed".to_owned(),
-        ));
+        return Err(CommandError::Failed(Diagnosis::unchanged("say which: --resource ID")));
     };
     if args.locate {
         return located(world, &id, args.quiet);
@@ -124,7 +123,7 @@ pub(super) fn known<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, Comm
 fn located(world: &World, id: &str, quiet: bool) -> Result<Said, CommandError> {
     known(&world.cib, id)?;
     let now = world.moment()?;
-    let shown = monitor(world.cib.clone(), now).map_err(|e| CommandError::Failed(e.to_string()))?;
+    let shown = monitor(world.cib.clone(), now).map_err(|e| CommandError::Failed(e.diagnose()))?;
     let of = |e: &Element<'_>| e.id() == Some(id) && e.name() != "node";
     let found = { shown.root().descendants() }.filter(of).flat_map(whole);
     let mut places = Vec::new();

@@ -6,7 +6,7 @@
 use clap::{ArgGroup, Parser};
 use tierce_cib::values::is_true;
 use tierce_cib::xml::Element;
-use tierce_remedy::{Tierce, Verb};
+use tierce_remedy::{Diagnosis, Tierce, Verb, remedy};
 use tierce_scheduler::history::Change;
 
 use super::{CommandError, Said, World, lines, words};
@@ -83,9 +83,7 @@ pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, Comma
         return Ok(Said::out(format!("Constraints XML:\n\n{}", lines(uses))));
     }
     let Some(ticket) = args.ticket else {
-        return Err(CommandError::Failed(
-            "say which: --ticket NAME; nothing was changed".to_owned(),
-        ));
+        return Err(CommandError::Failed(Diagnosis::unchanged("say which: --ticket NAME")));
     };
     let state = all().find(|t| t.id() == Some(&ticket));
     let missing = || CommandError::Missing(format!("nothing is known here of a ticket {ticket:?}"));
@@ -106,13 +104,10 @@ pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, Comma
         _ => ("standby".to_owned(), Some(args.standby.to_string())),
     };
     if attribute != "standby" {
-        return Err(CommandError::Forbidden(format!(
-            "the sites decide together who holds a ticket, so --force does not help; nothing was \
-             changed; use {}, {} or {}",
-            Tierce::TicketsGrant(&ticket, &"SITE"),
-            Verb::TicketsMove,
-            Verb::TicketsRevoke
-        )));
+        let cause = "the sites decide together who holds a ticket, so --force does not help";
+        let grant = Tierce::TicketsGrant(&ticket, &"SITE");
+        let next = remedy!("use {grant}, {} or {}", Verb::TicketsMove, Verb::TicketsRevoke);
+        return Err(CommandError::Forbidden(Diagnosis::unchanged(cause).remedy(next)));
     }
     Ok(Said::status(vec![Change::Ticket { ticket, attribute, value }]))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tierce_fencing::{
     Action as Power, Confirmation, FailureKind, Fencer, Request, Settings, Verdict, sbd,
 };
+use tierce_remedy::Diagnose;
 use tierce_scheduler::history::Change;
 use tierce_scheduler::{Operation, Task as OperationTask};
 use tokio::sync::oneshot;
@@ -150,7 +151,7 @@ impl Task {
                         .confirm(said)
                         .await
                         .map(drop)
-                        .map_err(|e| NodeError::ConfirmationRejected(e.to_string()))
+                        .map_err(|e| NodeError::ConfirmationRejected(e.diagnose()))
                 }
                 None => Ok(()),
             };

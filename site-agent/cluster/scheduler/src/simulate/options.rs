@@ -1,5 +1,7 @@
 //! The command line, as `crm_simulate` has it.
 
+use tierce_remedy::{Diagnose, Diagnosis, remedy};
+
 /// What a simulation is asked for.
 #[derive(Debug, Default, Clone)]
 pub struct Request {
@@ -70,25 +72,38 @@ pub struct Request {
 
 /// Why a command line was not understood.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.diagnose())]
 pub enum Usage {
     /// Help was asked for.
-    #[error("{HELP}")]
     Help,
     /// Not an option.
-    #[error("unknown option {0}; see --help")]
     Unknown(String),
     /// An option without its value.
-    #[error("option {0} needs a value; see --help")]
     Value(String),
     /// An option that this program does not do.
-    #[error(
-        "{0} is not supported here; read the CIB from a file with --xml-file, or from standard \
-         input with --xml-pipe"
-    )]
     Refused(&'static str),
     /// Nothing to read.
-    #[error("no input; give --xml-file FILE, --xml-pipe or --live-check")]
     NoInput,
+}
+
+impl Diagnose for Usage {
+    fn diagnose(&self) -> Diagnosis {
+        match self {
+            Self::Help => Diagnosis::new(HELP),
+            Self::Unknown(option) => {
+                Diagnosis::new(format!("unknown option {option}")).remedy(remedy!("see --help"))
+            }
+            Self::Value(option) => Diagnosis::new(format!("option {option} needs a value"))
+                .remedy(remedy!("see --help")),
+            Self::Refused(option) => Diagnosis::new(format!("{option} is not supported here"))
+                .remedy(remedy!(
+                    "read the CIB from a file with --xml-file, or from standard input with \
+                     --xml-pipe"
+                )),
+            Self::NoInput => Diagnosis::new("no input")
+                .remedy(remedy!("give --xml-file FILE, --xml-pipe or --live-check")),
+        }
+    }
 }
 
 /// What `--help` prints.

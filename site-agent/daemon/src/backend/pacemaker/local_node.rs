@@ -28,6 +28,10 @@ use super::{BackendError, call, ends};
 use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_LOOK};
 use crate::processes;
 
+// Pacemaker's exit codes, as `crm_error --exit --list --name` names them.
+const CRM_EX_CONFIG: i32 = 78;
+const CRM_EX_NOSUCH: i32 = 105;
+
 /// The resources that may run under one ticket on this node, in the order of their stops.
 #[derive(Serialize, Deserialize)]
 struct Dependents {
@@ -92,10 +96,14 @@ pub(super) async fn allow(data: &Path, ticket: &str, until: Instant) -> Result<(
 
 /// Whether dependents of a ticket may run on this node.
 pub(super) async fn is_allowed(ticket: &str, until: Instant) -> Result<bool, BackendError> {
-    let output = call("attrd_updater", &["--name", &attribute(ticket), "--query"], until).await;
-    match output {
+    // Without `--node`, Pacemaker 2.1.5 prints the values of all nodes.
+    let query = ["--name", &attribute(ticket), "--query", "--node", "localhost"];
+    match call("attrd_updater", &query, until).await {
         Ok(output) => Ok(output.contains("value=\"yes\"")),
-        Err(BackendError::NotFound(..)) => Ok(false),
+        // An attribute that was never set yields either code, depending on Pacemaker's version.
+        Err(BackendError::CommandFailed { code: Some(CRM_EX_CONFIG | CRM_EX_NOSUCH), .. }) => {
+            Ok(false)
+        }
         Err(why) => Err(why),
     }
 }

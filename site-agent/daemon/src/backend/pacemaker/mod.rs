@@ -428,10 +428,5 @@ async fn call(
         return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
     }
     let stderr = String::from_utf8_lossy(&out.stderr).trim().to_owned();
-    // The exit code cannot decide this: some versions of `attrd_updater` report a missing
-    // attribute as a schema error.
-    if stderr.contains("does not exist") || stderr.contains("No such device") {
-        return Err(BackendError::NotFound(program, stderr));
-    }
-    Err(BackendError::CommandFailed(program, stderr))
+    Err(BackendError::CommandFailed { program, code: out.status.code(), stderr })
 }

@@ -1,6 +1,8 @@
 //! An operator's decisions on a ticket's data, and the questions of the nodes that have its copies.
 
-use tierce_api::control::{Done, Reply};
+use std::collections::BTreeMap;
+
+use tierce_api::control::{CopyFacts, Done, Reply};
 use tierce_config::Config;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::command::Command;
@@ -86,7 +88,7 @@ impl Client<'_> {
     }
 
     /// Answers the agent of a node, as soon as the situation of some copy is not in `unless`.
-    pub(super) async fn copies(&self, node: String, unless: &[u64]) -> Reply {
+    pub(super) async fn copies(&self, node: String, unless: &[u64]) -> BTreeMap<String, CopyFacts> {
         let config = self.shared.config();
         if config.own_nodes().iter().any(|known| known.name == node) {
             self.shared.state().nodes_heard.insert(node, std::time::Instant::now());
@@ -98,18 +100,22 @@ impl Client<'_> {
             let tickets = facts(self.shared, names.clone()).await;
             let same = tickets.values().map(|facts| &facts.situation).eq(unless);
             if !same || timeout_at(self.begun + COPY_POLL, changed.changed()).await.is_err() {
-                return Reply::Copies { tickets };
+                return tickets;
             }
         }
     }
 
     /// Commits what the agent of a node says of its copy.
-    pub(super) async fn commit_copy(&self, n: TicketName, op: Box<DataOp>) -> Answer {
+    pub(super) async fn commit_data_op(
+        &self,
+        n: TicketName,
+        op: Box<DataOp>,
+    ) -> Answer<BTreeMap<String, CopyFacts>> {
         if op.speaker() != Some(self.shared.name.as_str()) {
             return Err(usage("the operation is not about a copy at this site"));
         }
         self.command(Command::Data { name: n.clone(), op }, Some(n.as_str())).await?;
-        Ok(Reply::Copies { tickets: facts(self.shared, vec![n.to_string()]).await })
+        Ok(facts(self.shared, vec![n.to_string()]).await)
     }
 
     /// Rewinds or reseeds this machine's copy.
@@ -162,5 +168,5 @@ pub(in crate::control) async fn rejoin(
         error(code::ERROR, why.to_string(), effect, inspect(Some(n)), next)
     })?;
     let (text, took_ms) = (format!("the copy of {n} was {said}"), ms(begun.elapsed()));
-    Ok(Reply::Done(Done { text, term: None, index: None, took_ms }))
+    Ok(Done { text, term: None, index: None, took_ms })
 }

@@ -33,6 +33,7 @@ use tierce_ticket::time::HolderTime;
 
 pub(crate) use part::{Action, Part, PartPlan, PartState, Verdict};
 
+use super::endpoints::EndpointError;
 use super::limits::{MAX_STOP_RETRY_TIMEOUT, MIN_STOP, PROBE_FRESH, STOP_RETRY, STOP_RETRY_LATE};
 use crate::runner::RunPhase;
 
@@ -52,7 +53,7 @@ pub(crate) struct Plan {
 }
 
 /// What may happen.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum Input {
     /// Dependents may run.
     Run(Term),
@@ -71,12 +72,12 @@ pub(crate) enum Input {
     /// An action ended.
     Acted { part: usize, serial: u64, verdict: Verdict },
     /// The endpoints are open, or why not.
-    Opened { serial: u64, outcome: Result<(), String> },
+    Opened { serial: u64, outcome: Result<(), EndpointError> },
     /// The ticket cannot be held here: its endpoints belong to another holder, or the guard refuses
     /// it.
     Hopeless(String),
     /// The endpoints are shut, or why that is not known.
-    Shut { serial: u64, outcome: Result<(), String> },
+    Shut { serial: u64, outcome: Result<(), EndpointError> },
     /// The guard has acknowledged this term.
     Armed(Term),
     /// There is no guard at present.
@@ -514,7 +515,7 @@ impl Machine {
         }
     }
 
-    fn opened(&mut self, serial: u64, outcome: Result<(), String>) {
+    fn opened(&mut self, serial: u64, outcome: Result<(), EndpointError>) {
         let Endpoint::Opening { serial: asked, term } = self.endpoint else { return };
         if asked != serial {
             return;
@@ -530,7 +531,7 @@ impl Machine {
         }
     }
 
-    fn shut(&mut self, now: HolderTime, serial: u64, outcome: Result<(), String>) {
+    fn shut(&mut self, now: HolderTime, serial: u64, outcome: Result<(), EndpointError>) {
         if self.endpoint != (Endpoint::Shutting { serial }) {
             return;
         }

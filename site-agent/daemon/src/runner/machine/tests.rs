@@ -543,15 +543,15 @@ fn refused() -> Verdict {
 #[test]
 fn a_retry_starts_what_failed_but_nothing_after_a_stop() {
     for stopped in [false, true] {
-        for input in [Input::Retry, Input::Reconfigure] {
+        for input in [|| Input::Retry, || Input::Reconfigure] {
             let mut node = Node::rested(plan(&["a", "b"]));
             node.script.push_back((1, Action::Start, refused()));
             node.run(5);
             assert_eq!(node.m.phase(), RunPhase::Failed);
-            node.input(input.clone());
+            node.input(input());
             if stopped {
                 node.stop(5);
-                node.input(input);
+                node.input(input());
             }
             node.m.resume(at(node.now));
             node.drain();

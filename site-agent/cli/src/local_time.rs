@@ -2,14 +2,29 @@
 
 use std::time::SystemTime;
 
-use jiff::Zoned;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use tierce_cib::time::Moment;
 
 /// Now. A clock before 1970, or beyond what a calendar can say, is nothing to decide by.
 pub(crate) fn now() -> Option<Moment> {
-    let now = Zoned::try_from(SystemTime::now()).ok()?;
-    let seconds = Some(now.timestamp().as_second()).filter(|seconds| *seconds >= 0)?;
-    Moment::from_epoch(seconds, now.offset().seconds())
+    let now = Timestamp::try_from(SystemTime::now()).ok()?;
+    let seconds = Some(now.as_second()).filter(|seconds| *seconds >= 0)?;
+    Moment::from_epoch(seconds, system_zone().to_offset(now).seconds())
+}
+
+/// Returns the system's time zone, possibly without its name.
+///
+/// [`TimeZone::system`] first lists all of /usr/share/zoneinfo. That takes 1.5 ms, which is longer
+/// than the simulation of a small cluster.
+fn system_zone() -> TimeZone {
+    if std::env::var_os("TZ").is_none()
+        && let Ok(data) = std::fs::read("/etc/localtime")
+        && let Ok(zone) = TimeZone::tzif("Local", &data)
+    {
+        return zone;
+    }
+    TimeZone::system()
 }
 
 #[cfg(test)]

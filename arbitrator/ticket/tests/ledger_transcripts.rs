@@ -1,13 +1,13 @@
 //! Transcripts: what a cluster does, line by line, as the recorded specification of its behaviour.
 //!
-//! Each file under `tests/ledger/` is one story. A block `run` holds commands, one a line; what
-//! follows `----` is the trace (`quietly` before a command: without it). After a wanted change of
-//! behaviour record anew with `REWRITE=1`, then read the difference.
+//! Each file under `tests/ledger/` is one story: blocks of commands, one a line. Its snapshot shows
+//! the trace after each block (`quietly` before a command: without it). After a wanted change of
+//! behaviour record anew with `INSTA_UPDATE=always`, then read the difference.
 
 use std::fmt::Write as _;
+use std::fs;
 use std::time::Duration;
 
-use datadriven::{TestCase, walk};
 use tierce_ticket::configuration::Configuration;
 use tierce_ticket::ids::MemberId;
 
@@ -142,10 +142,9 @@ fn edit(what: &str, m: MemberId, next: &mut Configuration) {
     next.next_member = next.next_member.max(MemberId(m.0 + 1));
 }
 
-fn run(story: &mut Story, case: &TestCase) -> String {
-    assert_eq!(case.directive, "run", "the only kind of block");
+fn run(story: &mut Story, block: &str) -> String {
     let mut out = String::new();
-    for line in case.input.lines().filter(|l| !l.trim().is_empty()) {
+    for line in block.lines().filter(|line| !line.starts_with('#')) {
         let quiet = line.starts_with("quietly ");
         let line = line.trim_start_matches("quietly ");
         let said = story.perform(line);
@@ -160,13 +159,17 @@ fn run(story: &mut Story, case: &TestCase) -> String {
             let _ = writeln!(out, "{}", said.trim_end());
         }
     }
-    if out.is_empty() { "ok\n".to_owned() } else { out }
+    format!("{block}\n----\n{}", if out.is_empty() { "ok\n" } else { &out })
 }
 
 #[test]
 fn the_ledger_does_what_its_transcripts_say() {
-    walk(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ledger"), |file| {
+    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ledger")).unwrap() {
+        let path = entry.unwrap().path();
+        let script = fs::read_to_string(&path).unwrap();
         let mut story = Story::new();
-        file.run(|case| run(&mut story, case));
-    });
+        let blocks = script.split("\n\n").map(|block| run(&mut story, block.trim()));
+        let transcript = blocks.collect::<Vec<_>>().join("\n");
+        insta::assert_snapshot!(path.file_stem().unwrap().to_str().unwrap(), transcript);
+    }
 }

@@ -70,51 +70,51 @@ fn said(made: &Made, line: usize) -> (&str, Level) {
 #[test]
 fn a_whole_file_becomes_ours_without_comments_on_keys_that_are_gone() {
     let made = imported(FULL, "/etc/booth/booth.conf --site paris --name 10.0.0.2=rome");
-    let expected = r#"tenant = "booth"
-site = "paris"
-data = "/var/lib/tierce"
-# Here `tierce init` makes the authority, which renews all certificates.
-ca = "/etc/tierce/ca"
-listen = "0.0.0.0:9930"
-profile = "cautious"
+    insta::assert_snapshot!(made.text, @r#"
+    tenant = "booth"
+    site = "paris"
+    data = "/var/lib/tierce"
+    # Here `tierce init` makes the authority, which renews all certificates.
+    ca = "/etc/tierce/ca"
+    listen = "0.0.0.0:9930"
+    profile = "cautious"
 
-[cluster]
-manager = "pacemaker"
+    [cluster]
+    manager = "pacemaker"
 
-[guard]
-last-resort = "sysrq"
+    [guard]
+    last-resort = "sysrq"
 
-[[member]]
-name = "paris"
-role = "site"
-addresses = ["10.0.0.1:9930"]
+    [[member]]
+    name = "paris"
+    role = "site"
+    addresses = ["10.0.0.1:9930"]
 
-[[member]]
-name = "rome"
-role = "site"
-addresses = ["10.0.0.2:9930"]
+    [[member]]
+    name = "rome"
+    role = "site"
+    addresses = ["10.0.0.2:9930"]
 
-[[member]]
-name = "arbitrator-1"
-role = "arbitrator"
-addresses = ["10.0.0.3:9930"]
+    [[member]]
+    name = "arbitrator-1"
+    role = "arbitrator"
+    addresses = ["10.0.0.3:9930"]
 
-[[ticket]]
-name = "web"
-mode = "auto"
-# booth moves a ticket whenever it is lost; without this line, once an hour at the most.
-one-move-per = "0s"
-stop-budget = "20s"
-require = { replica = "yes" }
+    [[ticket]]
+    name = "web"
+    mode = "auto"
+    # booth moves a ticket whenever it is lost; without this line, once an hour at the most.
+    one-move-per = "0s"
+    stop-budget = "20s"
+    require = { replica = "yes" }
 
-[[ticket.gate]]
-handler = ["/usr/share/booth/service-runnable", "web"]
+    [[ticket.gate]]
+    handler = ["/usr/share/booth/service-runnable", "web"]
 
-[[ticket]]
-name = "db/1"
-mode = "manual"
-"#;
-    assert_eq!(made.text, expected);
+    [[ticket]]
+    name = "db/1"
+    mode = "manual"
+    "#);
     assert!(made.findings.iter().any(|f| f.what.contains("comments are not copied")));
     let rome = imported(FULL, "booth.conf --site 10.0.0.2").text;
     assert!(!rome.contains("\nca ="), "one site has the authority: {rome}");

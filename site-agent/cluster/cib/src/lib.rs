@@ -24,6 +24,7 @@
 //! | [`xpath`] | queries |
 //! | [`rings`] | finds cycles of orderings |
 //! | [`lint`] | finds values that will not do what was meant |
+//! | [`durations`] | finds the invalid durations that a change introduces |
 //! | [`agents`] | checks resources against the meta-data of their agents |
 //! | [`fencing`] | checks that there is a way to fence |
 //! | [`verify`] | runs all checks |
@@ -35,6 +36,7 @@
 
 pub mod agents;
 pub mod canonical;
+pub mod durations;
 pub mod fencing;
 mod format;
 pub mod ids;

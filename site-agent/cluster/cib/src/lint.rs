@@ -3,11 +3,11 @@
 //! An invalid date makes its condition false for ever. An invalid timeout falls back to the
 //! default. Pacemaker accepts both, so they are only warnings.
 
+use crate::durations;
 use crate::pairs;
 use crate::rules;
 use crate::schema::{Problem, Severity};
 use crate::time::Moment;
-use crate::values;
 use crate::xml::{Document, Element};
 
 /// All such values of a configuration, in the order of the text.
@@ -25,9 +25,11 @@ pub fn check(doc: &Document) -> Vec<Problem> {
                 warn("its parts are no whole numbers".to_owned(), "as in hours=\"12\"");
             }
             "date_spec" => ranges(element, &mut warn),
-            "op" => durations(element, &["interval", "timeout", "start-delay"], &mut warn),
-            "op_expression" => durations(element, &["interval"], &mut warn),
-            "nvpair" => problems.extend(pairs::check(element)),
+            "op" | "op_expression" => problems.extend(durations::check(element)),
+            "nvpair" => match pairs::check(element) {
+                Some(problem) => problems.push(problem),
+                None => problems.extend(durations::check(element)),
+            },
             "operations" => problems.extend(pairs::doubles(element)),
             _ => {}
         }
@@ -54,17 +56,6 @@ fn ranges(spec: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
         if rules::in_number_range(range, 0).is_none() {
             let what = format!("{name}={range:?} is no range: the condition never holds");
             warn(what, "as in 12, 9-17, 9- or -17");
-        }
-    }
-}
-
-fn durations(op: Element<'_>, names: &[&str], warn: &mut dyn FnMut(String, &str)) {
-    for name in names {
-        if let Some(text) = op.attr(name)
-            && values::duration_ms(text).is_none()
-        {
-            let what = format!("{name}={text:?} is no duration: the default counts");
-            warn(what, "as in 10s, 1min, 500ms or PT5M");
         }
     }
 }

@@ -9,6 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use tierce_cib::canonical;
+use tierce_cib::durations;
 use tierce_cib::ids::Ids;
 use tierce_cib::refs::remote_names;
 use tierce_cib::rules::Situation;
@@ -111,6 +112,11 @@ pub enum Consequence {
         /// What is wrong, with its line.
         what: String,
     },
+    /// A new or changed duration cannot be parsed.
+    InvalidDuration {
+        /// The element, its value, and examples of valid ones.
+        what: String,
+    },
 }
 
 /// What a cluster option can switch off for the whole site.
@@ -168,13 +174,20 @@ impl Consequence {
             | Self::Unfenced { .. }
             | Self::Unprotected { .. }
             | Self::Unfit { .. }
+            | Self::InvalidDuration { .. }
             | Self::Stops { .. } => true,
         }
     }
 
     /// Whether it also blocks a single change by a command, which cannot be forced.
     fn concerns_commands(&self) -> bool {
-        matches!(self, Self::Foreign { .. } | Self::Swapped { .. } | Self::Untied { .. })
+        matches!(
+            self,
+            Self::Foreign { .. }
+                | Self::Swapped { .. }
+                | Self::Untied { .. }
+                | Self::InvalidDuration { .. }
+        )
     }
 
     /// What happens if the configuration is forced.
@@ -202,6 +215,7 @@ impl Consequence {
             Self::Interrupts { resources } => format!("{} interrupted", are(resources)),
             Self::Absent { .. } => "what uses them does not start on this machine".to_owned(),
             Self::Unfit { .. } => "it does not start, or runs otherwise than was meant".to_owned(),
+            Self::InvalidDuration { .. } => "the default applies instead".to_owned(),
         }
     }
 }
@@ -297,7 +311,7 @@ impl fmt::Display for Consequence {
             Self::Absent { agents } => {
                 write!(f, "{} not on this machine: nothing is said of what uses it", are(agents))
             }
-            Self::Unfit { what } => f.write_str(what),
+            Self::Unfit { what } | Self::InvalidDuration { what } => f.write_str(what),
         }
     }
 }
@@ -338,6 +352,7 @@ pub fn compare(
     found.extend(names(live, new, node_list));
     let after = taken(live, new, node_list);
     found.extend(tickets(live, &after));
+    found.extend(invalid_durations(live, new));
     found.extend(unfenced(live, &after));
     found.extend(unprotected(live, &after, now));
     found.extend(plans(live, &after, now));
@@ -352,7 +367,13 @@ pub(crate) fn compare_change(
     node_list: &NodeList,
 ) -> Vec<Consequence> {
     let found = names(live, new, node_list).into_iter().chain(tickets(live, new));
-    found.filter(Consequence::concerns_commands).collect()
+    found.chain(invalid_durations(live, new)).filter(Consequence::concerns_commands).collect()
+}
+
+fn invalid_durations(live: &Document, new: &Document) -> impl Iterator<Item = Consequence> {
+    durations::newly_invalid(live, new).into_iter().map(|problem| Consequence::InvalidDuration {
+        what: format!("{}: {} ({})", problem.element, problem.what, problem.allowed),
+    })
 }
 
 fn older(live: &Document, new: &Document) -> Option<Consequence> {

@@ -171,3 +171,35 @@ fn a_command_does_not_take_a_ticket_from_what_needs_it_either() {
     );
     assert!(site.answers[&2].clone().unwrap_err().to_string().contains("this site has no node x1"));
 }
+
+#[test]
+fn a_new_invalid_duration_is_refused_but_an_existing_one_blocks_no_change() {
+    let mut site = site();
+    let add_monitor = |text: String| {
+        let start = r#"<primitive id="r3" class="ocf" provider="pacemaker" type="Dummy""#;
+        let op = r#"<op id="slow" name="monitor" interval="10s" timeout="soon"/>"#;
+        let primitive = format!("{start}><operations>{op}</operations></primitive>");
+        text.replace(&format!("{start}/>"), &primitive)
+    };
+    let new = Box::new(file(&site.text(0), add_monitor));
+    site.input(0, Input::Push { number: 1, new: new.clone(), force: false });
+    site.input(0, Input::Patch { number: 2, text: editing(&site.text(0), add_monitor) });
+    site.settle(20_000);
+    for number in [1, 2] {
+        let error = site.answers[&number].clone().unwrap_err().to_string();
+        assert!(error.contains(r#"<op id="slow">: timeout="soon" is no duration"#), "{error}");
+    }
+    assert!(!site.text(0).contains("soon"));
+
+    site.input(0, Input::Push { number: 3, new, force: true });
+    site.settle(20_000);
+    assert_eq!(site.answers[&3], Ok(()));
+    for (number, from, to, is_accepted) in
+        [(4, "10s", "11s", true), (5, "soon", "-5s", false), (6, "soon", "PT1M", true)]
+    {
+        let new = Box::new(file(&site.text(0), |text| text.replace(from, to)));
+        site.input(0, Input::Push { number, new, force: false });
+        site.settle(20_000);
+        assert_eq!(site.answers[&number].is_ok(), is_accepted, "{to}");
+    }
+}

@@ -1,0 +1,116 @@
+//! Finds durations that cannot be parsed.
+//!
+//! The scheduler uses the default instead, as Pacemaker does. So such a value is only a warning in
+//! a file, but a site refuses a change that introduces one.
+
+use std::collections::BTreeSet;
+
+use crate::schema::{Problem, Severity};
+use crate::values;
+use crate::views::options::KNOWN;
+use crate::xml::{Document, Element};
+
+const OPERATION_DURATIONS: &[&str] = &["interval", "timeout", "start-delay"];
+const RESOURCE_DURATIONS: &[&str] = &["failure-timeout", "remote-connect-timeout"];
+const CLUSTER_DURATIONS: &[&str] = &[
+    "cluster-delay",
+    "cluster-recheck-interval",
+    "dc-deadtime",
+    "election-timeout",
+    "fencing-timeout",
+    "fencing-watchdog-timeout",
+    "join-finalization-timeout",
+    "join-integration-timeout",
+    "node-pending-timeout",
+    "priority-fencing-delay",
+    "shutdown-escalation",
+    "shutdown-lock-limit",
+    "transition-delay",
+];
+
+/// Returns the invalid durations in the configuration of `new`, except those that `old` has with
+/// the same element, name and value.
+pub fn newly_invalid(old: &Document, new: &Document) -> Vec<Problem> {
+    let mut problems = check_configuration(new);
+    if !problems.is_empty() {
+        let existing = check_configuration(old);
+        let existing: BTreeSet<_> = existing.iter().map(|p| (&p.element, &p.what)).collect();
+        problems.retain(|p| !existing.contains(&(&p.element, &p.what)));
+    }
+    problems
+}
+
+fn check_configuration(doc: &Document) -> Vec<Problem> {
+    let configuration = doc.root().child("configuration");
+    configuration.into_iter().flat_map(Element::descendants).flat_map(check).collect()
+}
+
+/// Returns a warning for each invalid duration in the attributes of `element`.
+pub(crate) fn check(element: Element<'_>) -> Vec<Problem> {
+    let warn = |(name, text): (&str, &str)| {
+        values::duration_ms(text).is_none().then(|| {
+            let what = format!("{name}={text:?} is no duration");
+            let problem = Problem::new(element, what, "as in 10s, 1min, 500ms or PT5M");
+            Problem { severity: Severity::Warning, ..problem }
+        })
+    };
+    match element.name() {
+        "op" | "op_expression" => {
+            let durations = element.attrs().filter(|(name, _)| OPERATION_DURATIONS.contains(name));
+            durations.filter_map(warn).collect()
+        }
+        "nvpair" => duration_setting(element).and_then(warn).into_iter().collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the name and value of a pair, if that value must be a duration.
+fn duration_setting(pair: Element<'_>) -> Option<(&str, &str)> {
+    let name = pair.attr("name")?;
+    let value = pair.attr("value").filter(|value| *value != "#default")?;
+    let set = pair.parent()?;
+    let owner = set.parent()?;
+    let is_duration = match (set.name(), owner.name()) {
+        ("cluster_property_set", _) => {
+            let renamed = KNOWN.iter().find(|known| known.old_name == Some(name));
+            let name = renamed.map_or(name, |known| known.name);
+            // A negative value asks Pacemaker to derive this timeout from SBD's.
+            let is_derived = name == "fencing-watchdog-timeout"
+                && value.strip_prefix('-').and_then(values::duration_ms).is_some();
+            CLUSTER_DURATIONS.contains(&name) && !is_derived
+        }
+        ("meta_attributes", _) if value == "default" => false,
+        ("meta_attributes", "op" | "op_defaults") => OPERATION_DURATIONS.contains(&name),
+        ("meta_attributes", "alert" | "recipient") => name == "timeout",
+        ("meta_attributes", _) => RESOURCE_DURATIONS.contains(&name),
+        _ => name == "reconnect_interval" && owner.attr("type") == Some("remote"),
+    };
+    is_duration.then_some((name, value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pair_is_checked_only_where_it_is_read_as_a_duration() {
+        for (owner, set, name, value, problems) in [
+            ("op_defaults", "meta_attributes", "timeout", "soon", 1),
+            ("op_defaults", "meta_attributes", "timeout", "#default", 0),
+            ("op", "meta_attributes", "start-delay", "-5s", 1),
+            ("alert", "meta_attributes", "timeout", "soon", 1),
+            ("clone", "meta_attributes", "failure-timeout", "1d", 1),
+            ("clone", "meta_attributes", "failure-timeout", "P1D", 0),
+            ("primitive", "instance_attributes", "timeout", "soon", 0),
+            ("crm_config", "cluster_property_set", "stonith-timeout", "6Os", 1),
+            ("crm_config", "cluster_property_set", "stonith-watchdog-timeout", "-1", 0),
+        ] {
+            let doc = Document::parse(format!(
+                "<cib><configuration><{owner}><{set}><nvpair name='{name}' value='{value}'/>
+                 </{set}></{owner}></configuration></cib>"
+            ));
+            let found = check_configuration(&doc.unwrap());
+            assert_eq!(found.len(), problems, "{owner}: {name}={value}");
+        }
+    }
+}

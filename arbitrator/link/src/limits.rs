@@ -10,9 +10,6 @@ use crate::error::LinkError;
 
 /// Largest frame on a stream: 4 MiB. Larger states go in parts (snapshots: 256 KiB each).
 pub const MAX_FRAME_BYTES: usize = 4 << 20;
-/// A datagram up to this size fits every path that QUIC works on (1,200 bytes of UDP payload less
-/// the packet's own overhead).
-pub const SAFE_DATAGRAM_BYTES: usize = 1_100;
 /// Largest first frame (the greeting) that is read from a peer.
 pub const MAX_HELLO_BYTES: usize = 256;
 /// Largest message of the join protocol: a certificate, an authority and a revocation list.

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{Packer, Unpacker, damaged, failed, read_up_to, settle, write_zeros};
 use crate::error::StoreError;
-use crate::ids::{Owner, SegmentGeneration, SegmentNo, Seq, StoreUuid};
+use crate::ids::{Owner, SegmentNo, Seq, StoreUuid};
 use crate::limits::{BLOCK_BYTES, FORMAT_VERSION, NAME_MAX_BYTES, SECTOR_BYTES};
 use crate::sector::{Seal, Sector};
 
@@ -33,7 +33,6 @@ pub(crate) struct Control {
     pub(crate) owner: Owner,
     /// Openings so far.
     pub(crate) incarnation: u64,
-    pub(crate) generation: SegmentGeneration,
     /// The live segment: it begins with the checkpoint from which recovery begins.
     pub(crate) live: SegmentNo,
     /// The oldest segment that must be there.
@@ -71,7 +70,6 @@ fn encode(control: &Control) -> [u8; SECTOR_BYTES] {
         .bytes(&control.store.0)
         .u64(control.turn)
         .u64(control.incarnation)
-        .u32(control.generation.0)
         .u64(control.live.0)
         .u64(control.oldest.0)
         .u64(control.floor.0)
@@ -105,13 +103,12 @@ fn decode_fields(tag: u64, fields: &mut Unpacker<'_>) -> Option<Control> {
     let store = StoreUuid(fields.array()?);
     let turn = fields.u64()?;
     let incarnation = fields.u64()?;
-    let generation = SegmentGeneration(fields.u32()?);
     let live = SegmentNo(fields.u64()?);
     let oldest = SegmentNo(fields.u64()?);
     let floor = Seq(fields.u64()?);
     let owner = Owner { tenant: fields.text()?, member: fields.text()? };
     let sane = turn == tag && oldest.0 >= 1 && oldest <= live && fields.only_zeros_left();
-    let control = Control { turn, store, owner, incarnation, generation, live, oldest, floor };
+    let control = Control { turn, store, owner, incarnation, live, oldest, floor };
     sane.then_some(control)
 }
 
@@ -222,7 +219,6 @@ mod tests {
             store: StoreUuid([3; 16]),
             owner: Owner { tenant: "t".repeat(NAME_MAX_BYTES), member: "m".repeat(NAME_MAX_BYTES) },
             incarnation: 4,
-            generation: SegmentGeneration(2),
             live: SegmentNo(9),
             oldest: SegmentNo(2),
             floor: Seq(77),
@@ -240,7 +236,9 @@ mod tests {
         let mut fields = Packer::default().bytes(MAGIC).u32(FORMAT_VERSION + 1).0;
         fields.extend_from_slice(b"whatever a later format says");
         let sector = Seal::new(DOMAIN, None, 0).single(0, 5, &fields);
-        assert!(matches!(decode(&sector), SectorContent::OtherVersion(3)));
+        assert!(
+            matches!(decode(&sector), SectorContent::OtherVersion(v) if v == FORMAT_VERSION + 1)
+        );
     }
 
     #[test]

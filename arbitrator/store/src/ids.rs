@@ -80,8 +80,3 @@ impl fmt::Display for SegmentNo {
         write!(f, "{}", self.0)
     }
 }
-
-/// Cluster generation, as it prefixes the terms of tickets. The store only carries it: each segment
-/// header says under which generation it was begun.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct SegmentGeneration(pub u32);

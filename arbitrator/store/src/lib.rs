@@ -62,7 +62,7 @@ mod writer;
 pub use control::check_format;
 pub use disk::check_room;
 pub use error::StoreError;
-pub use ids::{Owner, SegmentGeneration, Seq, StoreUuid};
+pub use ids::{Owner, Seq, StoreUuid};
 pub use record::{OwnedRecord, RecordRef};
 pub use replay::{Replay, Retained};
 pub use store::{Recovered, Retention, Store};

@@ -1,7 +1,7 @@
 //! Every bound of this crate, in one place, with where its number comes from.
 
 /// Version of everything on disk, including the callers' records. Any other version is refused.
-pub const FORMAT_VERSION: u32 = 2;
+pub const FORMAT_VERSION: u32 = 3;
 
 /// The unit that a disk writes whole or not at all: the smallest sector in use.
 pub const SECTOR_BYTES: usize = 512;
@@ -24,9 +24,6 @@ pub const ROOM_BYTES: u64 = 2 * SEGMENT_GROWTH_MAX_BYTES;
 
 /// A segment larger than this needs a checkpoint first: bounds recovery to about a second.
 pub const SEGMENT_MAX_BYTES: u64 = 256 * 1024 * 1024;
-
-/// The caller should checkpoint once the live segment exceeds this size.
-pub const CHECKPOINT_HINT_BYTES: u64 = 4 * 1024 * 1024;
 
 /// One record; a snapshot of 10,000 tickets is about 2 MiB, so this is eight of those.
 pub const RECORD_MAX_BYTES: usize = 16 * 1024 * 1024;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{Packer, Unpacker, damaged, failed, read_up_to, settle, sync_dir, write_zeros};
 use crate::error::StoreError;
-use crate::ids::{SegmentGeneration, SegmentNo, Seq, StoreUuid};
+use crate::ids::{SegmentNo, Seq, StoreUuid};
 use crate::limits::{BLOCK_BYTES, FORMAT_VERSION, SECTOR_BYTES, SEGMENT_ALIGN_BYTES};
 use crate::record::{BatchDecoder, Stored};
 use crate::sector::{SECTORS_PER_BLOCK, Seal, Sector};
@@ -32,7 +32,6 @@ pub(crate) struct Header {
     pub(crate) store: StoreUuid,
     pub(crate) number: SegmentNo,
     pub(crate) first: Seq,
-    pub(crate) generation: SegmentGeneration,
 }
 
 pub(crate) fn path_of(dir: &Path, number: SegmentNo) -> PathBuf {
@@ -80,8 +79,7 @@ pub(crate) fn create(dir: &Path, header: &Header, checkpoint: &[u8]) -> Result<F
         .u32(FORMAT_VERSION)
         .bytes(&header.store.0)
         .u64(header.number.0)
-        .u64(header.first.0)
-        .u32(header.generation.0);
+        .u64(header.first.0);
     let head = Seal::new(HEADER_DOMAIN, None, 0).single(0, header.number.0, &fields.0);
     let seal = batch_seal(&header.store, header.number);
     let batch = seal_batch(seal, BLOCK_BYTES, header.first, checkpoint);
@@ -164,8 +162,7 @@ fn decode_header(data: &[u8]) -> Option<(u32, Header)> {
     let store = StoreUuid(fields.array()?);
     let number = SegmentNo(fields.u64()?);
     let first = Seq(fields.u64()?);
-    let generation = SegmentGeneration(fields.u32()?);
-    Some((version, Header { store, number, first, generation }))
+    Some((version, Header { store, number, first }))
 }
 
 /// The end of a segment, as it was found.

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use crate::control::{self, Control};
 use crate::disk::{damaged, failed, sync_dir, write_zeros};
 use crate::error::StoreError;
-use crate::ids::{Owner, SegmentGeneration, SegmentNo, Seq, StoreUuid};
+use crate::ids::{Owner, SegmentNo, Seq, StoreUuid};
 use crate::limits;
 use crate::pulse::{Floor, Pulse};
 use crate::record::{OwnedRecord, RecordRef, encode_batch};
@@ -53,8 +53,6 @@ pub struct Recovered {
     /// How often it was opened, including this time. It is durable. Peers are told, because only
     /// they can recognize an older copy: its number repeats or goes back.
     pub incarnation: u64,
-    /// Cluster generation under which the live segment was begun.
-    pub generation: SegmentGeneration,
     /// Records of the last checkpoint, then all that followed.
     pub records: Vec<OwnedRecord>,
     /// How many of `records` are the checkpoint.
@@ -75,7 +73,6 @@ pub struct Store {
     /// Segments with their sizes, oldest first; the last one is live.
     segments: VecDeque<(SegmentNo, u64)>,
     next: Seq,
-    generation: SegmentGeneration,
     retention: Retention,
     poison: Option<Arc<str>>,
 }
@@ -130,15 +127,14 @@ impl Store {
             remove(&segment::path_of(dir, number))?;
         }
         let store = StoreUuid::random().map_err(|e| failed("drawing an identity for", dir, e))?;
-        let (number, generation) = (SegmentNo(1), SegmentGeneration::default());
-        let header = Header { store, number, first: Seq(1), generation };
+        let number = SegmentNo(1);
+        let header = Header { store, number, first: Seq(1) };
         let fresh = segment::create(dir, &header, &[])?;
         let mut control = Control {
             turn: 0,
             store,
             owner: owner.clone(),
             incarnation: 1,
-            generation,
             live: number,
             oldest: number,
             floor: Seq(0),
@@ -152,17 +148,7 @@ impl Store {
         let segments = VecDeque::from([(number, fresh.size)]);
         let live = Live::from(fresh);
         let dir = dir.to_path_buf();
-        Ok(Store {
-            dir,
-            control,
-            pulse,
-            live,
-            segments,
-            next: Seq(1),
-            generation,
-            retention,
-            poison: None,
-        })
+        Ok(Store { dir, control, pulse, live, segments, next: Seq(1), retention, poison: None })
     }
 
     /// Opens the store of `owner` in `dir` and recovers it, or says why it is refused.
@@ -210,7 +196,6 @@ impl Store {
         let recovered = Recovered {
             store_id: control.store,
             incarnation: control.incarnation,
-            generation: recovery.generation,
             records: recovery.records,
             checkpoint_records: recovery.checkpoint_records,
             last_seq: control.floor,
@@ -218,7 +203,6 @@ impl Store {
         };
         let store = Store {
             dir: dir.to_path_buf(),
-            generation: control.generation,
             control,
             pulse,
             live: recovery.live,
@@ -289,7 +273,6 @@ fn take_stock(dir: &Path, control: &Control) -> Result<VecDeque<(SegmentNo, u64)
 
 struct Recovery {
     live: Live,
-    generation: SegmentGeneration,
     next: Seq,
     records: Vec<OwnedRecord>,
     checkpoint_records: usize,
@@ -299,7 +282,7 @@ struct Recovery {
 /// Reads the live segment, checks that it reaches what is known to be acknowledged, and zeroes a
 /// torn end, durably.
 fn recover_live(dir: &Path, control: &Control, acknowledged: Seq) -> Result<Recovery, StoreError> {
-    let (header, mut reader) = Reader::open(dir, control.live, &control.store)?;
+    let (_, mut reader) = Reader::open(dir, control.live, &control.store)?;
     let mut records = Vec::new();
     let mut checkpoint_records = 0;
     let tail = loop {
@@ -331,7 +314,6 @@ fn recover_live(dir: &Path, control: &Control, acknowledged: Seq) -> Result<Reco
     }
     Ok(Recovery {
         live: Live { file, path, end: tail.end, size },
-        generation: header.generation,
         next: reached,
         records,
         checkpoint_records,
@@ -343,18 +325,9 @@ fn recover_live(dir: &Path, control: &Control, acknowledged: Seq) -> Result<Reco
 
 impl Store {
     /// Identity of the store.
-    pub fn store_id(&self) -> StoreUuid {
+    #[cfg(test)]
+    pub(crate) fn store_id(&self) -> StoreUuid {
         self.control.store
-    }
-
-    /// Whose store it is.
-    pub fn owner(&self) -> &Owner {
-        &self.control.owner
-    }
-
-    /// How often it was opened, this time included.
-    pub fn incarnation(&self) -> u64 {
-        self.control.incarnation
     }
 
     /// Number of the last record, or 0.
@@ -362,25 +335,9 @@ impl Store {
         Seq(self.next.0 - 1)
     }
 
-    /// Bytes used in the live segment: a checkpoint is due beyond
-    /// [`limits::CHECKPOINT_HINT_BYTES`].
-    pub fn live_bytes(&self) -> u64 {
-        self.live.end
-    }
-
     /// Bytes of all retained segments.
-    pub fn retained_bytes(&self) -> u64 {
+    fn retained_bytes(&self) -> u64 {
         self.segments.iter().map(|(_, size)| size).sum()
-    }
-
-    /// The cluster generation that the next checkpoint writes into its segment header.
-    pub fn set_generation(&mut self, generation: SegmentGeneration) {
-        self.generation = generation;
-    }
-
-    /// True after a failed write or sync: every call fails and the process has to stop (R6).
-    pub fn is_poisoned(&self) -> bool {
-        self.poison.is_some()
     }
 
     /// Stores records as one batch: all of them or none. When it returns they are on the disk.
@@ -494,7 +451,6 @@ impl Store {
             store: self.control.store,
             number: self.control.live.following(),
             first: self.next,
-            generation: self.generation,
         };
         let fresh = segment::create(&self.dir, &header, &bytes)?;
         let next = self.next.plus(records.len() as u64);
@@ -503,7 +459,6 @@ impl Store {
 
         let mut control = self.control.clone();
         control.live = header.number;
-        control.generation = header.generation;
         control.floor = Seq(next.0 - 1);
         control.oldest = self.segments.get(doomed).map_or(header.number, |(number, _)| *number);
         control::write_both(&self.dir, &mut control)?;

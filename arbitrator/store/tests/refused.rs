@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::common::{Image, Worker, child_dir, memory_dir, owner, say};
-use tierce_store::{Owner, RecordRef, Retention, SegmentGeneration, Store, StoreError, limits};
+use tierce_store::{Owner, RecordRef, Retention, Store, StoreError, limits};
 use tierce_tests::stores::{contents, control_of_version};
 
 fn record(payload: &[u8]) -> RecordRef<'_> {
@@ -223,7 +223,6 @@ fn the_past_is_kept_within_its_bounds_and_the_live_segment_always_stays() {
     let path = dir.path().join("store");
     let bounds = Retention { max_bytes: 1024 * 1024, max_segments: 5 };
     let mut store = Store::create_with(&path, &owner(), bounds).unwrap();
-    store.set_generation(SegmentGeneration(3));
     let segments = || Image::of(&path).0.iter().filter(|(name, _)| name.contains("seg")).count();
     for _ in 0..20 {
         store.append(&[record(b"something")]).unwrap();
@@ -241,7 +240,6 @@ fn the_past_is_kept_within_its_bounds_and_the_live_segment_always_stays() {
     assert_eq!(segments(), 1, "one segment over the bound of all of them");
     drop(store);
     let (_, recovered) = Store::open(&path, &owner()).unwrap();
-    assert_eq!(recovered.generation, SegmentGeneration(3));
     assert_eq!(recovered.checkpoint_records, 1);
     assert_eq!(recovered.records[0].payload, large);
 }

@@ -51,8 +51,9 @@ fn batches_of_one_store_complete_in_order_and_share_their_syncs() {
     check_replay(&store, last.0);
     // A write of its own would have cost each batch a block of its own.
     let payload: usize = recovered.records.iter().map(|record| record.payload.len() + 24).sum();
-    let blocks = store.live_bytes() / 4096;
-    assert!(blocks < payload as u64 / 4096 * 11 / 10 + 20, "{blocks} blocks for {payload} bytes");
+    let segment = std::fs::read(path.join("segment-000000000001")).unwrap();
+    let blocks = segment.iter().rposition(|byte| *byte != 0).unwrap() / 4096 + 1;
+    assert!(blocks < payload / 4096 * 11 / 10 + 20, "{blocks} blocks for {payload} bytes");
 }
 
 #[test]

@@ -208,11 +208,6 @@ impl Gate {
         })
     }
 
-    /// True where ARP is gated as well.
-    pub fn gates_arp(&self) -> bool {
-        self.arp
-    }
-
     /// Puts an address under guard: shut until renewed.
     pub fn protect(&mut self, address: IpAddr) -> Result<(), GateError> {
         if self.addresses.contains_key(&address) {

@@ -22,8 +22,6 @@ pub const ACK: u16 = 4;
 pub const DUMP: u16 = 0x300;
 /// Put in the place of what exists.
 pub const REPLACE: u16 = 0x100;
-/// Refuse if it exists.
-pub const EXCL: u16 = 0x200;
 /// Create if it does not exist.
 pub const CREATE: u16 = 0x400;
 

@@ -76,11 +76,6 @@ impl Link {
     pub fn is_up(&self) -> bool {
         self.up
     }
-
-    /// Hardware address; `None` where there is no Ethernet, and nothing to announce.
-    pub fn mac(&self) -> Option<[u8; 6]> {
-        self.mac
-    }
 }
 
 /// Sets and removes service addresses in the current network namespace.

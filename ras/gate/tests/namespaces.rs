@@ -278,7 +278,6 @@ fn a_shut_address_does_not_answer_arp_and_an_open_one_does() {
         (sh(&format!("ip -n {c} neigh show {V4}")), answered)
     };
     let mut gate = lab.at_holder(|| open(Options::default(), &[V4]));
-    assert!(gate.gates_arp());
     let (state, answered) = neighbour();
     assert!(!state.contains("lladdr") && answered == 0, "{state}");
     // The socket belongs to the holder's namespace wherever the calling thread is.
@@ -552,7 +551,7 @@ fn an_announcement_moves_the_neighbours_to_this_node() {
     }
     let lab = Lab::new();
     let c = &lab.client;
-    let mac = lab.at_holder(|| {
+    lab.at_holder(|| {
         let mut vip = Vip::open().unwrap();
         let link = vip.link("veth0").unwrap();
         for address in [V4, V6] {
@@ -564,13 +563,13 @@ fn an_announcement_moves_the_neighbours_to_this_node() {
         std::thread::sleep(Duration::from_millis(1200));
         vip.announce(link, addr(V4)).unwrap();
         vip.announce(link, addr(V6)).unwrap();
-        link.mac().unwrap()
     });
-    let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
+    let link = sh(&format!("ip -n {} -brief link show veth0", lab.holder));
+    let mac = link.split_whitespace().nth(2).unwrap();
     wait_for("both neighbour entries change", Duration::from_secs(5), || {
         let text = sh(&format!("ip -n {c} neigh show"));
         let moved = |address: &str| {
-            text.lines().any(|line| line.starts_with(&format!("{address} ")) && line.contains(&mac))
+            text.lines().any(|line| line.starts_with(&format!("{address} ")) && line.contains(mac))
         };
         if moved(V4) && moved(V6) { Ok(()) } else { Err(text) }
     });

@@ -5,8 +5,8 @@ use std::time::Duration;
 use roxmltree::{Document, Node, ParsingOptions};
 use tierce_cib::values::exact_duration;
 
-use crate::limits::{DEFAULT_TIMEOUT, MAX_METADATA_NODES};
-use crate::spec::{Action, Timeouts};
+use crate::limits::MAX_METADATA_NODES;
+use crate::spec::Action;
 
 /// An agent's description, as far as it is used.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,17 +117,6 @@ impl Metadata {
         let restart: Vec<&str> =
             self.parameters.iter().filter(restart).map(|p| p.name.as_str()).collect();
         (knows && !restart.is_empty()).then_some(Reload { action, restart })
-    }
-
-    /// The timeouts that the agent advises, with the usual default where it advises none.
-    pub fn timeouts(&self) -> Timeouts {
-        let of = |name| self.timeout(name).unwrap_or(DEFAULT_TIMEOUT);
-        Timeouts { start: of("start"), stop: of("stop"), monitor: of("monitor") }
-    }
-
-    /// The advised timeout of an action. If it is listed several times, the longest.
-    pub fn timeout(&self, action: &str) -> Option<Duration> {
-        self.actions.iter().filter(|a| a.name == action).filter_map(|a| a.timeout).max()
     }
 }
 

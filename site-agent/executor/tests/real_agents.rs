@@ -90,12 +90,14 @@ async fn metadata_of_real_agents_is_read_whole() {
     let dummy = ResourceSpec::new("d", "ocf:heartbeat:Dummy").unwrap();
     let metadata = node.executor.metadata(&dummy).await.unwrap();
     assert_eq!(metadata.name, "Dummy");
-    assert_eq!(metadata.timeout("start"), Some(Duration::from_secs(20)));
+    let start = metadata.actions.iter().find(|action| action.name == "start").unwrap();
+    assert_eq!(start.timeout, Some(Duration::from_secs(20)));
     let address = ResourceSpec::new("ip", "ocf:heartbeat:IPaddr2").unwrap();
     let metadata = node.executor.metadata(&address).await.unwrap();
     assert!(metadata.parameters.iter().any(|p| p.name == "ip" && p.required));
     assert!(metadata.parameters.len() > 15, "longer than the usual limit of output");
-    assert_eq!(metadata.timeouts().start, Duration::from_secs(20));
+    let start = metadata.actions.iter().find(|action| action.name == "start").unwrap();
+    assert_eq!(start.timeout, Some(Duration::from_secs(20)));
     let none = ResourceSpec::new("x", "ocf:heartbeat:NoSuchThing").unwrap();
     let error = node.executor.metadata(&none).await.unwrap_err().to_string();
     assert!(error.contains("ocf:heartbeat:NoSuchThing"), "{error}");

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use tierce_store::{OwnedRecord, Owner, Seq, Store};
+use tierce_store::{OwnedRecord, Owner, Seq, Store, StoreError};
 use tierce_tests::random::Random;
 
 pub fn owner() -> Owner {
@@ -143,7 +143,8 @@ pub fn run_child(dir: &Path) -> ! {
         match result {
             Ok(_) => say(&format!("ack {last}")),
             Err(error) => {
-                assert!(store.is_poisoned(), "a failed store goes on");
+                let is_poisoned = matches!(store.pulse(), Err(StoreError::Poisoned { .. }));
+                assert!(is_poisoned, "a failed store goes on");
                 say(&format!("stop {error}"));
                 std::process::exit(3);
             }

@@ -35,13 +35,6 @@ pub struct Coverage {
     pub standby: usize,
 }
 
-impl Coverage {
-    /// Only some peers have the route. It works, but one more failure may break it.
-    pub fn is_degraded(self) -> bool {
-        (1..self.peers).contains(&(self.serving + self.standby))
-    }
-}
-
 impl Speakers {
     /// Starts a speaker for each peer on the current runtime.
     pub fn spawn(configs: Vec<SpeakerConfig>) -> Result<Self, BgpError> {

@@ -18,14 +18,14 @@ async fn a_prefix_reaches_all_peers_and_the_loss_of_one_is_seen() {
     assert_eq!(ready, Coverage { peers: 2, serving: 0, standby: 2 });
     speakers.announce(prefix(), BgpTerm(1_007)).unwrap();
     let all = speakers.wait(prefix(), until(), |now| now.serving == 2).await;
-    assert!(!all.is_degraded(), "{all:?}");
+    assert_eq!(all, Coverage { peers: 2, serving: 2, standby: 0 });
     for router in [&first, &second] {
         assert!(router.wait_best(&prefix(), soon(), |best| best.is_some()).await);
     }
 
     drop(second);
-    let some = speakers.wait(prefix(), until(), Coverage::is_degraded).await;
-    assert_eq!((some.serving, some.is_degraded()), (1, true));
+    let some = speakers.wait(prefix(), until(), |now| now.serving == 1).await;
+    assert_eq!(some, Coverage { peers: 2, serving: 1, standby: 0 });
 
     speakers.shutdown("end of the test").await;
     assert!(first.wait_best(&prefix(), soon(), |best| best.is_none()).await);

@@ -311,11 +311,6 @@ impl Controller {
         matches!(self.run, Run::Idle) && self.stale.is_none() && self.calls.is_empty()
     }
 
-    /// What is under way, in words.
-    pub fn under_way(&self) -> impl Iterator<Item = (CallId, &str)> {
-        self.calls.iter().map(|(id, call)| (*id, call.what.as_str()))
-    }
-
     fn outdated(&mut self, why: String) {
         self.stale.get_or_insert(why);
     }

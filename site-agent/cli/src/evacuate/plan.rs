@@ -36,8 +36,10 @@ pub(super) struct Selection {
 impl Selection {
     /// The command that asks for it.
     pub(super) fn command(&self) -> String {
-        let verb = if self.back { "failback" } else { "evacuate" };
-        let mut words = vec![format!("tierce sites {verb} {}", self.site)];
+        let site = &self.site;
+        let command =
+            if self.back { Tierce::SitesFailback(site) } else { Tierce::SitesEvacuate(site) };
+        let mut words = vec![command.to_string()];
         let lists = [("to", self.to.as_slice()), ("only", &self.only), ("except", &self.except)];
         let given = lists.iter().filter(|(_, names)| !names.is_empty());
         words.extend(given.map(|(option, names)| format!("--{option} {}", names.join(","))));
@@ -354,6 +356,7 @@ impl Planner<'_> {
 #[cfg(test)]
 mod tests {
     use tierce_api::control::{MemberView, PlanStep};
+    use tierce_api::finding::Finding;
 
     use super::*;
 
@@ -385,7 +388,8 @@ mod tests {
         let wanted = &Selection { site: "paris".into(), ..Selection::default() };
         let ask = &|ticket: &str, to: &str| {
             Ok(PlanView {
-                refused: ((ticket, to) == ("t1", "oslo")).then(|| "no disk".to_owned()),
+                refused: ((ticket, to) == ("t1", "oslo"))
+                    .then(|| Finding::site("no disk", Tierce::Status)),
                 steps: vec![PlanStep { kind: StepKind::UnknownStart, ..PlanStep::default() }],
                 ..PlanView::default()
             })

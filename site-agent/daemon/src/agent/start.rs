@@ -20,7 +20,7 @@ use sd_notify::NotifyState;
 use tierce_config::{Config, Level, check};
 use tierce_link::pki::{CERT_FILE, MemberDir};
 use tierce_link::{Settings, TenantQuota};
-use tierce_member::{Host, HostError, HostOptions, MemberOptions, OLDER_STORE, PeerAddress};
+use tierce_member::{Host, HostError, HostOptions, MemberOptions, PeerAddress, older_store_advice};
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_store::{check_room, secret};
 use tierce_ticket::configuration::Role;
@@ -39,6 +39,7 @@ use crate::history::{History, HistoryError};
 use crate::limits::{MAX_REQUESTS, ROOM_EVERY, ROOM_PATIENCE};
 use crate::runner::{Runner, RunnerError, RunnerOptions};
 use crate::shared::{InForce, Shared};
+use crate::stores::{history_dir, store_dir};
 use crate::{control, metrics, report};
 
 /// Why the agent did not start.
@@ -94,12 +95,8 @@ impl StartError {
                 ),
             ),
             Self::Host(HostError::OlderStore { .. }) => {
-                let (follows, next) = OLDER_STORE;
-                (
-                    format!("{effect}; {follows}"),
-                    remedy!("the files under `data`/store"),
-                    remedy!("{next}"),
-                )
+                let (follows, next) = older_store_advice();
+                (format!("{effect}; {follows}"), remedy!("the files under `data`/store"), next)
             }
             Self::SecondCluster(site) => (
                 format!(
@@ -218,10 +215,6 @@ pub(super) fn newest(config: Config, path: &Path) -> Config {
     config
 }
 
-pub(super) fn store_dir(config: &Config) -> PathBuf {
-    config.data.join("store")
-}
-
 /// Starts all parts. The caller holds the lock.
 pub(super) async fn start(
     backend: Arc<dyn SiteBackend>,
@@ -239,7 +232,7 @@ pub(super) async fn start(
         super::former::check(&config)?;
     }
     let name = config.site.parse()?;
-    let history = History::open(&config.data.join("index"))?;
+    let history = History::open(&history_dir(&config))?;
 
     let timing = config.timing();
     let link = Settings::for_period(timing.renew_every, timing.losses);

@@ -154,7 +154,8 @@ pub enum Verdict {
     Busy,
     /// No stop command is registered for the ticket: it is not guarded.
     NoStopCommand,
-    /// `stop_at` after D − W, or a deadline beyond the longest lease: nothing changed.
+    /// `stop_at` after D − W, a deadline beyond the longest lease, or a lease that is over and
+    /// whose stop the guard has confirmed. Nothing changed.
     BadTimes,
 }
 
@@ -382,6 +383,11 @@ impl Guard {
             return Verdict::Busy;
         }
         if slot.phase == Phase::Idle {
+            // A thawed agent repeats its old lease. A second stop would have too little time.
+            if slot.stopped_by_guard && term == slot.term && lease.stop_at <= now {
+                return Verdict::BadTimes;
+            }
+            slot.stopped_by_guard = false;
             slot.own = lease;
             slot.follows = true;
             slot.since = self.renewals;
@@ -482,6 +488,7 @@ impl Guard {
         } else if slot.phase != Phase::Running || slot.term != term {
             return; // reset meanwhile
         } else if ok {
+            self.table.get_mut(id).stopped_by_guard = true;
             self.settle(id, Phase::Idle);
             self.report(Report::Stopped { ticket, term });
         } else {
@@ -495,6 +502,7 @@ impl Guard {
         let Some(id) = self.table.find(ticket) else { return };
         let slot = self.table.get(id);
         if slot.phase == Phase::Reset && slot.term == term {
+            self.table.get_mut(id).stopped_by_guard = true;
             self.settle(id, Phase::Idle);
         }
     }

@@ -82,6 +82,8 @@ pub struct Slot {
     pub(super) follows: bool,
     /// Number of common renewals before it was armed: only later ones count.
     pub(super) since: u64,
+    /// The guard has ended its dependents since it was last armed.
+    pub(super) stopped_by_guard: bool,
 }
 
 #[derive(Debug)]
@@ -148,5 +150,6 @@ fn empty(ticket: Ticket) -> Slot {
         own: Lease::default(),
         follows: true,
         since: 0,
+        stopped_by_guard: false,
     }
 }

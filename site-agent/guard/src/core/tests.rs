@@ -59,6 +59,20 @@ fn a_confirmed_stop_disarms_and_no_reset_follows() {
 }
 
 #[test]
+fn a_lease_that_is_over_does_not_undo_a_confirmed_stop() {
+    let mut g = guard(None);
+    assert_eq!(arm(&mut g, 710, 1, 5, lease(700, 1000)), Verdict::Done, "something may run");
+    assert_eq!(tick(&mut g, 710), [run(1, 5)]);
+    g.step(at(880), Input::StopDone { ticket: Ticket(1), term: Term(5), ok: true });
+    tick(&mut g, 880);
+    for now in [890, 2000] {
+        assert_eq!(arm(&mut g, now, 1, 5, lease(700, 1000)), Verdict::BadTimes);
+        assert_eq!(tick(&mut g, now), []);
+    }
+    assert_eq!(arm(&mut g, 2000, 1, 5, lease(2700, 3000)), Verdict::Done);
+}
+
+#[test]
 fn a_disarmed_ticket_is_not_armed_again_while_its_stop_command_runs() {
     for ok in [true, false] {
         let mut g = guard(None);

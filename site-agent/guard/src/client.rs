@@ -19,6 +19,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
 use thiserror::Error;
+use tierce_containment::TicketDirectory;
 
 /// Why the guard was not reached. The node is unguarded until the error is resolved.
 #[derive(Debug, Error)]
@@ -81,6 +82,15 @@ impl GuardClient {
     /// Registers the process groups of a ticket's dependents for the last resort `kill`.
     pub fn set_groups(&mut self, ticket: Ticket, groups: &[i32]) -> Result<u32, ClientError> {
         self.request(|seq| Frame::set_groups(seq, ticket, groups))
+    }
+
+    /// Registers the list of a ticket's cgroups. Its stop command must come first.
+    pub fn set_directory(
+        &mut self,
+        ticket: Ticket,
+        directory: Option<TicketDirectory>,
+    ) -> Result<u32, ClientError> {
+        self.request(|seq| Ok(Frame::set_directory(seq, ticket, directory)))
     }
 
     /// Guards tickets. Sends one packet per [`MAX_BATCH`]; returns the last sequence number.

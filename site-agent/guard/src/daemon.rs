@@ -5,8 +5,10 @@
 //! `CLOCK_BOOTTIME`. It only wakes the loop; every decision reads the clock again. Nothing
 //! allocates after [`Daemon::open`] (tests/no_alloc.rs checks that).
 
+mod expiry;
+
 use crate::core::{BootTime, Effect, Guard, Input, Report, Slot, Term, Ticket, Verdict};
-use crate::last_resort::{Group, LastResort, LastResortError, Order, Outcome};
+use crate::last_resort::{Group, LastResort, LastResortError};
 use crate::limits::{MAX_CLIENTS, MAX_GROUPS, MAX_PACKET, MAX_PACKETS_PER_TURN};
 use crate::log::Log;
 use crate::opening::{
@@ -425,6 +427,9 @@ impl Daemon {
             Request::ArmAll(lease) => self.step(Input::ArmAll { lease }).into(),
             Request::Pin(ticket, term) => self.step(Input::Pin { ticket, term }).into(),
             Request::SetStop { ticket, words } => self.set_stop(ticket, words),
+            Request::SetDirectory(ticket, directory) => {
+                self.guard.set_directory(ticket, directory).into()
+            }
             Request::SetGroups { ticket, groups } => self.set_groups(ticket, groups.iter()),
             Request::Hello { .. } | Request::Status | Request::List(_) => Code::NotAllowed,
         };
@@ -451,6 +456,12 @@ impl Daemon {
         let mut first = (Code::Done, 0);
         for (index, input) in inputs.enumerate() {
             let verdict = self.step(input);
+            // A command that hangs for ever must not keep a later lease from being armed.
+            if let (Input::Arm { ticket, lease, .. }, Verdict::Stopping) = (input, verdict)
+                && boot_now() < lease.stop_at
+            {
+                self.stopper.kill_overdue(ticket);
+            }
             if verdict != Verdict::Done && first.0 == Code::Done {
                 first = (verdict.into(), index as u16);
             }
@@ -552,16 +563,8 @@ impl Daemon {
                     }
                 }
                 Effect::RunStop { ticket, term } => self.run_stop(ticket, term),
-                Effect::Reset { ticket, term, reason } => {
-                    self.log.event(format_args!(
-                        "reset ticket={} term={} reason={} by={}",
-                        ticket.0,
-                        term.0,
-                        reason.word(),
-                        self.resort.name()
-                    ));
-                    self.last_resort(ticket, term, reason);
-                }
+                Effect::Kill(ticket) => self.kill_contained(ticket),
+                Effect::Reset { ticket, term, reason } => self.end_lease(ticket, term, reason),
                 Effect::Report(report) => self.report(report),
             }
         }
@@ -576,27 +579,6 @@ impl Daemon {
         if let Err(errno) = run {
             self.log.say(format_args!("ticket={} stop command not run: {errno}", ticket.0));
             self.guard.step(boot_now(), Input::StopDone { ticket, term, ok: false });
-        }
-    }
-
-    fn last_resort(&mut self, ticket: Ticket, term: Term, reason: crate::core::Reason) {
-        let none = [None; MAX_GROUPS];
-        let slot = self.guard.slot_of(ticket);
-        let groups = slot.and_then(|slot| self.groups.get(slot.index())).unwrap_or(&none);
-        let outcome = self.resort.reset(&Order { ticket, term, reason, groups });
-        self.stopper.kill(ticket); // where the node lives on, its hanging command ends too
-        self.tell_agent(EventKind::Reset, ticket, term);
-        match outcome {
-            Outcome::NodeGoesDown => self.log.say(format_args!("the node goes down")),
-            Outcome::Recorded => self.log.say(format_args!("recorded only, nothing was reset")),
-            Outcome::Failed => self.log.event(format_args!(
-                "ALARM ticket={}: the last resort failed; nothing enforces the deadline here",
-                ticket.0
-            )),
-            Outcome::Killed(count) => {
-                self.log.event(format_args!("killed ticket={} groups={count}", ticket.0));
-                self.guard.step(boot_now(), Input::Killed { ticket, term });
-            }
         }
     }
 

@@ -22,6 +22,8 @@ pub const MAX_PACKET: usize = 2_560;
 pub const MAX_PACKETS_PER_TURN: usize = 256;
 /// A failed stop command is run again after this long, until the reset is due.
 pub const STOP_RETRY: Duration = Duration::from_millis(200);
+/// The pause between two kills of a ticket's cgroups. systemd answers a kill with a stop command.
+pub const KILL_RETRY: Duration = Duration::from_millis(20);
 /// The longest lease. A later deadline can only be a fault of the agent.
 pub const MAX_LEASE: Duration = Duration::from_hours(24);
 /// Longest spacing of watchdog pets; shorter timeouts are petted four times within them.

@@ -23,7 +23,7 @@ usage: tierce-guard --socket PATH --last-resort NAME [options]
   --last-resort NAME      what to do if the resources do not stop in time (no default):
                           watchdog[:DEVICE]  reset the machine by watchdog, and by sysrq if present
                           sysrq[:FILE]       make the kernel reset the machine at once
-                          kill               send SIGKILL to the registered process groups
+                          kill               send SIGKILL to the ticket's cgroups and processes
                           record:FILE        only write a line to FILE; for tests
   --watchdog-timeout S    the watchdog's timeout in whole seconds (default 5); the guard refuses
                           an agent whose `watchdog` in [timing] is shorter

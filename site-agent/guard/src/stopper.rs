@@ -20,6 +20,7 @@ struct Running {
     pid: i32,
     ticket: Ticket,
     term: Term,
+    is_overdue: bool,
 }
 
 /// A stop command that ended.
@@ -71,14 +72,14 @@ impl Stopper {
         let start = slot.index() * MAX_COMMAND;
         let words = &self.commands[start..start + usize::from(self.lengths[slot.index()])];
         let pid = self.spawn.spawn(words, &self.path, ticket, term)?;
-        self.running[free] = Some(Running { pid, ticket, term });
+        self.running[free] = Some(Running { pid, ticket, term, is_overdue: false });
         Ok(())
     }
 
     /// The next command that has ended. Called until `None` after SIGCHLD.
     pub fn reap(&mut self) -> Option<Ended> {
         for place in &mut self.running {
-            let Some(Running { pid, ticket, term }) = *place else { continue };
+            let Some(Running { pid, ticket, term, .. }) = *place else { continue };
             let ok = match waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::StillAlive) | Err(Errno::EINTR) => continue,
                 Ok(WaitStatus::Exited(_, code)) => code == 0,
@@ -90,9 +91,16 @@ impl Stopper {
         None
     }
 
-    /// Kills a hanging stop command with everything in its process group.
-    pub fn kill(&mut self, ticket: Ticket) {
-        for running in self.running.iter().flatten().filter(|r| r.ticket == ticket) {
+    /// Notes that the ticket's stop budget is over. Returns whether its command still runs.
+    pub fn mark_overdue(&mut self, ticket: Ticket) -> bool {
+        let running = self.running.iter_mut().flatten().find(|r| r.ticket == ticket);
+        running.map(|running| running.is_overdue = true).is_some()
+    }
+
+    /// Kills an overdue stop command with everything in its process group.
+    pub fn kill_overdue(&mut self, ticket: Ticket) {
+        for running in self.running.iter().flatten().filter(|r| r.ticket == ticket && r.is_overdue)
+        {
             let _ = sys::kill_group(running.pid, libc::SIGKILL); // gone already is as good
         }
     }

@@ -5,10 +5,13 @@
 //! magic `TGRD`, version u16, kind u8, count u8, sequence u32, reserved u32. An answer carries the
 //! sequence number of its request. Events carry sequence 0.
 
+mod reply;
+
 use crate::core::{BootTime, Lease, Term, Ticket, Verdict};
 use crate::limits::{MAX_BATCH, MAX_COMMAND, MAX_GROUPS, MAX_PACKET, MAX_WORDS};
 use std::marker::PhantomData;
 use thiserror::Error;
+use tierce_containment::TicketDirectory;
 
 /// The version this build speaks; another one is refused.
 pub const VERSION: u16 = 1;
@@ -89,6 +92,8 @@ pub enum Request<'a> {
         /// Replaces what was registered.
         groups: Entries<'a, i32>,
     },
+    /// The list of the ticket's cgroups. `None`: it has none.
+    SetDirectory(Ticket, Option<TicketDirectory>),
     /// Totals and protection.
     Status,
     /// Tickets from this one on.
@@ -407,6 +412,17 @@ impl Frame {
         Ok(frame)
     }
 
+    /// `SetDirectory`.
+    pub fn set_directory(seq: u32, ticket: Ticket, directory: Option<TicketDirectory>) -> Self {
+        let mut frame = Self::new(11, directory.is_some().into(), seq);
+        frame.u32(ticket.0);
+        if let Some(directory) = directory {
+            frame.u64(directory.owner);
+            frame.u64(directory.ticket);
+        }
+        frame
+    }
+
     /// `Status`.
     pub fn status(seq: u32) -> Self {
         Self::new(8, 0, seq)
@@ -573,7 +589,7 @@ impl<'a> Request<'a> {
     /// Sequence number and request of a packet.
     pub fn decode(packet: &'a [u8]) -> Result<(u32, Self), WireError> {
         let (kind, count, seq, mut reader) = head(packet)?;
-        if !(1..=10).contains(&kind) {
+        if !(1..=11).contains(&kind) {
             return Err(WireError::Kind(kind));
         }
         let request = Self::body(kind, count, &mut reader).ok_or(WireError::Malformed(kind))?;
@@ -614,71 +630,12 @@ impl<'a> Request<'a> {
             10 if count == 0 => Self::Ring(Ring::Quorate(BootTime(reader.u64()?))),
             10 if count == 1 => Self::Ring(Ring::Left),
             10 if count == 2 => Self::Ring(Ring::Reset),
+            11 if count == 0 => Self::SetDirectory(Ticket(reader.u32()?), None),
+            11 if count == 1 => Self::SetDirectory(
+                Ticket(reader.u32()?),
+                Some(TicketDirectory { owner: reader.u64()?, ticket: reader.u64()? }),
+            ),
             _ => return None,
-        })
-    }
-}
-
-impl Reply {
-    /// A packet of the guard.
-    pub fn decode(packet: &[u8]) -> Result<Self, WireError> {
-        let (kind, count, seq, mut reader) = head(packet)?;
-        if !(128..=131).contains(&kind) {
-            return Err(WireError::Kind(kind));
-        }
-        let reply = Self::body(kind, count, seq, &mut reader).ok_or(WireError::Malformed(kind))?;
-        if reader.0.is_empty() { Ok(reply) } else { Err(WireError::Malformed(kind)) }
-    }
-
-    fn body(kind: u8, count: u8, seq: u32, reader: &mut Reader<'_>) -> Option<Self> {
-        Some(match kind {
-            128 => {
-                let code = u16::from_le_bytes(reader.take()?);
-                Self::Ack(Ack {
-                    seq,
-                    code: *Code::ALL.get(usize::from(code))?,
-                    index: u16::from_le_bytes(reader.take()?),
-                    armed: reader.u32()?,
-                    stopping: reader.u32()?,
-                })
-            }
-            129 => {
-                let mut status = Status { seq, ..Status::default() };
-                for field in [
-                    &mut status.pid,
-                    &mut status.armed,
-                    &mut status.stopping,
-                    &mut status.reset,
-                    &mut status.margin_ms,
-                    &mut status.watchdog_ms,
-                ] {
-                    *field = reader.u32()?;
-                }
-                let [last_resort, locked, realtime, sbd] = reader.take()?;
-                status.sbd =
-                    (sbd & 8 != 0).then_some(SbdStatus { disks: sbd & 3, hardware: sbd & 4 != 0 });
-                status.last_resort = last_resort;
-                status.locked = locked != 0;
-                status.realtime = realtime != 0;
-                status.soonest = reader.lease()?;
-                status.dropped = reader.u64()?;
-                Self::Status(status)
-            }
-            130 => {
-                let kind = match reader.u32()? {
-                    1 => EventKind::StopBegun,
-                    2 => EventKind::Stopped,
-                    3 => EventKind::StopFailed,
-                    4 => EventKind::Reset,
-                    _ => return None,
-                };
-                Self::Event { kind, ticket: Ticket(reader.u32()?), term: Term(reader.u64()?) }
-            }
-            _ => {
-                let count = (usize::from(count) <= MAX_BATCH).then_some(count)?;
-                let entries: Entries<'_, Listed> = reader.entries(count)?;
-                Self::List { seq, entries: entries.iter().collect() }
-            }
         })
     }
 }

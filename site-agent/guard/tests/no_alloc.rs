@@ -4,10 +4,15 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
+use std::process::Command;
 use std::time::Duration;
+use tierce_containment::{self as containment, Manager, Member, Publisher, Registry};
 use tierce_guard::{
-    ArmEntry, Daemon, GuardClient, LastResortSpec, Lease, Options, Role, Term, Ticket, boot_now,
+    ArmEntry, Code, Daemon, GuardClient, LastResortSpec, Lease, Options, Reply, Role, Term, Ticket,
+    boot_now,
 };
+use tierce_tests::skip;
+use tierce_tests::wait::wait_for;
 
 struct Counting;
 
@@ -81,4 +86,52 @@ fn nothing_is_allocated_after_start() {
     drop(client);
     allocations += counted(&mut daemon);
     assert_eq!(allocations, 0);
+}
+
+#[test]
+fn a_hanging_stop_resets_the_machine_only_for_an_uncontained_resource() {
+    let is_supported = containment::probe().is_ok();
+    if !skip::has_root() || !skip::require(is_supported, "cgroup v2 and BPF", "use Linux 5.14") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let [record, socket] = ["record", "socket"].map(|name| dir.path().join(name));
+    let mut options = Options::new(socket.clone(), LastResortSpec::Record(record.clone()));
+    (options.lock_memory, options.realtime) = (tierce_guard::options::LockMemory::No, false);
+    let mut daemon = Daemon::open(&options).unwrap();
+    let mut client = GuardClient::connect(&socket).unwrap();
+    client.hello(Role::Agent, Duration::ZERO).unwrap();
+    let registry = Registry::new(dir.path().to_str().unwrap());
+    let mut services = [(0, true), (1, false)].map(|(id, contained): (u32, _)| {
+        let resource = id.to_string();
+        let mut publisher = Publisher::new(registry.ticket(&resource));
+        publisher.publish(containment::Lease::default()).unwrap();
+        client.set_stop(Ticket(id), &[b"/bin/sleep", b"100"]).unwrap();
+        client.set_directory(Ticket(id), Some(registry.ticket(&resource))).unwrap();
+        let cgroup = registry.cgroup(&resource, Manager::Tierce).unwrap();
+        let (procs, tickets) = (cgroup.path().join("cgroup.procs"), vec![resource.clone()]);
+        let member = Member { resource, tickets, cgroup: Some(cgroup), confined: true, contained };
+        registry.enroll(&member).unwrap();
+        let service = Command::new("sleep").arg("100").spawn().unwrap();
+        std::fs::write(procs, service.id().to_string()).unwrap();
+        service
+    });
+    let lease = Lease { stop_at: boot_now(), deadline: boot_now().after(Duration::from_secs(2)) };
+    client.arm(&[0, 1].map(|id| ArmEntry { ticket: Ticket(id), term: Term(0), lease })).unwrap();
+    let (mut allocations, long) = (0, Duration::from_secs(20));
+    let resets = wait_for("the last resort", long, || {
+        allocations += counted(&mut daemon);
+        std::fs::read_to_string(&record).ok().filter(|text| text.contains("ticket=1"))
+    });
+    let have_ended = services.each_mut().map(|service| service.try_wait().unwrap().is_some());
+    registry.purge().unwrap();
+    assert_eq!((have_ended, resets.contains("ticket=0"), allocations), ([true, false], false, 0));
+
+    let lease = Lease { stop_at: boot_now().after(long), deadline: boot_now().after(long) };
+    wait_for("a new lease in spite of the hanging command", long, || {
+        let seq = client.arm(&[ArmEntry { ticket: Ticket(0), term: Term(1), lease }]).unwrap();
+        counted(&mut daemon);
+        let mut replies = std::iter::from_fn(|| client.recv().unwrap());
+        replies.any(|r| matches!(r, Reply::Ack(ack) if (ack.seq, ack.code) == (seq, Code::Done)))
+    });
 }

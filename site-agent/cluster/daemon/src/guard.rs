@@ -13,6 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use thiserror::Error;
+use tierce_containment::{Lease, Registry};
 use tierce_coordinator::Held;
 use tierce_executor::tag::{self, Tag};
 use tierce_fencing::Watchdog;
@@ -253,6 +254,19 @@ fn deadline(held: &Held) -> BootTime {
     BootTime(0).after(held.until).after(held.rest)
 }
 
+/// The guard takes its last resort this long before a lease ends. A watchdog device needs the
+/// whole configured margin.
+fn margin(settings: &GuardSettings, held: &Held) -> Duration {
+    let has_device = settings.last_resort.watchdog_device().is_some() || settings.sbd.is_some();
+    if has_device { settings.margin() } else { settings.margin().min(held.rest / 3) }
+}
+
+/// The same instants as the guard's, for the kernel.
+pub(crate) fn kernel_lease(settings: &GuardSettings, held: &Held) -> Lease {
+    let cut_at = held.until.saturating_add(held.rest.saturating_sub(margin(settings, held)));
+    Lease { term: held.term, stop_at: held.until, cut_at, covers_more: false }
+}
+
 impl Thread {
     async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         loop {
@@ -385,25 +399,18 @@ impl Thread {
             stop: [&self.stop[..], &[ticket, patience]].concat(),
             budget: held.rest,
             deadline: Some(deadline(&held)),
+            directory: Some(Registry::new(&self.executor.owner).ticket(&held.ticket)),
         };
         let (ticket, times) = (number(&held.ticket), self.link.times());
         // A new margin costs a new connection. The guard refuses a lease that is shorter than it.
         let new_margin = self.link.missing().is_some() || held.rest < times.margin;
         self.held.insert(held.ticket.clone(), held);
         if new_margin {
-            self.link.follow(Times { margin: self.margin(), ..times });
+            let shortest = self.held.values().map(|held| margin(&self.settings, held)).min();
+            self.link.follow(Times { margin: shortest.unwrap_or(times.margin), ..times });
         }
         self.link.want(ticket, watch);
         self.searches = SEARCHES;
-    }
-
-    /// The guard takes its last resort this long before a lease ends. A watchdog device needs the
-    /// whole configured margin.
-    fn margin(&self) -> Duration {
-        let shortest = self.held.values().map(|held| held.rest / 3).min();
-        let wanted = self.settings.margin();
-        let device = self.link.resort().watchdog_device().is_some() || self.settings.sbd.is_some();
-        shortest.filter(|_| !device).map_or(wanted, |shortest| shortest.min(wanted))
     }
 
     /// Tells the guard which process groups its last resort `kill` must end.

@@ -70,6 +70,7 @@ struct Task {
     disk: Disk,
     agent: Option<Agent>,
     guard: Option<Guard>,
+    kernel: tierce_guard_client::KernelLeases,
     arbitrator: Arbitrator,
     file: File,
     /// How long the agent here may act without news at the most.

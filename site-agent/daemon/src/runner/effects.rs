@@ -31,6 +31,7 @@ impl Service {
     pub(super) fn carry_out(&mut self, now: HolderTime) {
         while let Some(index) = self.touched.pop_first() {
             self.exchange(now, index);
+            self.publish_lease(index);
             while let Some(effect) = self.full[index].machine.poll_effect() {
                 self.effect(now, index, effect);
             }
@@ -64,6 +65,7 @@ impl Service {
                         stop: self.stop_command(&full.setting.name),
                         budget: full.setting.plan.stop_budget,
                         deadline: None,
+                        directory: self.ticket_directory(index),
                     };
                     self.guard.want(guard::ticket(id), watch);
                 }

@@ -29,6 +29,7 @@ mod crash_loop;
 mod effects;
 mod endpoints;
 mod guard;
+mod kernel;
 mod last_lease;
 pub mod limits;
 mod machine;

@@ -85,6 +85,11 @@ impl Service {
         }
         self.lease = Some(deadline);
         self.guard.lease(guard::at(deadline));
+        for index in 0..self.full.len() {
+            if self.full[index].machine.needs_lease() {
+                self.publish_lease(index);
+            }
+        }
         self.renew_endpoints();
         self.prolong();
         self.memory.keep(deadline);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tierce_config::TicketConfig;
 use tierce_dns::{Prepared, Sight};
 use tierce_executor::{Action, Context, Executor, Status};
-use tierce_guard_client::{GuardLink, News};
+use tierce_guard_client::{GuardLink, KernelLeases, News};
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{SessionId, Term, TicketId};
 use tierce_ticket::message::Readiness;
@@ -167,6 +167,7 @@ pub(super) struct Service {
     /// Effects wait to be carried out.
     pub(super) touched: BTreeSet<usize>,
     pub(super) guard: GuardLink,
+    pub(super) kernel: KernelLeases,
     pub(super) endpoints: Endpoints,
     pub(super) memory: Memory,
     pub(super) lease: Option<HolderTime>,
@@ -204,6 +205,7 @@ impl Service {
             data: config.data.clone(),
             stop_config: options.config_path.clone(),
             guard: guard::link(config, &timing),
+            kernel: KernelLeases::new(&executor.settings().owner),
             endpoints: Endpoints::new(&config.site),
             executor,
             mailbox,
@@ -428,6 +430,7 @@ impl Service {
             RunnerOrder::TicketLease { ticket, name, deadline } => {
                 if let Some(index) = self.find(ticket, &name) {
                     self.full[index].own_deadline = Some(deadline);
+                    self.publish_lease(index);
                     self.guard.pin(guard::ticket(ticket), guard::at(deadline));
                     self.renew_endpoints();
                 }

@@ -16,6 +16,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod connection;
+mod kernel;
 pub mod limits;
 mod mode;
 mod ring;
@@ -28,6 +29,7 @@ use std::path::PathBuf;
 use std::process::Child;
 use std::time::Duration;
 
+use tierce_containment::TicketDirectory;
 use tierce_guard::limits::MAX_BATCH;
 use tierce_guard::{
     ArmEntry, BootTime, ClientError, Code, EventKind, Lease, Reply, Ring, Status, Term, Ticket,
@@ -35,6 +37,7 @@ use tierce_guard::{
 };
 
 use connection::Connection;
+pub use kernel::KernelLeases;
 use limits::{REARM, REFUSALS, RETRY_MAX, RETRY_MIN, WINDOW};
 pub use mode::GuardMode;
 
@@ -73,6 +76,8 @@ pub struct Watch {
     pub budget: Duration,
     /// The ticket's own deadline. `None`: it follows [`GuardLink::lease`].
     pub deadline: Option<BootTime>,
+    /// The list of its cgroups, if its lease is published through [`KernelLeases`].
+    pub directory: Option<TicketDirectory>,
 }
 
 /// How far the arming of a ticket is.
@@ -265,7 +270,9 @@ impl GuardLink {
     /// Asks the guard to watch a ticket. It counts as not armed until the guard has answered.
     pub fn want(&mut self, id: Ticket, mut watch: Watch) {
         let old = self.wants.remove(&id);
-        let registered = old.as_ref().is_some_and(|w| w.registered && w.watch.stop == watch.stop);
+        let registered = old.as_ref().is_some_and(|w| {
+            w.registered && w.watch.stop == watch.stop && w.watch.directory == watch.directory
+        });
         let same_term = old.as_ref().filter(|w| w.watch.term == watch.term);
         watch.deadline = watch.deadline.or(same_term.and_then(|w| w.watch.deadline));
         let want = Want {
@@ -628,7 +635,10 @@ impl GuardLink {
                         want.registered = true;
                         let words: Vec<&[u8]> =
                             want.watch.stop.iter().map(String::as_bytes).collect();
-                        client.set_stop(ticket, &words)?
+                        let seq = client.set_stop(ticket, &words)?;
+                        // It succeeds if the first request does, so its answer is ignored.
+                        client.set_directory(ticket, want.watch.directory)?;
+                        seq
                     }
                     Out::Pin(_) => client.pin(ticket, term)?,
                     Out::Groups(_) if want.groups.is_empty() => return Ok(None),

@@ -14,3 +14,5 @@ pub const REARM: Duration = Duration::from_millis(100);
 pub const REFUSALS: u32 = 50;
 /// Unanswered requests at a time. They fit well into the buffer of the guard's socket.
 pub const WINDOW: usize = 64;
+/// An unchanged lease is written again after this long, in case that somebody has deleted it.
+pub const REPUBLISH: Duration = Duration::from_millis(250);

@@ -29,7 +29,13 @@ fn link(dir: &Path) -> GuardLink {
 }
 
 fn watch(deadline: Option<BootTime>) -> Watch {
-    Watch { term: Term(7), stop: vec!["/bin/true".to_owned()], budget: SECOND, deadline }
+    Watch {
+        term: Term(7),
+        stop: vec!["/bin/true".to_owned()],
+        budget: SECOND,
+        deadline,
+        directory: None,
+    }
 }
 
 fn settle(link: &mut GuardLink, guard: &mut Daemon) {

@@ -8,7 +8,7 @@
 //! - The executor calls [`Registry::enroll`] before a start, and [`Registry::withdraw`] after the
 //!   proof of a stop.
 //! - The guard kills through a [`TicketDirectory`], which never allocates.
-//! - systemd calls [`check_start`] before each start of a unit.
+//! - Each start of a unit first compares [`TicketDirectory::lease`] with the clock.
 //!
 //! All instants are durations on this process's `CLOCK_BOOTTIME`.
 
@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 
 pub use cgroup::{Cgroup, Entrance, hierarchy};
 pub use lease::{Lease, Publisher};
-pub use registry::{Enrollment, Manager, Member, Registry, Repair, StartRefusal, check_start};
+pub use registry::{Enrollment, Manager, Member, Registry, Repair};
 pub use ticket::TicketDirectory;
 
 const RUNTIME_DIRECTORY: &str = "/run/tierce/containment";

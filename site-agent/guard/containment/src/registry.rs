@@ -12,9 +12,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::time::Duration;
 use std::{fmt, fs, io};
 
-use tierce_sys::clock::boottime;
 use tierce_sys::fs::{AtomicWrite, replace_symlink};
 
 use crate::{
@@ -173,11 +173,6 @@ impl Registry {
         })))
     }
 
-    /// The arguments of `tierce-guard` that run [`check_start`]. They need no quoting.
-    pub fn start_check_arguments(self, resource: &str) -> [String; 3] {
-        ["may-start".to_owned(), format!("{:016x}", self.owner), self.file_name(resource)]
-    }
-
     /// Creates the member's cgroup, attaches its rules, and records it for the guard. It changes
     /// only what differs. After an error, the guard may not know the member.
     pub fn enroll(self, member: &Member) -> Result<Enrollment, Error> {
@@ -195,6 +190,19 @@ impl Registry {
         }
         let links = member.tickets.iter().map(|ticket| self.link_path(ticket, resource));
         links.chain([self.record_path(resource)]).try_for_each(|path| remove_file(&path))
+    }
+
+    /// Kills all members and deletes the registry, for an owner that is gone for good.
+    pub fn purge(self) -> Result<(), Error> {
+        for member in self.members()? {
+            if let Some(cgroup) = &member.cgroup {
+                let ended = cgroup.kill().and_then(|()| cgroup.wait_empty(Duration::from_secs(5)));
+                ended.map_err(Error::at(cgroup.path()))?;
+            }
+            self.withdraw(&member.resource)?;
+        }
+        let directory = self.records().with_file_name("");
+        if_present(fs::remove_dir_all(&directory)).map(drop).map_err(Error::at(&directory))
     }
 
     /// The resource as it was enrolled.
@@ -322,32 +330,4 @@ impl Registry {
 
 fn remove_file(path: &Path) -> Result<(), Error> {
     if_present(fs::remove_file(path)).map(drop).map_err(Error::at(path))
-}
-
-/// The reason why a unit may not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartRefusal {
-    /// Tierce has not started the resource here, or has stopped it since.
-    #[error("Tierce manages this unit, and does not run it on this machine now")]
-    NotEnrolled,
-    /// The lease of this ticket is over or unreadable.
-    #[error("this machine has no lease of ticket {0}")]
-    NoLease(String),
-    /// The resource's record is unreadable.
-    #[error(transparent)]
-    Unreadable(#[from] Error),
-}
-
-/// Decides whether a unit may start now (C6). It takes the last two words of
-/// [`Registry::start_check_arguments`].
-pub fn check_start(owner: &str, resource: &str) -> Result<(), StartRefusal> {
-    let owner = u64::from_str_radix(owner, 16).map_err(|_| StartRefusal::NotEnrolled)?;
-    let registry = Registry { owner };
-    let record = Record::read(&registry.records().join(resource))?;
-    for ticket in record.ok_or(StartRefusal::NotEnrolled)?.member.tickets {
-        if registry.ticket(&ticket).lease().is_none_or(|lease| boottime() >= lease.stop_at) {
-            return Err(StartRefusal::NoLease(ticket));
-        }
-    }
-    Ok(())
 }

@@ -39,10 +39,10 @@ impl TicketDirectory {
     }
 
     /// Whether all that the ticket covers is contained, and has no process (C3). It is `false` if
-    /// anything is unreadable.
-    pub fn proves_stop(self) -> bool {
+    /// anything is unreadable, or if the lease has another term.
+    pub fn proves_stop(self, term: u64) -> bool {
         let is_empty = |path: &Path| matches!(cgroup::is_populated(path), Ok(false));
-        self.lease().is_some_and(|lease| !lease.covers_more)
+        self.lease().is_some_and(|lease| lease.term == term && !lease.covers_more)
             && self.all_members(|member| member.is_contained && member.cgroup.is_some_and(is_empty))
     }
 

@@ -7,10 +7,10 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tierce_containment::{
-    Cgroup, Error, Lease, Manager, Member, Publisher, Registry, Repair, check_start, probe,
+    Cgroup, Error, Lease, Manager, Member, Publisher, Registry, Repair, probe,
 };
 use tierce_sys::clock::boottime;
 use tierce_tests::skip;
@@ -92,18 +92,11 @@ impl Service {
         self.unit().remove().unwrap();
         peer
     }
-
-    fn may_start(&self) -> bool {
-        let [_, owner, resource] = self.registry.start_check_arguments("db");
-        check_start(&owner, &resource).is_ok()
-    }
 }
 
 impl Drop for Service {
     fn drop(&mut self) {
-        let _ = (self.cgroup.kill(), self.cgroup.wait_empty(LONG), self.cgroup.remove());
-        let ticket = self.registry.ticket("web").to_string();
-        let _ = fs::remove_dir_all(std::path::Path::new(&ticket).parent().unwrap());
+        let _ = self.registry.purge();
     }
 }
 
@@ -151,12 +144,12 @@ fn a_resource_ends_with_the_earliest_of_its_tickets() {
     let mut mail = Publisher::new(service.registry.ticket("mail"));
     mail.publish(lease(1, Duration::ZERO)).unwrap();
     service.registry.enroll(&service.member).unwrap();
-    assert!(!service.can_send() && !service.may_start());
+    assert!(!service.can_send());
     service.member.tickets.pop();
     service.registry.enroll(&service.member).unwrap();
-    assert!(service.can_send() && service.may_start());
+    assert!(service.can_send());
     service.registry.withdraw("db").unwrap();
-    assert!(!service.may_start() && !service.cgroup.path().exists());
+    assert!(!service.cgroup.path().exists());
 }
 
 #[test]
@@ -183,9 +176,7 @@ fn closing_destroys_the_orphans_of_this_cgroup_alone() {
     let Some((mut service, neighbour)) = Service::enroll().zip(Service::enroll()) else { return };
     let (peer, (mut child, other)) = (service.leave_queued_write(), neighbour.connect());
     assert!(other_end_exists(&peer));
-    let began = Instant::now();
     service.cgroup.close_connections(Duration::ZERO).unwrap();
-    println!("closing took {:?}", began.elapsed());
     assert!(!other_end_exists(&peer) && other_end_exists(&other));
     child.wait().unwrap();
 }
@@ -221,17 +212,17 @@ fn only_empty_cgroups_of_contained_members_prove_a_stop() {
     let Some(mut service) = Service::enroll() else { return };
     let (registry, ticket) = (service.registry, service.registry.ticket("web"));
     service.spawn("setsid -f sleep 600").wait().unwrap();
-    assert!(!ticket.proves_stop() && !service.cgroup.processes().unwrap().is_empty());
+    assert!(!ticket.proves_stop(1) && !service.cgroup.processes().unwrap().is_empty());
     assert_eq!(ticket.kill_contained(), 1);
-    assert!(service.cgroup.wait_empty(LONG).unwrap() && ticket.proves_stop());
+    assert!(service.cgroup.wait_empty(LONG).unwrap() && ticket.proves_stop(1));
 
     let mount = Member { resource: "mount".to_owned(), cgroup: None, ..service.member.clone() };
     registry.enroll(&mount).unwrap();
-    assert!(!ticket.proves_stop());
+    assert!(!ticket.proves_stop(1));
     registry.withdraw("mount").unwrap();
-    assert!(ticket.proves_stop());
+    assert!(ticket.proves_stop(1) && !ticket.proves_stop(2));
     service.publisher.publish(Lease { covers_more: true, ..lease(1, LONG) }).unwrap();
-    assert!(!ticket.proves_stop());
+    assert!(!ticket.proves_stop(1));
 }
 
 #[test]
@@ -241,7 +232,7 @@ fn a_repair_restores_what_was_removed() {
     service.cgroup.remove().unwrap();
     fs::remove_dir_all(ticket.to_string()).unwrap();
     service.publisher.publish(lease(1, Duration::ZERO)).unwrap();
-    assert!(!ticket.proves_stop());
+    assert!(!ticket.proves_stop(1));
     let repairs = registry.repair().remove(0).1.unwrap().repairs;
     assert_eq!(repairs, [Repair::Cgroup, Repair::Rule, Repair::Membership]);
     assert!(!service.can_send() && registry.repair().is_empty());

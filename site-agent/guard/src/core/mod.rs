@@ -10,6 +10,8 @@
 //! requests a reset once per ticket. After that it never pets the watchdog again, unless the last
 //! resort reports that it killed the dependents and left the node running.
 //!
+//! From the middle of the stop budget, the guard also kills the ticket's contained cgroups (C4).
+//!
 //! Invariants (the property test checks them with a deliberately simple reference model):
 //! - `never-late`: after a tick at `now`, no ticket with `now ≥ D − W` is armed or running.
 //! - `never-early`: no stop command is run while `now < stop_at`; no reset while `now < D − W`.
@@ -28,12 +30,14 @@ mod table;
 mod tests;
 
 use crate::limits::{
-    MAX_EFFECTS, MAX_LEASE, MAX_PARALLEL_STOPS, MAX_PET_SPACING, MIN_PET_SPACING, STOP_RETRY,
+    KILL_RETRY, MAX_EFFECTS, MAX_LEASE, MAX_PARALLEL_STOPS, MAX_PET_SPACING, MIN_PET_SPACING,
+    STOP_RETRY,
 };
 use std::collections::VecDeque;
 use std::time::Duration;
 use table::Table;
 pub use table::{Phase, Slot, SlotId};
+use tierce_containment::TicketDirectory;
 
 /// A ticket as the agent numbers it; unique within the site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -130,12 +134,14 @@ pub enum Input {
         /// It said that the dependents are stopped.
         ok: bool,
     },
-    /// The last resort killed the dependents of this ticket and the node lives on.
+    /// The answer to a reset: the dependents of this ticket are dead, and the node lives on.
     Killed {
         /// Which ticket.
         ticket: Ticket,
         /// The term of the reset.
         term: Term,
+        /// Its stop command runs on, so [`Input::StopDone`] follows.
+        command_runs: bool,
     },
     /// Time has passed. Send this after all pending input, so that renewals count first.
     Tick,
@@ -220,7 +226,9 @@ pub enum Effect {
         /// Under which grant.
         term: Term,
     },
-    /// The last resort, now.
+    /// Kill the cgroups of this ticket's contained resources.
+    Kill(Ticket),
+    /// Take the last resort now, unless the ticket's cgroups prove its stop.
     Reset {
         /// Which ticket.
         ticket: Ticket,
@@ -311,6 +319,18 @@ impl Guard {
         self.table.find(ticket)
     }
 
+    /// Registers the list of a ticket's cgroups, before the ticket is armed.
+    pub fn set_directory(&mut self, ticket: Ticket, directory: Option<TicketDirectory>) -> Verdict {
+        let Some(id) = self.table.find(ticket) else { return Verdict::NoStopCommand };
+        self.table.get_mut(id).directory = directory;
+        Verdict::Done
+    }
+
+    /// The list of a ticket's cgroups.
+    pub fn directory(&self, ticket: Ticket) -> Option<TicketDirectory> {
+        self.table.get(self.table.find(ticket)?).directory
+    }
+
     /// Totals.
     pub fn counts(&self) -> Counts {
         self.counts
@@ -350,7 +370,7 @@ impl Guard {
             Input::Pin { ticket, term } => return self.pin(ticket, term),
             Input::Disarm { ticket, term } => return self.disarm(ticket, term),
             Input::StopDone { ticket, term, ok } => self.stop_done(now, ticket, term, ok),
-            Input::Killed { ticket, term } => self.killed(ticket, term),
+            Input::Killed { ticket, term, command_runs } => self.killed(ticket, term, command_runs),
             Input::AgentGone => self.report(Report::AgentGone { guarded: self.guarded() }),
             Input::AgentBack => self.report(Report::AgentBack { guarded: self.guarded() }),
             Input::Tick => self.tick(now),
@@ -498,12 +518,12 @@ impl Guard {
         self.soonest.stop_at = BootTime(0); // a runner is free, or a retry is to be timed
     }
 
-    fn killed(&mut self, ticket: Ticket, term: Term) {
+    fn killed(&mut self, ticket: Ticket, term: Term, command_runs: bool) {
         let Some(id) = self.table.find(ticket) else { return };
         let slot = self.table.get(id);
         if slot.phase == Phase::Reset && slot.term == term {
             self.table.get_mut(id).stopped_by_guard = true;
-            self.settle(id, Phase::Idle);
+            self.settle(id, if command_runs { Phase::Disarming } else { Phase::Idle });
         }
     }
 
@@ -563,6 +583,16 @@ impl Guard {
                     }
                 }
             };
+            let kill_at = BootTime(lease.stop_at.0.midpoint(reset_at.0)).max(slot.next_kill);
+            let wake = wake.min(match slot.directory {
+                None => BootTime::NEVER,
+                Some(_) if now < kill_at || !room => kill_at,
+                Some(_) => {
+                    self.push(Effect::Kill(slot.ticket));
+                    self.table.get_mut(id).next_kill = now.after(KILL_RETRY);
+                    now.after(KILL_RETRY)
+                }
+            });
             let bound = Lease { stop_at: wake, deadline: lease.deadline };
             lower(&mut soonest, bound);
             if !slot.follows {

@@ -5,6 +5,7 @@
 //! table touches and locks only the memory that its tickets need.
 
 use super::{BootTime, Lease, Term, Ticket};
+use tierce_containment::TicketDirectory;
 
 /// A place in the table; side tables of the driver use the same number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +27,7 @@ pub enum Phase {
     Armed,
     /// Its stop command runs.
     Running,
-    /// The agent has confirmed the stop, but the stop command still runs. Killing the command
+    /// The dependents have ended, but the stop command still runs. Killing the command
     /// would not end the actions that it has begun, so the next arming waits for it.
     Disarming,
     /// Its stop command failed and will be run again.
@@ -84,6 +85,10 @@ pub struct Slot {
     pub(super) since: u64,
     /// The guard has ended its dependents since it was last armed.
     pub(super) stopped_by_guard: bool,
+    /// The list of its cgroups.
+    pub(super) directory: Option<TicketDirectory>,
+    /// The earliest time for another kill of them.
+    pub(super) next_kill: BootTime,
 }
 
 #[derive(Debug)]
@@ -151,5 +156,7 @@ fn empty(ticket: Ticket) -> Slot {
         follows: true,
         since: 0,
         stopped_by_guard: false,
+        directory: None,
+        next_kill: BootTime(0),
     }
 }

@@ -3,6 +3,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 const MS: u64 = 1_000_000;
+const DIRECTORY: Option<TicketDirectory> = Some(TicketDirectory { owner: 1, ticket: 2 });
 const W: Duration = Duration::from_millis(100);
 
 fn at(ms: u64) -> BootTime {
@@ -99,6 +100,23 @@ fn a_hanging_stop_leads_to_a_reset_w_before_the_deadline() {
     assert_eq!(tick(&mut g, 899), []);
     assert_eq!(tick(&mut g, 900), [reset(1, 5, Reason::StopHung)]);
     assert_eq!(tick(&mut g, 5000), [], "asked for once");
+}
+
+#[test]
+fn cgroups_are_killed_through_the_second_half_of_the_budget() {
+    let (mut g, ticket, term) = (guard(None), Ticket(1), Term(5));
+    arm(&mut g, 0, 1, 5, lease(700, 1000));
+    g.set_directory(ticket, DIRECTORY);
+    assert_eq!(tick(&mut g, 700), [run(1, 5)]);
+    for now in (800..900).step_by(20) {
+        assert_eq!(g.poll_deadline(), at(now));
+        assert_eq!(tick(&mut g, now), [Effect::Kill(ticket)]);
+    }
+    assert_eq!(tick(&mut g, 900), [reset(1, 5, Reason::StopHung)]);
+    g.step(at(900), Input::Killed { ticket, term, command_runs: true });
+    assert_eq!(arm(&mut g, 950, 1, 6, lease(1700, 2000)), Verdict::Stopping, "no-late-stop");
+    g.step(at(960), Input::StopDone { ticket, term, ok: false });
+    assert_eq!(arm(&mut g, 970, 1, 6, lease(1700, 2000)), Verdict::Done);
 }
 
 #[test]
@@ -242,7 +260,7 @@ fn the_watchdog_is_petted_only_while_it_would_fire_before_the_deadline() {
     for t in 921..3000 {
         assert_eq!(tick(&mut g, t), [], "no pet after a reset was asked for");
     }
-    g.step(at(3000), Input::Killed { ticket: Ticket(1), term: Term(5) });
+    g.step(at(3000), Input::Killed { ticket: Ticket(1), term: Term(5), command_runs: false });
     assert_eq!(tick(&mut g, 3100), [Effect::PetWatchdog], "the dependents are dead");
 }
 
@@ -365,6 +383,7 @@ impl World {
             Move::Arm { ticket, term, stop, slack } => {
                 let (stop, deadline) = (now + stop, now + stop + slack + 100);
                 let verdict = arm(&mut self.guard, now, ticket, term, lease(stop, deadline));
+                self.guard.set_directory(Ticket(ticket), DIRECTORY.filter(|_| ticket < 3));
                 let stopping = self.running.iter().any(|r| r.0 == ticket);
                 assert!(!stopping || verdict != Verdict::Done, "no-late-stop");
                 let disarmed = stopping && !self.twins[&ticket].guarded;
@@ -416,7 +435,11 @@ impl World {
             Move::Done { nth, ok } => self.stop_done(nth, ok),
             Move::Killed(ticket) => {
                 if let Some(term) = self.dying.remove(&ticket) {
-                    let input = Input::Killed { ticket: Ticket(ticket), term: Term(term) };
+                    let input = Input::Killed {
+                        ticket: Ticket(ticket),
+                        term: Term(term),
+                        command_runs: false,
+                    };
                     self.guard.step(at(now), input);
                 }
             }
@@ -458,6 +481,10 @@ impl World {
                     for twin in self.twins.values().filter(|t| t.guarded) {
                         assert!(self.now + WATCHDOG_MS <= twin.deadline, "pet-in-time {twin:?}");
                     }
+                }
+                Effect::Kill(ticket) => {
+                    let twin = self.twins[&ticket.0];
+                    assert!(twin.guarded && self.now >= twin.stop, "never-early: {twin:?}");
                 }
                 Effect::Report(_) => {}
             }

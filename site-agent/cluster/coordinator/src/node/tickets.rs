@@ -178,6 +178,11 @@ impl Node {
         lost
     }
 
+    /// Tickets that are granted without a lease.
+    pub fn untimed_tickets(&self) -> impl Iterator<Item = &str> {
+        self.granted.iter().filter(|(_, term)| term.is_none()).map(|(ticket, _)| ticket.as_str())
+    }
+
     /// What the CIB says of tickets has changed.
     pub(super) fn read_tickets(&mut self) {
         let granted = self.states().filter(|t| is_true(t.attr("granted"))).filter_map(|t| {

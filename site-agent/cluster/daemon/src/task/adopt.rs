@@ -7,11 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use tierce_containment::Lease;
 use tierce_coordinator::Role;
 use tierce_executor::record::ResourceRecord;
 use tierce_scheduler::{Needs, Operation, Prepared, Task as OperationTask};
 
 use super::{Task, clock};
+use crate::guard::kernel_lease;
 use crate::limits::MEND_AGAIN;
 use crate::ticket_resources::{self, resource_record};
 
@@ -116,8 +118,21 @@ enum AdoptError {
 }
 
 impl Task {
+    /// Tells the kernel the site's leases. The stops of a revoked ticket have its last lease.
+    pub(super) fn publish_leases(&mut self) {
+        let held = self.node.held();
+        let timed = held.iter().map(|held| (&*held.ticket, kernel_lease(&self.file.guard, held)));
+        let untimed = self.node.untimed_tickets().map(|ticket| (ticket, Lease::endless(0)));
+        let leases: BTreeMap<_, _> = timed.chain(untimed).collect();
+        self.kernel.retain(|ticket| leases.contains_key(ticket));
+        for (ticket, lease) in leases {
+            self.kernel.publish(ticket, lease);
+        }
+    }
+
     /// Tells the guard what runs under which ticket, and until when.
     pub(super) fn tell_guard(&mut self) {
+        self.publish_leases();
         if let Some(guard) = &mut self.guard {
             guard.prolong(self.node.held());
         }

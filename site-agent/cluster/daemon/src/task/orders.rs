@@ -61,6 +61,7 @@ impl Task {
         if record.interval > 0 {
             self.watch(key, &operation, record.target_rc);
         }
+        self.publish_leases();
         let held = self.node.held().into_iter();
         let held: Vec<Held> = held.filter(|h| operation.tickets.contains(&h.ticket)).collect();
         self.running.ordered(&operation, !held.is_empty());

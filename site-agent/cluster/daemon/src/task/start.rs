@@ -8,7 +8,7 @@ use std::time::Duration;
 use tierce_cib::xml::Document;
 use tierce_coordinator::{Kept, Node};
 use tierce_fencing::{Boot, Members};
-use tierce_guard_client::GuardMode;
+use tierce_guard_client::{GuardMode, KernelLeases};
 use tierce_transport::Membership;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -38,6 +38,7 @@ impl Site {
             None => empty(),
         };
         let agents = Agents::new(file)?;
+        let kernel = KernelLeases::new(&agents.executor.settings().owner);
         let mut guard = match &file.guard {
             settings if settings.last_resort == GuardMode::Off => None,
             settings => Some(
@@ -69,6 +70,7 @@ impl Site {
             disk,
             agent: None,
             guard,
+            kernel,
             arbitrator: Arbitrator::new(file.arbitrator.clone()),
             file: file.clone(),
             belief,

@@ -26,7 +26,18 @@ if unshare --mount --net true 2>/dev/null; then
 			case ":$PWD:$2" in *:/tmp/*) ;; *) mount -t tmpfs tierce /tmp ;; esac
 		fi
 		shift
-		exec "$@"' sh "$short_lease" "$@"
+		status=0
+		setpriv --pdeathsig KILL "$@" || status=$?
+		# The cgroups of resources are named after the device of the runtime folder.
+		if [ -d /run/tierce/containment ] && root=$(findmnt -fn -t cgroup2 -o TARGET); then
+			for cgroup in "$root"/tierce-*-"$(stat -c %D /run/tierce)"; do
+				for _ in 1 2 3 4 5 6 7 8 9 10; do
+					[ -d "$cgroup" ] && echo 1 >"$cgroup/cgroup.kill" || break
+					find "$cgroup" -depth -type d -delete 2>/dev/null || sleep 0.1
+				done
+			done
+		fi
+		exit $status' sh "$short_lease" "$@"
 fi
 if [ "$(id -u)" -eq 0 ]; then
 	# Root without namespaces has only one runtime folder, so its tests take turns.

@@ -21,6 +21,7 @@ use std::thread::JoinHandle;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::Pid;
+use tierce_containment::{Cgroup, hierarchy};
 use tierce_tests::wait::until;
 
 use crate::acts;
@@ -122,6 +123,7 @@ impl Machine {
 
     /// Power off: every process of it is gone when this returns.
     pub fn power_off(&mut self) {
+        let runtime = self.file("/run").and_then(|path| fs::metadata(path).ok());
         let Some(mut power) = self.power.take() else { return };
         for interface in self.cables {
             let _ = self.space.ip(&["link", "set", interface, "down"]);
@@ -131,6 +133,9 @@ impl Machine {
         let first = power.first.pid();
         let gone = |pid: &Pid| *pid == first || !alive(*pid);
         until(GONE, || of_space(power.pids).iter().all(gone).then_some(()));
+        if let Some(runtime) = runtime {
+            remove_cgroups(runtime.dev());
+        }
         power.jobs = None;
         if let Some(thread) = power.thread.take() {
             let _ = thread.join();
@@ -214,6 +219,18 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         self.power_off();
+    }
+}
+
+/// Removes the empty cgroups of a machine's resources. They are named after the device of its /run.
+fn remove_cgroups(device: u64) {
+    let Ok(Ok(entries)) = hierarchy().map(fs::read_dir) else { return };
+    for entry in entries.flatten() {
+        let name = entry.file_name().into_string().unwrap_or_default();
+        if name.starts_with("tierce-") && name.ends_with(&format!("-{device:x}")) {
+            let cgroup = Cgroup::at(entry.path());
+            let _ = cgroup.wait_empty(GONE).and_then(|_| cgroup.remove());
+        }
     }
 }
 

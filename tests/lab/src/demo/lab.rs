@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, geteuid};
+use tierce_containment::Registry;
 use tierce_link::pki::MemberDir;
 use tierce_link::{Ca, Name, Role, Tenant};
 use tierce_ticket::timing::Profile;
@@ -480,7 +481,7 @@ fn end_all_of(dir: &Path) {
     loop {
         let left = of_directory(dir);
         if left.is_empty() || Instant::now() >= until {
-            return;
+            break;
         }
         for pid in left {
             // After SIGKILL, PostgreSQL would leave a segment of shared memory behind.
@@ -488,6 +489,9 @@ fn end_all_of(dir: &Path) {
             let _ = kill(pid, signal);
         }
         std::thread::sleep(Duration::from_millis(10));
+    }
+    for site in SITES {
+        let _ = Registry::new(&dir.join(site).to_string_lossy()).purge(); // only root has one
     }
 }
 

@@ -7,9 +7,10 @@
 //! The caller sends the announcements at [`ANNOUNCE_AT`] after opening; nothing here waits. They go
 //! through a packet socket and bypass the gate, so send them only while the gate is open.
 
-use crate::nl::{ACK, CREATE, Family, REPLACE, REQUEST, Socket, attr};
+use crate::nl::{ACK, CREATE, DUMP, Family, REPLACE, REQUEST, Socket, attr};
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
@@ -27,6 +28,9 @@ const RTM_NEWLINK: u16 = 16;
 const RTM_GETLINK: u16 = 18;
 const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
+const RTM_GETADDR: u16 = 22;
+const IFA_F_PERMANENT: u8 = 0x80;
+const RT_SCOPE_LINK: u8 = 253;
 const ARPHRD_ETHER: u16 = 1;
 const IFF_RUNNING: u32 = 0x40;
 /// No duplicate address detection: the ticket says who has the address, and it must work at once.
@@ -199,6 +203,25 @@ impl Vip {
             IpAddr::V6(address) => send(&neighbour_advertisement(mac, address)),
         }
     }
+}
+
+/// The addresses of this network namespace that have no lifetime, except the link-local ones.
+pub fn permanent_addresses() -> Result<BTreeSet<IpAddr>, VipError> {
+    let mut route = Socket::open(Family::Route).map_err(at("netlink socket"))?;
+    let (seq, mut addresses) = (route.next_seq(), BTreeSet::new());
+    route.out.begin(RTM_GETADDR, REQUEST | DUMP, seq, &[0; 8]);
+    let result = route.dump(seq, |message| {
+        if let Some(([_, _, flags, scope, ..], attributes)) = message.body.split_first_chunk::<8>()
+            && flags & IFA_F_PERMANENT != 0
+            && *scope != RT_SCOPE_LINK
+            // IFA_LOCAL, or else IFA_ADDRESS
+            && let Some(bytes) = attr(attributes, 2).or_else(|| attr(attributes, 1))
+        {
+            addresses.extend(<[u8; 4]>::try_from(bytes).map(IpAddr::from));
+            addresses.extend(<[u8; 16]>::try_from(bytes).map(IpAddr::from));
+        }
+    });
+    result.map(|()| addresses).map_err(at("list the addresses"))
 }
 
 /// RFC 5227 section 3: sender and target are the announced address.

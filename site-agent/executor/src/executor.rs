@@ -24,7 +24,7 @@ use crate::ran::{Ran, Started};
 use crate::record::UnreadableRecord;
 use crate::settings::Settings;
 use crate::spec::{Action, Class, Context, ResourceSpec};
-use crate::systemd::Systemd;
+use crate::systemd::{ManagedUnit, Systemd, UnitAction, UnitReport};
 use crate::{Error, Result, command};
 
 /// Runs actions. Clones share turns and limits.
@@ -166,6 +166,14 @@ impl Executor {
         }
     }
 
+    /// Makes the units of `resources` unable to start without their tickets, and repairs that. A
+    /// unit that has left the list is given back once it has stopped, so the list must be complete.
+    ///
+    /// A call usually reads one small file for each unit. A change can take seconds.
+    pub async fn reconcile_units(&self, resources: &[ManagedUnit]) -> UnitReport {
+        Box::pin(self.0.systemd.reconcile(&self.0.settings, resources)).await
+    }
+
     /// What the agent says about itself. For OCF agents only.
     pub async fn metadata(&self, spec: &ResourceSpec) -> Result<Metadata> {
         let refuse = |why: String| Error::Metadata { agent: spec.agent.to_string(), why };
@@ -285,11 +293,9 @@ impl Executor {
         let Some(unit) = settings.unit(&spec.agent) else {
             return run_program(settings, spec, action, context, timeout, interrupted).await;
         };
-        // A standby's probe installs the drop-in, so a takeover need not wait for a reload.
-        let installs_drop_in = !context.by_hand && (context.probe || action == Action::Start);
-        let drop_in_dir = settings.drop_in_dir().filter(|_| installs_drop_in);
-        let outcome =
-            self.0.systemd.run(&unit, action, drop_in_dir, timeout, interrupted.as_mut()).await;
+        let containment = self.containment(spec);
+        let request = UnitAction { settings, unit: &unit, action, context, containment };
+        let outcome = self.0.systemd.run(request, timeout, interrupted.as_mut()).await;
         if settings.wraps_init_script(&spec.agent, &unit) {
             let timeout = timeout.saturating_sub(outcome.duration);
             return verify_with_script(

@@ -52,7 +52,10 @@ pub use process::run_program;
 pub use ran::Started;
 pub use settings::{Bus, Settings};
 pub use spec::{Action, AgentName, Class, Context, ResourceSpec, Timeouts};
-pub use systemd::unit_name;
+pub use systemd::{
+    ManagedUnit, UnitError, UnitRepair, UnitReport, release_units, revoke_expired_permits,
+    unit_name,
+};
 pub use turn::turn;
 
 /// Result of this crate's operations.

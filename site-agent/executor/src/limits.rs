@@ -1,5 +1,6 @@
 //! Every bound of this crate, in one place.
 
+use std::ops::Range;
 use std::time::Duration;
 
 /// Timeout of an action when nothing else is said; the value existing configurations assume.
@@ -24,6 +25,14 @@ pub const MAX_NAME_BYTES: usize = 255;
 pub const MAX_PARAMETERS: usize = 1000;
 /// Time to reach the system bus.
 pub const BUS_CONNECT: Duration = Duration::from_secs(5);
+/// The time between two searches for the sockets, timers and parts of the managed units.
+pub const UNIT_REDISCOVERY: Duration = Duration::from_secs(10);
+/// The same while a unit waits to be claimed or given back.
+pub const UNIT_RETRY: Duration = Duration::from_secs(1);
+/// The time for each command that gives a unit back. It exceeds systemd's default for a stop.
+pub const UNIT_RELEASE: Duration = Duration::from_secs(100);
+/// New mounts and addresses count as a unit's until its first monitor this long after its start.
+pub const UNIT_STARTUP: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(35);
 /// The polling interval for a unit that is changing its state.
 pub const UNIT_POLL: Duration = Duration::from_millis(100);
 

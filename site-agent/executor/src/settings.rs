@@ -43,8 +43,8 @@ pub struct Settings {
     /// How systemd is reached.
     pub bus: Bus,
     /// systemd's folder of runtime units, which exists only if systemd has booted the machine.
-    /// Init scripts then run as their units, and each unit gets a drop-in there. `None` turns both
-    /// off, for resources that another cluster manager starts.
+    /// Init scripts then run as their units, and each unit gets a drop-in. `None` turns both off,
+    /// for resources that another cluster manager starts.
     pub runtime_unit_dir: Option<PathBuf>,
 }
 

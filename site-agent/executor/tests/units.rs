@@ -97,6 +97,10 @@ struct Unit {
 #[interface(name = "org.freedesktop.systemd1.Unit")]
 impl Unit {
     #[zbus(property)]
+    fn id(&self) -> String {
+        self.name.clone()
+    }
+    #[zbus(property)]
     fn active_state(&self) -> String {
         self.units.lock().unwrap()[&self.name].active.to_owned()
     }

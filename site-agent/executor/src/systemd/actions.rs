@@ -1,0 +1,250 @@
+//! Starts, stops and monitors a group of units.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use nix::libc::{CLD_EXITED, CLD_KILLED, SIGKILL};
+use tokio::time::sleep;
+
+use super::group::Group;
+use super::manager::{Manager, is_transient};
+use super::permit;
+use super::unit::{ExecCommand, Unit};
+use crate::containment::{Containment, Escape, Reason};
+use crate::limits::UNIT_POLL;
+use crate::outcome::{Outcome, Status};
+use crate::spec::Action;
+
+/// The outcome if there is no such unit. Its stop succeeds unless it has left processes.
+pub(super) async fn check_loaded(
+    manager: &Manager,
+    unit: &Unit,
+    action: Action,
+) -> zbus::Result<Option<Outcome>> {
+    let status = match action {
+        _ if unit.is_loaded() => return Ok(None),
+        // The file may be gone while the service runs on; then it can still be stopped.
+        Action::Stop | Action::Monitor if unit.state() != "inactive" => return Ok(None),
+        Action::Stop | Action::Monitor if manager.has_processes(&unit.name).await? => {
+            return Ok(Some(Outcome::told(Status::Error, leftover_reason(&unit.name))));
+        }
+        Action::Stop => Status::Ok,
+        _ => Status::NotInstalled,
+    };
+    Ok(Some(Outcome::told(status, format!("{} is {}", unit.name, unit.properties.load_state))))
+}
+
+/// Starts the root, and the enabled members whose start systemd has skipped at boot.
+pub(super) async fn start(manager: &Manager, group: &Group) -> zbus::Result<Outcome> {
+    let root = group.root();
+    let (mut sockets, mut others) = (Vec::new(), Vec::new());
+    for unit in group.units() {
+        if unit.state() == "failed" {
+            manager.reset_failed(&unit.name).await?;
+        }
+        if unit.name != root.name && group.is_enabled(unit) {
+            let list = if matches!(unit.kind(), "socket" | "automount") {
+                &mut sockets
+            } else {
+                &mut others
+            };
+            list.push(&unit.name);
+        }
+    }
+    // systemd refuses to start a socket after its service.
+    for name in sockets {
+        tolerate_refusal(name, manager.start(name).await)?;
+    }
+    let job = manager.start(&root.name).await?;
+    // A job is also done if its service has ended at once, or if a condition has failed.
+    let state = manager.settled_state(&root.name).await?;
+    if state == "active" {
+        for name in others {
+            tolerate_refusal(name, manager.queue_start(name).await)?;
+        }
+    } else if permit::required_by(root).is_some_and(|permit| !permit.exists()) {
+        let reason = format!("{} may start only under the lease of its ticket", root.name);
+        return Ok(Outcome::told(Status::Error, reason));
+    }
+    Ok(job_outcome(state == "active", &root.name, &job, &state))
+}
+
+pub(super) async fn stop(
+    manager: &Manager,
+    group: &Group,
+    containment: Containment,
+) -> zbus::Result<Outcome> {
+    let (root, mut job) = (&group.root().name, String::new());
+    for batch in group.stop_order() {
+        let jobs: Vec<_> = batch.iter().map(|unit| manager.stop(&unit.name)).collect();
+        for (result, unit) in join_all(jobs).await.into_iter().zip(batch) {
+            if unit.name == *root {
+                job = result?;
+            } else {
+                tolerate_refusal(&unit.name, result)?;
+            }
+        }
+    }
+    let state = manager.settled_state(root).await?;
+    let has_stopped = job == "done" && matches!(state.as_str(), "inactive" | "failed");
+    if has_stopped && let Some(reason) = complete_stop(manager, group, containment).await? {
+        return Ok(Outcome::told(Status::Error, reason));
+    }
+    Ok(job_outcome(has_stopped, root, &job, &state))
+}
+
+/// Waits for what outlives a stop job: the processes that `KillMode=process` spares, and the units
+/// that are `PartOf=` a member. Returns the reason if a unit has failed to stop.
+async fn complete_stop(
+    manager: &Manager,
+    group: &Group,
+    containment: Containment,
+) -> zbus::Result<Option<String>> {
+    let mut pending: Vec<_> = group.units().cloned().collect();
+    let mut visited: BTreeSet<_> = pending.iter().map(|unit| unit.name.clone()).collect();
+    while let Some(Unit { name, properties, .. }) = pending.pop() {
+        loop {
+            match manager.settled_state(&name).await?.as_str() {
+                "failed" => match remains(manager, &manager.load(&name).await?, containment).await?
+                {
+                    None => break,
+                    reason => return Ok(reason),
+                },
+                "inactive" if !manager.has_processes(&name).await? => break,
+                _ => sleep(UNIT_POLL).await,
+            }
+        }
+        for part in properties.consists_of {
+            if visited.insert(part.clone()) {
+                // systemd has queued this job already, but at shutdown it may wait for the agent.
+                tolerate_refusal(&part, manager.stop(&part).await)?;
+                pending.push(manager.load(&part).await?);
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a monitor must wait. A restart by hand passes through `inactive`.
+pub(super) fn is_in_transition(unit: &Unit) -> bool {
+    if unit.is_down() {
+        return unit.has_job() && permit::required_by(unit).is_some_and(std::path::Path::exists);
+    }
+    !unit.is_active() && !unit.awaits_restart()
+}
+
+pub(super) async fn monitor(
+    manager: &Manager,
+    group: &Group,
+    containment: Containment,
+) -> zbus::Result<Outcome> {
+    let root = group.root();
+    let summary = format!("{} is {}", root.name, root.state());
+    if root.awaits_restart() {
+        let reason = format!("{0} has crashed; see: systemctl status {0}", root.name);
+        return Ok(Outcome::told(Status::Error, reason));
+    }
+    if root.is_active() {
+        return Ok(match group.failure() {
+            Some(reason) => Outcome::told(Status::Error, reason),
+            None => Outcome::told(Status::Ok, summary),
+        });
+    }
+    for unit in group.units() {
+        if !unit.is_down() {
+            let reason = format!("{summary}, but {} is {}", unit.name, unit.state());
+            return Ok(Outcome::told(Status::Error, reason));
+        }
+        if let Some(reason) = remains(manager, unit, containment).await? {
+            return Ok(Outcome::told(Status::Error, reason));
+        }
+    }
+    Ok(Outcome::told(Status::NotRunning, summary))
+}
+
+/// Why a unit that is down may still have effects, with the command that helps.
+async fn remains(
+    manager: &Manager,
+    unit: &Unit,
+    containment: Containment,
+) -> zbus::Result<Option<String>> {
+    let name = &unit.name;
+    if manager.has_processes(name).await? {
+        return Ok(Some(leftover_reason(name)));
+    }
+    Ok((unit.state() == "failed" && lacks_clean_stop(unit, containment)).then(|| {
+        format!(
+            "no stop command has ended {name}; stop the service by hand, then: systemctl \
+             reset-failed {name}"
+        )
+    }))
+}
+
+/// Whether a failed unit has effects that only its stop commands end, and these have not succeeded.
+fn lacks_clean_stop(unit: &Unit, containment: Containment) -> bool {
+    let exec = &unit.exec;
+    let has_failed = |c: &ExecCommand| c.status != 0 && !(c.may_fail && c.code == CLD_EXITED);
+    match containment {
+        Containment::Declared => false,
+        _ if exec.remain_after_exit => unit.stop_commands().any(has_failed),
+        Containment::Uncontained(Reason::Unit(Escape::ManagerClient | Escape::LoginSession)) => {
+            // A client exits when its container has crashed, and `docker stop` then fails.
+            let is_needless = |c: &ExecCommand| {
+                (exec.exec_main_code, c.code) == (CLD_EXITED, CLD_EXITED)
+                    && exec.exec_main_exit_timestamp_monotonic <= c.start_monotonic
+            };
+            // A client cannot pass SIGKILL on.
+            let was_killed = (exec.exec_main_code, exec.exec_main_status) == (CLD_KILLED, SIGKILL);
+            unit.stop_commands().any(|command| has_failed(command) && !is_needless(command))
+                || was_killed && unit.stop_commands().all(|command| command.code != CLD_EXITED)
+        }
+        Containment::Uncontained(Reason::Unit(_) | Reason::Declared) => {
+            unit.stop_commands().any(has_failed)
+        }
+        _ => false,
+    }
+}
+
+/// A member may refuse manual jobs, so only its state counts.
+fn tolerate_refusal<T>(unit: &str, result: zbus::Result<T>) -> zbus::Result<()> {
+    match result {
+        Err(error) if is_transient(&error) => return Err(error),
+        Err(error) => tracing::debug!(unit, %error, "systemd has refused a job"),
+        Ok(_) => {}
+    }
+    Ok(())
+}
+
+fn leftover_reason(unit: &str) -> String {
+    format!("{unit} has ended and left processes: systemctl kill {unit}")
+}
+
+fn job_outcome(has_succeeded: bool, unit: &str, job: &str, state: &str) -> Outcome {
+    let status = if has_succeeded { Status::Ok } else { Status::Error };
+    Outcome::told(status, format!("job {job}, {unit} is {state}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_client_is_not_the_end_of_its_container() {
+        let client = Containment::Uncontained(Reason::Unit(Escape::ManagerClient));
+        let (killed, success, failure) = ((CLD_KILLED, SIGKILL), (CLD_EXITED, 0), (CLD_EXITED, 1));
+        for (main, stop, may_run) in [
+            (killed, (0, 0), true),
+            (killed, failure, true),
+            (killed, success, false),
+            (failure, failure, false),
+            (failure, killed, true),
+        ] {
+            let (mut unit, mut command) = (Unit::default(), ExecCommand::default());
+            (unit.exec.exec_main_code, unit.exec.exec_main_status) = main;
+            (command.code, command.status) = stop;
+            unit.exec.exec_stop.push(command);
+            assert_eq!(lacks_clean_stop(&unit, client), may_run, "{main:?} {stop:?}");
+            assert!(!lacks_clean_stop(&unit, Containment::Assumed));
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Looks for signs that a unit has effects outside its cgroup.
+//!
+//! A service controls its command lines, so they can only make it uncontained.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use super::group::Group;
+use super::manager::ProcessInfo;
+use super::unit::{Unit, split_name};
+use crate::containment::Escape;
+use crate::spec::ResourceSpec;
+
+const MANAGER_CLIENTS: [&str; 17] = [
+    "VBoxManage",
+    "conmon",
+    "crictl",
+    "ctr",
+    "docker",
+    "docker-compose",
+    "incus",
+    "kubectl",
+    "lxc",
+    "lxc-start",
+    "machinectl",
+    "nerdctl",
+    "podman",
+    "podman-compose",
+    "qm",
+    "systemd-run",
+    "virsh",
+];
+const MANAGERS: [&str; 7] =
+    ["containerd", "docker", "incus", "libvirtd", "lxd", "podman", "virtqemud"];
+/// Programs whose arguments name another program.
+const WRAPPERS: [&str; 8] = ["bash", "dash", "env", "flock", "nice", "sh", "sudo", "timeout"];
+/// systemd and the kernel mount below these directories at any time.
+const SYSTEM_MOUNTS: [&str; 7] =
+    ["/dev", "/proc", "/run/credentials", "/run/systemd", "/run/user", "/snap", "/sys"];
+
+/// What the units' settings show, also while they are inactive.
+pub(super) fn from_settings(group: &Group) -> Option<Escape> {
+    let lacks_process = group.has_shared_service || !group.units().any(Unit::is_worker);
+    group.units().find_map(from_unit).or(lacks_process.then_some(Escape::NoMainProcess))
+}
+
+fn from_unit(unit: &Unit) -> Option<Escape> {
+    match unit.kind() {
+        "service" | "socket" | "timer" | "path" | "target" => {}
+        _ => return Some(Escape::NotAService),
+    }
+    let is_manager = |name: &String| MANAGERS.contains(&split_name(name).0);
+    if is_manager(&unit.name) || unit.dependencies().any(is_manager) {
+        return Some(Escape::ManagerClient);
+    }
+    if !unit.exec.pam_name.is_empty() {
+        return Some(Escape::LoginSession);
+    }
+    let lacks_process = unit.is_worker() && unit.exec.remain_after_exit && unit.exec.main_pid == 0;
+    let escape = unit.commands().find_map(|command| from_command_line(&command.argv.join(" ")));
+    escape.or(lacks_process.then_some(Escape::NoMainProcess))
+}
+
+fn from_command_line(line: &str) -> Option<Escape> {
+    let words = line.split([' ', '\n', ';', '"', '\'', '(']).filter(|word| !word.is_empty());
+    let words: Vec<_> = words.filter_map(|word| word.rsplit('/').next()).collect();
+    let programs = if WRAPPERS.contains(words.first()?) { &words[..] } else { &words[..1] };
+    let logs_in = words.iter().any(|word| matches!(*word, "-" | "-l" | "--login"));
+    programs.iter().find_map(|program| match *program {
+        "su" => Some(Escape::LoginSession),
+        "runuser" if logs_in => Some(Escape::LoginSession),
+        _ => MANAGER_CLIENTS.contains(program).then_some(Escape::ManagerClient),
+    })
+}
+
+/// Inspects the processes of the unit whose cgroup is `cgroup`, and their children. It blocks.
+pub(super) fn from_processes(cgroup: &str, processes: &[ProcessInfo]) -> Option<Escape> {
+    let from_cgroup = |pid: &str| {
+        let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+        let path = Path::new(text.lines().find_map(|line| line.strip_prefix("0::"))?);
+        // Only a manager can put a process into a scope.
+        let is_scope = |part: &Path| part.extension().is_some_and(|kind| kind == "scope");
+        if path.starts_with(cgroup)
+            || path.ends_with("init.scope")
+            || !path.ancestors().any(is_scope)
+        {
+            return None;
+        }
+        Some(if path.starts_with("/user.slice") {
+            Escape::LoginSession
+        } else {
+            Escape::ManagerClient
+        })
+    };
+    processes.iter().find_map(|(_, pid, line)| {
+        let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+        let family = format!("{pid} {}", children.unwrap_or_default());
+        from_command_line(line).or_else(|| family.split_whitespace().find_map(from_cgroup))
+    })
+}
+
+/// The things on this machine that a start can leave outside any cgroup.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Snapshot {
+    mounts: BTreeSet<PathBuf>,
+    /// Without those that expire: Tierce's own, and those of DHCP and router advertisements.
+    addresses: BTreeSet<IpAddr>,
+    /// The sessions of `su` and `runuser`.
+    sessions: BTreeSet<PathBuf>,
+}
+
+impl Snapshot {
+    /// It blocks, but reads no disk.
+    pub(super) fn take() -> Self {
+        let table = fs::read("/proc/self/mounts").unwrap_or_default();
+        let table = String::from_utf8_lossy(&table);
+        let mounts = table.lines().filter_map(|line| line.split(' ').nth(1)).map(PathBuf::from);
+        let sessions = fs::read_dir("/run/systemd/sessions").into_iter().flatten().flatten();
+        // The directory also has FIFOs.
+        let sessions = sessions.map(|entry| entry.path()).filter(|path| path.is_file());
+        let switches_user = |path: &PathBuf| {
+            let text = fs::read_to_string(path).unwrap_or_default();
+            text.lines().any(|l| matches!(l, "SERVICE=su" | "SERVICE=su-l" | "SERVICE=runuser-l"))
+        };
+        Self {
+            mounts: mounts
+                .filter(|at| !SYSTEM_MOUNTS.iter().any(|dir| at.starts_with(dir)))
+                .collect(),
+            addresses: tierce_gate::vip::permanent_addresses().unwrap_or_default(),
+            sessions: sessions.filter(switches_user).collect(),
+        }
+    }
+
+    /// What has appeared since `baseline`, unless one of the running `resources` names it.
+    pub(super) fn escape_since(
+        &self,
+        baseline: &Self,
+        resources: &[ResourceSpec],
+    ) -> Option<Escape> {
+        let values = || resources.iter().flat_map(|spec| spec.params.values());
+        let mount_units = || {
+            let stems = resources.iter().filter_map(|r| r.agent.agent_type.strip_suffix(".mount"));
+            stems.map(|stem| format!("/{}", stem.replace('-', "/").replace("\\x2d", "-")))
+        };
+        let is_known_mount =
+            |at: &PathBuf| values().cloned().chain(mount_units()).any(|v| Path::new(&v) == at);
+        let is_known_address = |ip: &IpAddr| values().any(|value| value.parse() == Ok(*ip));
+        if !self.mounts.difference(&baseline.mounts).all(is_known_mount) {
+            Some(Escape::Mount)
+        } else if !self.addresses.difference(&baseline.addresses).all(is_known_address) {
+            Some(Escape::Address)
+        } else {
+            (!self.sessions.is_subset(&baseline.sessions)).then_some(Escape::LoginSession)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_programs_count_in_a_command_line() {
+        for (line, expected) in [
+            ("/usr/bin/podman run web", Some(Escape::ManagerClient)),
+            ("/bin/sh -c \"cd /srv;docker compose up\"", Some(Escape::ManagerClient)),
+            ("runuser -l app -c server", Some(Escape::LoginSession)),
+            ("runuser -u app server", None),
+            ("backup /var/lib/docker", None),
+            ("", None),
+        ] {
+            assert_eq!(from_command_line(line), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_mounts_and_addresses_of_other_resources_are_no_escape() {
+        let now = Snapshot {
+            mounts: ["/srv/a-b".into()].into(),
+            addresses: [[192, 0, 2, 1].into()].into(),
+            ..Snapshot::default()
+        };
+        let resources = [
+            ResourceSpec::new("files", "systemd:srv-a\\x2db.mount").unwrap(),
+            ResourceSpec::new("ip", "ocf:heartbeat:IPaddr2").unwrap().with_param("ip", "192.0.2.1"),
+        ];
+        let escapes = [0, 1, 2].map(|n| now.escape_since(&Snapshot::default(), &resources[..n]));
+        assert_eq!(escapes, [Some(Escape::Mount), Some(Escape::Address), None]);
+    }
+}

@@ -1,0 +1,281 @@
+//! The calls of systemd's D-Bus interface.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use futures::StreamExt as _;
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+use zbus::proxy::{Builder, CacheProperties};
+use zbus::{Connection, OwnedObjectPath, Proxy, Type, Variant};
+
+use super::RESOURCES_TARGET;
+use super::unit::{ExecProperties, Unit, UnitProperties, split_name};
+use crate::limits::UNIT_POLL;
+use crate::outcome::{Outcome, Status};
+
+const NAME: &str = "org.freedesktop.systemd1";
+const ROOT: &str = "/org/freedesktop/systemd1";
+const MANAGER: &str = "org.freedesktop.systemd1.Manager";
+const UNIT: &str = "org.freedesktop.systemd1.Unit";
+const SERVICE: &str = "org.freedesktop.systemd1.Service";
+const SOCKET: &str = "org.freedesktop.systemd1.Socket";
+const SLICE: &str = "org.freedesktop.systemd1.Slice";
+const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
+const AGENT_UNIT: &str = "tierce-agent.service";
+
+/// A job's ID, unit, type and state, and the object paths of job and unit.
+type JobInfo = (u32, String, String, String, OwnedObjectPath, OwnedObjectPath);
+/// A process's cgroup, ID and command line.
+pub(super) type ProcessInfo = (String, u32, String);
+
+/// systemd's manager object.
+#[derive(Clone)]
+pub(super) struct Manager(Proxy<'static>);
+
+impl Manager {
+    pub(super) async fn new(connection: &Connection) -> zbus::Result<Self> {
+        proxy(connection, ROOT, MANAGER).await.map(Self)
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        !self.0.connection().is_closed()
+    }
+
+    async fn interface(&self, unit: &str, interface: &'static str) -> zbus::Result<Proxy<'static>> {
+        let path: OwnedObjectPath = self.0.call("LoadUnit", &(unit,)).await?;
+        proxy(self.0.connection(), path.as_str(), interface).await
+    }
+
+    /// Also succeeds for a unit that does not exist.
+    pub(super) async fn load(&self, name: &str) -> zbus::Result<Unit> {
+        let object = self.interface(name, PROPERTIES).await?;
+        let properties: UnitProperties = get_all(&object, UNIT).await?;
+        let is_absent = properties.load_state != "loaded" && properties.active_state == "inactive";
+        let exec = match split_name(name).1 {
+            "service" if !is_absent => get_all(&object, SERVICE).await?,
+            "socket" if !is_absent => get_all(&object, SOCKET).await?,
+            _ => ExecProperties::default(),
+        };
+        Ok(Unit { name: properties.id.clone(), properties, exec })
+    }
+
+    /// Waits until the unit's state is stable, and returns it. The caller bounds the wait.
+    pub(super) async fn settled_state(&self, unit: &str) -> zbus::Result<String> {
+        let object = self.interface(unit, UNIT).await?;
+        loop {
+            let state: String = object.get_property("ActiveState").await?;
+            match state.as_str() {
+                "activating" | "deactivating" | "maintenance" => sleep(UNIT_POLL).await,
+                "reloading" | "refreshing" => return Ok("active".to_owned()),
+                _ => return Ok(state),
+            }
+        }
+    }
+
+    pub(super) async fn processes(&self, unit: &str) -> zbus::Result<Vec<ProcessInfo>> {
+        // systemd unloads an inactive unit only after its last process has ended.
+        self.0.call("GetUnitProcesses", &(unit,)).await.or_else(|e| ignore(e, ".NoSuchUnit"))
+    }
+
+    pub(super) async fn has_processes(&self, unit: &str) -> zbus::Result<bool> {
+        Ok(!self.processes(unit).await?.is_empty())
+    }
+
+    pub(super) async fn reload(&self) -> zbus::Result<()> {
+        self.0.call("Reload", &()).await
+    }
+
+    /// Clears the state `failed`, and the counter that limits the rate of starts.
+    pub(super) async fn reset_failed(&self, unit: &str) -> zbus::Result<()> {
+        self.0.call("ResetFailedUnit", &(unit,)).await.or_else(|e| ignore(e, ".NoSuchUnit"))
+    }
+
+    pub(super) async fn queue_start(&self, unit: &str) -> zbus::Result<OwnedObjectPath> {
+        self.0.call("StartUnit", &(unit, "replace")).await
+    }
+
+    /// Returns the job's result, such as "done".
+    pub(super) async fn start(&self, unit: &str) -> zbus::Result<String> {
+        self.run_job(self.queue_start(unit), None).await
+    }
+
+    /// Returns the job's result, such as "done".
+    pub(super) async fn stop(&self, unit: &str) -> zbus::Result<String> {
+        self.run_job(self.queue_stop(unit, "replace"), Some(unit)).await
+    }
+
+    async fn queue_stop(&self, unit: &str, mode: &str) -> zbus::Result<OwnedObjectPath> {
+        self.0.call("StopUnit", &(unit, mode)).await
+    }
+
+    /// Returns the slice's cgroup, such as `/tierce.slice/tierce-web.slice`.
+    pub(super) async fn start_slice(&self, slice: &str) -> zbus::Result<PathBuf> {
+        let state: String = self.interface(slice, UNIT).await?.get_property("ActiveState").await?;
+        if state != "active" {
+            require_done(slice, &self.start(slice).await?)?;
+        }
+        let cgroup: String =
+            self.interface(slice, SLICE).await?.get_property("ControlGroup").await?;
+        // An empty path would mean the whole machine.
+        if !cgroup.ends_with(slice) {
+            return Err(zbus::Error::Failure(format!("{slice} has no cgroup")));
+        }
+        Ok(cgroup.into())
+    }
+
+    /// Moves a process into a new scope.
+    pub(super) async fn start_scope(&self, scope: &str, slice: &str, pid: u32) -> zbus::Result<()> {
+        let properties = vec![
+            ("OOMPolicy", Variant::new("continue")),
+            ("Slice", Variant::new(slice)),
+            ("PIDs", Variant::new(vec![pid])),
+            ("Before", Variant::new(vec![RESOURCES_TARGET])),
+            ("CollectMode", Variant::new("inactive-or-failed")),
+        ];
+        let queue = async {
+            match self.queue_transient(scope, &properties).await {
+                // Scopes have had an `OOMPolicy` only since systemd 253.
+                Err(e) if !is_transient(&e) => self.queue_transient(scope, &properties[1..]).await,
+                job => job,
+            }
+        };
+        require_done(scope, &self.run_job(queue, None).await?)
+    }
+
+    async fn queue_transient(
+        &self,
+        unit: &str,
+        properties: &[(&str, Variant<'_>)],
+    ) -> zbus::Result<OwnedObjectPath> {
+        let auxiliary = Vec::<(String, Vec<(String, zbus::OwnedVariant)>)>::new();
+        self.0.call("StartTransientUnit", &(unit, "fail", properties, auxiliary)).await
+    }
+
+    /// Queues a job, and waits for its result. `stopping` names the unit of a stop job.
+    async fn run_job(
+        &self,
+        queue: impl Future<Output = zbus::Result<OwnedObjectPath>>,
+        stopping: Option<&str>,
+    ) -> zbus::Result<String> {
+        // Without it systemd sends no signals.
+        let subscription = self.0.call::<_, _, ()>("Subscribe", &()).await;
+        subscription.or_else(|e| ignore(e, ".AlreadySubscribed"))?;
+        let mut removed = self.0.receive_signal("JobRemoved").await?;
+        let job = queue.await?;
+        let completion = async {
+            while let Some(signal) = removed.next().await {
+                let body = signal.body();
+                let (_, path, _, result): (u32, OwnedObjectPath, String, String) =
+                    body.deserialize()?;
+                if path == job {
+                    return Ok(result);
+                }
+            }
+            Err(zbus::Error::Failure("the connection ended before the job did".to_owned()))
+        };
+        let Some(unit) = stopping else { return completion.await };
+        // An agent that is being stopped waits for this job, so the job must not wait for the
+        // agent. systemd merges the second request into the queued job.
+        let bypass_agent_ordering = async {
+            while !self.waits_only_for_agent(&job).await {
+                sleep(UNIT_POLL).await;
+            }
+            self.queue_stop(unit, "ignore-dependencies").await
+        };
+        tokio::select! {
+            result = completion => result,
+            Err(error) = bypass_agent_ordering => Err(error),
+        }
+    }
+
+    /// Whether every chain of jobs that this job waits for ends at a job of the agent's unit.
+    async fn waits_only_for_agent(&self, job: &OwnedObjectPath) -> bool {
+        let Some(Ok(id)) = job.as_str().rsplit('/').next().map(str::parse::<u32>) else {
+            return false;
+        };
+        let (mut pending, mut visited) = (vec![id], BTreeSet::new());
+        while let Some(id) = pending.pop() {
+            // The call fails if the job has just ended.
+            let blockers: Vec<JobInfo> =
+                self.0.call("GetJobBefore", &(id,)).await.unwrap_or_default();
+            if blockers.is_empty() {
+                return false;
+            }
+            let others = blockers.into_iter().filter(|(_, unit, ..)| unit != AGENT_UNIT);
+            pending.extend(others.map(|(id, ..)| id).filter(|id| visited.insert(*id)));
+        }
+        true
+    }
+}
+
+/// Properties are never cached, because we must not act on an old state.
+async fn proxy(
+    connection: &Connection,
+    path: &str,
+    interface: &'static str,
+) -> zbus::Result<Proxy<'static>> {
+    Builder::new(connection)
+        .destination(NAME)
+        .path(path.to_owned())
+        .interface(interface)
+        .cache_properties(CacheProperties::No)
+        .build()
+        .await
+}
+
+async fn get_all<T: DeserializeOwned + Type>(
+    object: &Proxy<'_>,
+    interface: &str,
+) -> zbus::Result<T> {
+    object.call("GetAll", &(interface,)).await
+}
+
+fn require_done(unit: &str, result: &str) -> zbus::Result<()> {
+    match result {
+        "done" => Ok(()),
+        _ => Err(zbus::Error::Failure(format!("the start of {unit} has the result {result}"))),
+    }
+}
+
+/// Turns the error whose name ends in `suffix` into an empty reply.
+fn ignore<T: Default>(error: zbus::Error, suffix: &str) -> zbus::Result<T> {
+    match &error {
+        zbus::Error::MethodError(name, ..) if name.ends_with(suffix) => Ok(T::default()),
+        _ => Err(error),
+    }
+}
+
+/// Whether the error is a transport failure rather than a reply from systemd.
+pub(super) fn is_transient(error: &zbus::Error) -> bool {
+    use zbus::fdo::Error as Fdo;
+    let error = match error {
+        zbus::Error::MethodError(..) => &Fdo::from(error.clone()),
+        zbus::Error::FDO(error) => &**error,
+        _ => return true,
+    };
+    match error {
+        Fdo::ZBus(error) => !matches!(error, zbus::Error::MethodError(..)),
+        Fdo::NoReply(_)
+        | Fdo::Disconnected(_)
+        | Fdo::ServiceUnknown(_)
+        | Fdo::NameHasNoOwner(_) => true,
+        _ => false,
+    }
+}
+
+pub(super) fn error_outcome(unit: &str, error: &zbus::Error) -> Outcome {
+    let name = match error {
+        zbus::Error::MethodError(name, ..) => name.as_str(),
+        _ => "",
+    };
+    let denied = matches!(error, zbus::Error::FDO(e)
+        if matches!(**e, zbus::fdo::Error::AccessDenied(_)
+            | zbus::fdo::Error::InteractiveAuthorizationRequired(_)));
+    let status = match name.rsplit('.').next().unwrap_or_default() {
+        "NoSuchUnit" | "UnitMasked" | "LoadFailed" => Status::NotInstalled,
+        _ if denied => Status::InsufficientPermissions,
+        _ => Status::Error,
+    };
+    Outcome::told(status, format!("systemd about {unit}: {error}"))
+}

@@ -1,0 +1,395 @@
+//! Units through systemd's D-Bus interface.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `unit`, `manager` | systemd's properties and calls |
+//! | `group` | finds the sockets, timers and parts that belong to a resource's unit |
+//! | `actions` | starts, stops and monitors such a group |
+//! | `permit` | lets its units start only under the lease (C6) |
+//! | `drop_in`, `claims` | bind the units to permit and slice, repair that, and give them back |
+//! | `escape` | looks for effects outside the cgroup (C2) |
+//!
+//! A unit without a ticket is only ordered before the agent, so that the agent stops it at shutdown.
+
+mod actions;
+mod claims;
+mod drop_in;
+mod escape;
+mod group;
+mod manager;
+mod permit;
+mod unit;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tierce_containment::Registry;
+use tokio::sync::Mutex as AsyncMutex;
+use tokio::time::{sleep, timeout};
+
+pub use claims::{ManagedUnit, UnitRepair, UnitReport};
+pub use drop_in::release_units;
+pub use permit::revoke_expired_permits;
+pub(crate) use permit::revoke_permit;
+pub use unit::unit_name;
+
+use crate::containment::{Containment, Escape};
+use crate::limits::{BUS_CONNECT, DEFAULT_TIMEOUT, UNIT_POLL, UNIT_STARTUP};
+use crate::outcome::{Outcome, Status};
+use crate::ran::Ran;
+use crate::settings::{Bus, Settings};
+use crate::spec::{Action, Context, ResourceSpec};
+use claims::{Claims, Reconciler};
+use escape::Snapshot;
+use group::{Discovery, Group};
+use manager::{Manager, error_outcome, is_transient};
+use unit::{Unit, split_name};
+
+/// The agent's unit is ordered after it.
+const RESOURCES_TARGET: &str = "tierce-resources.target";
+
+/// The reason why Tierce cannot take a unit over, or give it back.
+#[derive(Debug, thiserror::Error)]
+pub enum UnitError {
+    /// A call has failed, or D-Bus does not run.
+    #[error("systemd through D-Bus: {0}")]
+    Bus(#[source] Box<zbus::Error>),
+    /// systemd has not answered in time.
+    #[error("systemd does not answer")]
+    Timeout,
+    /// A drop-in, a permit or a program is not usable.
+    #[error("{}: {source}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// Tierce's own units are missing.
+    #[error("tierce-lease@.service is not installed")]
+    NoLeaseCheck,
+    /// The reload of systemd has failed.
+    #[error("systemd has not loaded the drop-ins")]
+    NotLoaded,
+    /// A unit keeps its drop-in, because it could otherwise run without a ticket.
+    #[error("cannot stop and disable {unit}: {reason}")]
+    Release {
+        /// The unit.
+        unit: String,
+        /// The message of systemctl.
+        reason: String,
+    },
+}
+
+impl UnitError {
+    fn at(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::File { path: path.to_owned(), source }
+    }
+}
+
+impl From<zbus::Error> for UnitError {
+    fn from(error: zbus::Error) -> Self {
+        Self::Bus(Box::new(error))
+    }
+}
+
+/// One action on the unit of a resource.
+#[derive(Clone, Copy)]
+pub(crate) struct UnitAction<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) unit: &'a str,
+    pub(crate) action: Action,
+    pub(crate) context: &'a Context,
+    /// It decides whether a unit has stopped if its stop commands have failed.
+    pub(crate) containment: Containment,
+}
+
+/// What a resource's units show of their containment.
+pub(crate) struct UnitObservation {
+    /// The cgroup of one of them, below the mount point. One outside the resource's slice has
+    /// precedence. `None` if none has a cgroup.
+    pub(crate) cgroup: Option<PathBuf>,
+    pub(crate) escape: Option<Escape>,
+}
+
+/// The way to systemd: one connection, made when first needed and again after it broke.
+pub(crate) struct Systemd {
+    bus: Bus,
+    manager: AsyncMutex<Option<Manager>>,
+    claims: Mutex<Claims>,
+    reconciler: AsyncMutex<Reconciler>,
+    /// For each unit that has just started: the time, and the machine before the start.
+    baselines: Mutex<BTreeMap<String, (Instant, Snapshot)>>,
+}
+
+impl Systemd {
+    pub(crate) fn new(bus: Bus) -> Self {
+        Self {
+            bus,
+            manager: AsyncMutex::default(),
+            claims: Mutex::default(),
+            reconciler: AsyncMutex::default(),
+            baselines: Mutex::default(),
+        }
+    }
+
+    /// Runs an action until `limit` or `cancel`.
+    pub(crate) async fn run(
+        &self,
+        request: UnitAction<'_>,
+        limit: Duration,
+        cancel: impl Future<Output = ()>,
+    ) -> Outcome {
+        let (UnitAction { unit, action, .. }, started) = (request, Instant::now());
+        if action == Action::Stop {
+            revoke_permit(unit);
+            self.baselines().remove(unit);
+        }
+        // An upgrade restarts systemd or the bus, which says nothing about the unit.
+        let attempts = Box::pin(async {
+            if action == Action::Start
+                && let Err(error) = self.prepare_start(request).await
+            {
+                return Ok(Outcome::told(
+                    Status::Error,
+                    format!("cannot permit the start: {error}"),
+                ));
+            }
+            loop {
+                let result = self.attempt(request).await;
+                let has_connected = self.manager.lock().await.is_some();
+                // The guard's stop command has never connected. The bound leaves time for the
+                // other resources on a machine that has no bus at all.
+                let awaits_bus =
+                    action == Action::Stop && started.elapsed() < BUS_CONNECT.min(limit / 4);
+                match result {
+                    Err(error) if (has_connected || awaits_bus) && is_transient(&error) => {
+                        tracing::debug!(unit, %error, "systemd is unreachable; retrying");
+                    }
+                    result => return result,
+                }
+                sleep(UNIT_POLL).await;
+            }
+        });
+        let mut outcome = tokio::select! {
+            result = timeout(limit, attempts) => match result {
+                Ok(Ok(outcome)) => outcome,
+                Ok(Err(error)) => error_outcome(unit, &error),
+                Err(_) => Outcome::timed_out(limit),
+            },
+            () = cancel => Outcome::cancelled(),
+        };
+        if action == Action::Start
+            && let Some((since, _)) = self.baselines().get_mut(unit)
+        {
+            *since = Instant::now();
+        }
+        if outcome.timed_out {
+            outcome.reason = format!("{}; see: systemctl status {unit}", outcome.reason);
+        }
+        outcome.duration = started.elapsed();
+        outcome
+    }
+
+    /// Only the resource's manager grants a permit. An operator's command has no ticket or claim.
+    async fn prepare_start(&self, request: UnitAction<'_>) -> Result<(), UnitError> {
+        let UnitAction { settings, unit, context: Context { tickets, .. }, .. } = request;
+        let is_claimed = self.claims().loaded.contains_key(unit);
+        if settings.drop_in_dir().is_none() || tickets.is_empty() && !is_claimed {
+            return Ok(());
+        }
+        if let Err(error) = self.ensure_claim(settings, unit, tickets).await {
+            tracing::warn!(unit, %error, "this unit may be able to start without its ticket");
+        }
+        let baseline = blocking(Snapshot::take).await;
+        self.baselines().insert(unit.to_owned(), (Instant::now(), baseline));
+        permit::grant(unit, &settings.owner, tickets)
+    }
+
+    async fn attempt(&self, request: UnitAction<'_>) -> zbus::Result<Outcome> {
+        let UnitAction { settings, unit, action, context, containment } = request;
+        let manager = self.connect().await?;
+        let mut root = manager.load(unit).await?;
+        while action == Action::Monitor && actions::is_in_transition(&root) {
+            sleep(UNIT_POLL).await;
+            root = manager.load(unit).await?;
+        }
+        if let Some(outcome) = actions::check_loaded(&manager, &root, action).await? {
+            return Ok(outcome);
+        }
+        // A probe does it in advance, so that the start need not wait for a reload.
+        if (action == Action::Start || context.probe && context.tickets.is_empty())
+            && let Some(directory) = settings.drop_in_dir().filter(|_| !context.by_hand)
+            && let Err(error) = self.order_before_agent(&manager, &root, directory).await
+        {
+            tracing::warn!(unit, %error, "a shutdown may stop this unit out of order");
+        }
+        let group = self.group(&manager, settings, unit, root).await?;
+        match action {
+            Action::Start => actions::start(&manager, &group).await,
+            Action::Stop => actions::stop(&manager, &group, containment).await,
+            Action::Monitor => {
+                if !context.probe && group.root().is_active() {
+                    self.restore_permit(settings, unit);
+                }
+                actions::monitor(&manager, &group, containment).await
+            }
+            Action::ValidateAll => Ok(Outcome::told(Status::Ok, format!("{unit} is loaded"))),
+            _ => Ok(Outcome::told(Status::Unimplemented, format!("units have no {action}"))),
+        }
+    }
+
+    /// A unit without a ticket stands alone, because its socket may be a resource too.
+    async fn group(
+        &self,
+        manager: &Manager,
+        settings: &Settings,
+        root: &str,
+        unit: Unit,
+    ) -> zbus::Result<Group> {
+        // Tierce acts on another manager's units only when their lease has ended.
+        if permit::required_by(&unit).is_none() && settings.runtime_unit_dir.is_some() {
+            return Ok(Group::alone(unit));
+        }
+        let reserved = self.claims().reserved(root);
+        Discovery { manager, root, reserved, hints: BTreeSet::new() }.run(unit).await
+    }
+
+    /// Recurring monitors run only where the resource should run.
+    fn restore_permit(&self, settings: &Settings, unit: &str) {
+        if let Some(claim) = self.claims().loaded.get(unit)
+            && !permit::path(unit).exists()
+            && let Err(error) = permit::grant(unit, &settings.owner, &claim.tickets)
+        {
+            tracing::warn!(unit, %error, "systemd will skip a restart of this unit");
+        }
+    }
+
+    async fn order_before_agent(
+        &self,
+        manager: &Manager,
+        unit: &Unit,
+        directory: &Path,
+    ) -> Result<(), UnitError> {
+        let is_ordered = |unit: &Unit| unit.properties.before.iter().any(|n| n == RESOURCES_TARGET);
+        if is_ordered(unit) {
+            return Ok(());
+        }
+        drop_in::order_before_agent(directory, &unit.name)?;
+        // Units that are probed together share a reload.
+        let _reload = self.reconciler.lock().await;
+        if !is_ordered(&manager.load(&unit.name).await?) {
+            manager.reload().await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the resource's slice, and returns its cgroup below the mount point. The cgroup stays
+    /// while it is empty.
+    pub(crate) async fn start_slice(
+        &self,
+        settings: &Settings,
+        spec: &ResourceSpec,
+        tickets: &[String],
+    ) -> Result<PathBuf, UnitError> {
+        let slice = match settings.unit(&spec.agent) {
+            Some(unit) => Box::pin(self.ensure_claim(settings, &unit, tickets)).await?,
+            None => Registry::new(&settings.owner).slice_name(&spec.id),
+        };
+        self.with_manager(|manager| async move { manager.start_slice(&slice).await }).await
+    }
+
+    /// Moves a process into a new scope in the slice of a resource that is no unit.
+    pub(crate) async fn start_scope(
+        &self,
+        settings: &Settings,
+        resource: &str,
+        pid: u32,
+    ) -> Result<(), UnitError> {
+        let slice = Registry::new(&settings.owner).slice_name(resource);
+        let serial = tierce_sys::clock::boottime().as_micros();
+        let scope = format!("{}-{serial}.scope", split_name(&slice).0);
+        self.with_manager(|manager| async move { manager.start_scope(&scope, &slice, pid).await })
+            .await
+    }
+
+    /// Inspects a resource's units. The caller must remember an escape until the next stop.
+    pub(crate) async fn observe(
+        &self,
+        settings: &Settings,
+        root: &str,
+    ) -> Result<UnitObservation, UnitError> {
+        let manager = self.connect().await?;
+        let unit = manager.load(root).await?;
+        let group = Box::pin(self.group(&manager, settings, root, unit)).await?;
+        let mut escape = escape::from_settings(&group);
+        let mut cgroups = Vec::new();
+        for unit in group.units().filter(|unit| !unit.exec.control_group.is_empty()) {
+            let cgroup = unit.exec.control_group.clone();
+            cgroups.push(cgroup.clone());
+            if escape.is_none() && unit.is_worker() {
+                let processes = manager.processes(&unit.name).await?;
+                escape = blocking(move || escape::from_processes(&cgroup, &processes)).await;
+            }
+        }
+        if escape.is_none() {
+            escape = self.escape_since_start(settings, root).await;
+        }
+        let leaf = drop_in::slice_leaf(root);
+        let cgroup = cgroups.into_iter().min_by_key(|cgroup| cgroup.contains(&leaf));
+        Ok(UnitObservation { cgroup: cgroup.map(PathBuf::from), escape })
+    }
+
+    async fn escape_since_start(&self, settings: &Settings, root: &str) -> Option<Escape> {
+        let (since, baseline) = self.baselines().get(root).cloned()?;
+        if since.elapsed() >= UNIT_STARTUP.start {
+            self.baselines().remove(root);
+        }
+        if since.elapsed() >= UNIT_STARTUP.end {
+            return None;
+        }
+        let snapshot = blocking(Snapshot::take).await;
+        let resources: Vec<_> = Ran::all(settings).0.into_iter().map(|r| r.spec).collect();
+        snapshot.escape_since(&baseline, &resources)
+    }
+
+    fn baselines(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, Snapshot)>> {
+        self.baselines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Bounds the calls that no action's timeout covers.
+    async fn with_manager<T, F: Future<Output = zbus::Result<T>>>(
+        &self,
+        calls: impl FnOnce(Manager) -> F,
+    ) -> Result<T, UnitError> {
+        let calls = Box::pin(calls(self.connect().await?));
+        Ok(timeout(DEFAULT_TIMEOUT, calls).await.map_err(|_| UnitError::Timeout)??)
+    }
+
+    async fn connect(&self) -> zbus::Result<Manager> {
+        let mut current = self.manager.lock().await;
+        if let Some(manager) = current.as_ref().filter(|manager| manager.is_connected()) {
+            return Ok(manager.clone());
+        }
+        let builder = match &self.bus {
+            Bus::System => zbus::connection::Builder::system(),
+            Bus::Address(address) => zbus::connection::Builder::address(address.as_str()),
+        };
+        let connection = timeout(BUS_CONNECT, builder.build())
+            .await
+            .map_err(|_| zbus::Error::Failure(format!("no answer in {BUS_CONNECT:?}")))??;
+        Ok(current.insert(Manager::new(&connection).await?).clone())
+    }
+}
+
+/// Keeps file system calls off the thread that renews the lease.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        Err(Err(_)) => std::future::pending().await, // the runtime is shutting down
+    }
+}

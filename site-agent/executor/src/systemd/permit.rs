@@ -1,0 +1,84 @@
+//! The files on tmpfs without which systemd skips the start of a managed unit.
+//!
+//! A resource has a permit from its start until its stop begins. A condition cannot read a clock,
+//! so each start first runs `tierce-lease@.service`, which removes the permits that have no lease.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+use tierce_containment::Registry;
+use tierce_sys::clock::boottime;
+use tierce_sys::fs::AtomicWrite;
+
+use super::UnitError;
+use super::unit::{Unit, encode_name};
+
+/// Units belong to the whole machine, so all executors share it.
+const DIRECTORY: &str = "/run/tierce/permits";
+
+#[derive(Serialize, Deserialize)]
+struct Permit {
+    owner: String,
+    tickets: Vec<String>,
+}
+
+impl Permit {
+    fn is_valid(&self) -> bool {
+        let registry = Registry::new(&self.owner);
+        let mut leases = self.tickets.iter().map(|ticket| registry.ticket(ticket).lease());
+        leases.all(|lease| lease.is_some_and(|lease| boottime() < lease.stop_at))
+    }
+}
+
+pub(super) fn path(root: &str) -> PathBuf {
+    Path::new(DIRECTORY).join(encode_name(root))
+}
+
+/// The permit that the unit's loaded configuration requires.
+pub(super) fn required_by(unit: &Unit) -> Option<&Path> {
+    let mut paths = unit.properties.conditions.iter().map(|condition| Path::new(&condition.3));
+    paths.find(|path| path.starts_with(DIRECTORY))
+}
+
+pub(super) fn grant(root: &str, owner: &str, tickets: &[String]) -> Result<(), UnitError> {
+    let permit = Permit { owner: owner.to_owned(), tickets: tickets.to_vec() };
+    let write = || {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(DIRECTORY)?;
+        AtomicWrite::volatile().write(&path(root), serde_json::to_vec(&permit)?)
+    };
+    write().map_err(UnitError::at(&path(root)))
+}
+
+/// Makes systemd skip each further start of the units of the resource whose unit is `root`.
+pub(crate) fn revoke_permit(root: &str) {
+    if path(root).exists()
+        && let Err(error) = remove_file(&path(root))
+    {
+        tracing::warn!(%error, "the unit can start until its lease ends");
+    }
+}
+
+/// Removes each permit that is unreadable, or whose lease is over or unknown. After an error, no
+/// unit may start.
+pub fn revoke_expired_permits() -> Result<(), UnitError> {
+    let entries = fs::read_dir(DIRECTORY).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    for entry in entries.map_err(UnitError::at(Path::new(DIRECTORY)))? {
+        let is_being_written = entry.file_name().as_encoded_bytes().ends_with(b"~");
+        let content = fs::read(entry.path()).unwrap_or_default();
+        let is_valid = serde_json::from_slice(&content).is_ok_and(|p: Permit| p.is_valid());
+        if !is_being_written && !is_valid {
+            remove_file(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Also succeeds if the file does not exist.
+pub(super) fn remove_file(path: &Path) -> Result<(), UnitError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(UnitError::at(path)(error)),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,226 @@
+//! The names and the properties of units. It does no I/O.
+
+use std::collections::HashMap;
+
+use zbus::{OwnedObjectPath, OwnedVariant, Signature, Type};
+
+const UNIT_TYPES: [&str; 11] = [
+    "automount",
+    "device",
+    "mount",
+    "path",
+    "scope",
+    "service",
+    "slice",
+    "socket",
+    "swap",
+    "target",
+    "timer",
+];
+
+/// The full name of a systemd unit: `name` if it ends in a unit type, else `name.service`.
+pub fn unit_name(name: &str) -> String {
+    match name.rsplit_once('.') {
+        Some((_, suffix)) if UNIT_TYPES.contains(&suffix) => name.to_owned(),
+        _ => format!("{name}.service"),
+    }
+}
+
+/// Splits a full name into its stem and its type.
+pub(super) fn split_name(name: &str) -> (&str, &str) {
+    name.rsplit_once('.').unwrap_or((name, ""))
+}
+
+/// Encodes a name without collisions, so that a unit file or a slice's name can contain it.
+pub(super) fn encode_name(name: &str) -> String {
+    let encode = |c: char| match c {
+        'a'..='z' | 'A'..='Z' | '0'..='9' | '.' => c.to_string(),
+        _ => format!("_{:02x}", u32::from(c)),
+    };
+    name.chars().map(encode).collect()
+}
+
+/// Declares a reply to `GetAll`. A property that this systemd lacks gets its type's default.
+macro_rules! properties {
+    ($name:ident { $($(#[$attribute:meta])* $field:ident: $type:ty,)* }) => {
+        #[derive(Clone, Debug, Default, serde::Deserialize)]
+        #[serde(default, rename_all = "PascalCase")]
+        pub(super) struct $name {
+            $($(#[$attribute])* #[serde(with = "zbus::as_variant")] pub(super) $field: $type,)*
+        }
+
+        impl Type for $name {
+            const SIGNATURE: &'static Signature = <HashMap<String, OwnedVariant>>::SIGNATURE;
+        }
+    };
+}
+
+properties!(UnitProperties {
+    id: String,
+    load_state: String,
+    active_state: String,
+    sub_state: String,
+    job: (u32, OwnedObjectPath),
+    fragment_path: String,
+    drop_in_paths: Vec<String>,
+    documentation: Vec<String>,
+    default_dependencies: bool,
+    /// The type, whether it triggers, whether it is negated, the argument and the last result.
+    conditions: Vec<(String, bool, bool, String, i32)>,
+    before: Vec<String>,
+    wants: Vec<String>,
+    requires: Vec<String>,
+    binds_to: Vec<String>,
+    upholds: Vec<String>,
+    wanted_by: Vec<String>,
+    required_by: Vec<String>,
+    bound_by: Vec<String>,
+    part_of: Vec<String>,
+    consists_of: Vec<String>,
+    triggers: Vec<String>,
+    triggered_by: Vec<String>,
+});
+
+// Services and sockets share this type.
+properties!(ExecProperties {
+    #[serde(rename = "Type")]
+    service_type: String,
+    accept: bool,
+    remain_after_exit: bool,
+    restart: String,
+    result: String,
+    slice: String,
+    control_group: String,
+    #[serde(rename = "MainPID")]
+    main_pid: u32,
+    #[serde(rename = "PAMName")]
+    pam_name: String,
+    exec_main_code: i32,
+    exec_main_status: i32,
+    exec_main_exit_timestamp_monotonic: u64,
+    exec_start_pre: Vec<ExecCommand>,
+    exec_start: Vec<ExecCommand>,
+    exec_start_post: Vec<ExecCommand>,
+    exec_stop: Vec<ExecCommand>,
+    exec_stop_post: Vec<ExecCommand>,
+    #[serde(rename = "CPUWeight")]
+    cpu_weight: u64,
+    #[serde(rename = "IOWeight")]
+    io_weight: u64,
+    memory_min: u64,
+    memory_low: u64,
+});
+
+/// A command of a unit, with the result of its last run. Times are in microseconds.
+#[derive(Clone, Debug, Default, serde::Deserialize, Type)]
+pub(super) struct ExecCommand {
+    pub(super) program: String,
+    pub(super) argv: Vec<String>,
+    pub(super) may_fail: bool,
+    _start_realtime: u64,
+    pub(super) start_monotonic: u64,
+    _exit_realtime: u64,
+    _exit_monotonic: u64,
+    _pid: u32,
+    /// A `CLD_*` value, or zero if the command has not run.
+    pub(super) code: i32,
+    /// The exit code or the signal.
+    pub(super) status: i32,
+}
+
+/// A unit at one instant.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Unit {
+    /// Its main name, also if it was loaded by an alias.
+    pub(super) name: String,
+    pub(super) properties: UnitProperties,
+    /// Empty unless it is a service or a socket.
+    pub(super) exec: ExecProperties,
+}
+
+impl Unit {
+    pub(super) fn kind(&self) -> &str {
+        split_name(&self.name).1
+    }
+
+    pub(super) fn state(&self) -> &str {
+        &self.properties.active_state
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.properties.load_state == "loaded"
+    }
+
+    /// A unit serves while it reloads.
+    pub(super) fn is_active(&self) -> bool {
+        matches!(self.state(), "active" | "reloading" | "refreshing")
+    }
+
+    pub(super) fn is_down(&self) -> bool {
+        matches!(self.state(), "inactive" | "failed")
+    }
+
+    pub(super) fn has_job(&self) -> bool {
+        self.properties.job.0 != 0
+    }
+
+    /// Whether it has crashed, and systemd is about to restart it.
+    pub(super) fn awaits_restart(&self) -> bool {
+        self.properties.sub_state.starts_with("auto-restart") && self.exec.result != "success"
+    }
+
+    pub(super) fn is_trigger(&self) -> bool {
+        matches!(self.kind(), "socket" | "timer" | "path" | "automount")
+    }
+
+    /// Whether it only groups other units, like a target or Debian's postgresql.service.
+    pub(super) fn is_umbrella(&self) -> bool {
+        let does_nothing =
+            |command: &ExecCommand| command.program.rsplit('/').next() == Some("true");
+        self.kind() == "target" || self.exec.remain_after_exit && self.commands().all(does_nothing)
+    }
+
+    /// Whether it is a service that does work itself.
+    pub(super) fn is_worker(&self) -> bool {
+        self.kind() == "service" && !self.is_umbrella()
+    }
+
+    /// Whether the machine itself needs it.
+    pub(super) fn is_system_unit(&self) -> bool {
+        let has_prefix = |prefix: &&str| self.name.starts_with(prefix);
+        !self.properties.default_dependencies
+            || self.is_special()
+            || matches!(self.kind(), "device" | "slice" | "scope" | "swap")
+            || ["systemd-", "dbus", "tierce-"].iter().any(has_prefix)
+    }
+
+    /// Whether systemd defines its meaning, as it does for multi-user.target.
+    pub(super) fn is_special(&self) -> bool {
+        self.properties.documentation.iter().any(|page| page == "man:systemd.special(7)")
+    }
+
+    /// The units that its start pulls in.
+    pub(super) fn dependencies(&self) -> impl Iterator<Item = &String> {
+        let UnitProperties { wants, requires, binds_to, upholds, .. } = &self.properties;
+        [wants, requires, binds_to, upholds].into_iter().flatten()
+    }
+
+    /// The loaded units that can start it.
+    pub(super) fn users(&self) -> impl Iterator<Item = &String> {
+        let UnitProperties { wanted_by, required_by, bound_by, triggered_by, .. } =
+            &self.properties;
+        [wanted_by, required_by, bound_by, triggered_by].into_iter().flatten()
+    }
+
+    pub(super) fn commands(&self) -> impl Iterator<Item = &ExecCommand> {
+        let ExecProperties { exec_start_pre, exec_start, exec_start_post, .. } = &self.exec;
+        [exec_start_pre, exec_start, exec_start_post]
+            .into_iter()
+            .flatten()
+            .chain(self.stop_commands())
+    }
+
+    pub(super) fn stop_commands(&self) -> impl Iterator<Item = &ExecCommand> {
+        self.exec.exec_stop.iter().chain(&self.exec.exec_stop_post)
+    }
+}

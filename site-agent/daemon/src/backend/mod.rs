@@ -78,9 +78,8 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
     /// Stops the ticket's resources for the guard, in a process without the agent's state.
     async fn emergency_stop(&self, ticket: &str, timeout: Duration) -> Result<(), BackendError>;
 
-    /// Whether the ticket's resources are allowed to run. An error means that this is unknown.
-    /// Pacemaker may still be stopping resources that it no longer allows.
-    async fn is_active(&self, ticket: &str, timeout: Duration) -> Result<bool, BackendError>;
+    /// Whether the ticket's resources may run. An error means that this is unknown.
+    async fn activity(&self, ticket: &str, timeout: Duration) -> Result<Activity, BackendError>;
 
     /// Reads the state of `tickets`. Returns `previous` if nothing has changed since.
     async fn observe(
@@ -186,6 +185,17 @@ pub(crate) enum Drained {
     Released,
     /// Only [`SiteBackend::stop`] gives that proof.
     NeedsStop,
+}
+
+/// Whether a cluster may run resources under a ticket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Activity {
+    /// They are allowed to run.
+    Allowed,
+    /// This node no longer allows them, but some have not stopped.
+    Lingering,
+    /// None runs, and none is allowed to.
+    Stopped,
 }
 
 /// How an agent comes to act for its site.

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use tierce_cluster::control::Held;
 use tierce_config::Config;
 
-use super::{AgentRole, BackendError, ReloadError, SiteBackend, SiteObservation};
+use super::{Activity, AgentRole, BackendError, ReloadError, SiteBackend, SiteObservation};
 
 /// The backend of a single machine.
 #[derive(Debug)]
@@ -43,8 +43,8 @@ impl SiteBackend for Standalone {
         Ok(())
     }
 
-    async fn is_active(&self, _: &str, _: Duration) -> Result<bool, BackendError> {
-        Ok(false)
+    async fn activity(&self, _: &str, _: Duration) -> Result<Activity, BackendError> {
+        Ok(Activity::Stopped)
     }
 
     async fn reload(

@@ -21,7 +21,7 @@ use super::machine::{Action, Effect, Input, Telling, Verdict};
 use super::service::{Done, Full, Service};
 use super::settings::{Work, lock_path};
 use super::{RunPhase, RunnerEvent, clock, guard};
-use crate::backend::{BackendError, Drained, SiteBackend};
+use crate::backend::{Activity, BackendError, Drained, SiteBackend};
 use crate::data::CopyError;
 use crate::data::driver::{CopyRequest, Driver, Permit};
 use crate::processes::Owner;
@@ -480,8 +480,11 @@ async fn act_on_cluster(
         }),
         Action::Stop => backend.stop(lease, timeout).await.map(|()| Verdict::Ok),
         Action::Probe | Action::Monitor => {
-            let is_active = backend.is_active(&lease.ticket, timeout).await;
-            is_active.map(|is_active| if is_active { Verdict::Ok } else { Verdict::NotRunning })
+            backend.activity(&lease.ticket, timeout).await.map(|activity| match activity {
+                Activity::Allowed => Verdict::Ok,
+                Activity::Lingering => Verdict::Lingering,
+                Activity::Stopped => Verdict::NotRunning,
+            })
         }
     };
     result.unwrap_or_else(|error| Verdict::Failed {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use tierce_agent::runner::{RunnerEvent, stop_ticket};
 use tierce_tests::skip::has_root;
@@ -94,6 +95,27 @@ fn a_start_waits_for_the_stop_command_of_the_guard() {
         assert!(place.path("ended").exists() && place.path("a.state").exists());
     });
     assert_eq!(place.text("record"), "");
+}
+
+#[test]
+fn the_guard_of_a_pacemaker_node_does_not_wait_for_the_revocation() {
+    let tickets = "[cluster]\nmanager = 'pacemaker'\n[[ticket]]\nname = 'web'\n";
+    let mut place = RunnerPlace::new("record", tickets);
+    let config = place.text("agent.toml").replace("\"3s\"", "\"30s\"").replace("\"1s\"", "\"4s\"");
+    fs::write(place.path("agent.toml"), config).unwrap();
+    let budget = place.config().timing().stop_budget;
+    assert_eq!(budget, Duration::from_secs(4));
+    let cib = "<cib validate-with=\"pacemaker-3.9\"><configuration><crm_config/><nodes/>\
+               <resources/><constraints/></configuration><status/></cib>";
+    place.script("cibadmin", &format!("echo '{cib}'"));
+    place.script("crm_node", "echo n1");
+    place.script("attrd_updater", "true");
+    place.script("crm_ticket", "exec /bin/sleep 60");
+    let mut stop = Command::new(env!("CARGO_BIN_EXE_tierce-agent"));
+    stop.args(["stop-ticket", "--ticket", "web", "--config"]).arg(place.path("agent.toml"));
+    let began = Instant::now();
+    assert!(stop.env("PATH", place.dir.path()).status().unwrap().success());
+    assert!(began.elapsed() < budget);
 }
 
 #[test]

@@ -24,7 +24,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    AgentRole, BackendError, Correction, Drained, ReloadError, ServiceState, SiteBackend,
+    Activity, AgentRole, BackendError, Correction, Drained, ReloadError, ServiceState, SiteBackend,
     SiteObservation, UnusedTicket,
 };
 use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK};
@@ -101,9 +101,9 @@ impl SiteBackend for NativeCluster {
         Ok(call_node_async(&self.socket, release, timeout).await?)
     }
 
-    async fn is_active(&self, ticket: &str, timeout: Duration) -> Result<bool, BackendError> {
+    async fn activity(&self, ticket: &str, timeout: Duration) -> Result<Activity, BackendError> {
         let usage = call_node_async(&self.socket, GetTicketUse(ticket.to_owned()), timeout).await?;
-        Ok(usage == TicketUse::Active)
+        Ok(if usage == TicketUse::Active { Activity::Allowed } else { Activity::Stopped })
     }
 
     async fn observe(

@@ -13,7 +13,7 @@ use tierce_cib::xml::{Document, Element, escaped};
 use tierce_cluster::observation::tickets::{ServiceState, dependents, online, planned};
 use tierce_scheduler::{End, schedule};
 
-use crate::backend::BackendError;
+use crate::backend::{Activity, BackendError};
 
 /// Begins the id of every constraint that is Tierce's.
 const OURS: &str = "tierce-guard-";
@@ -100,6 +100,30 @@ pub(super) fn look(
         (ticket, (ServiceState { allowed, ..state }, ends))
     });
     Ok(states.collect())
+}
+
+/// A ticket's activity in the whole cluster, for the agent on `node`. It is an error if dependents
+/// run without the ticket: they must stop first.
+pub(super) fn site_activity(
+    doc: &mut Document,
+    ticket: &str,
+    node: &str,
+    now: Moment,
+) -> Result<Activity, BackendError> {
+    let (is_allowed, nodes) = (allowed(doc, ticket, node), online(doc));
+    let is_allowed_somewhere = !allowing(doc, ticket).is_empty();
+    let (plan, mut states) = planned(doc, &[ticket.to_owned()], now).map_err(BackendError::cib)?;
+    let ServiceState { granted, standby, active, .. } = states.pop().unwrap_or_default().1;
+    // `active` lacks the resources that depend on the ticket through others.
+    let runs = !active.is_empty()
+        || nodes.iter().flat_map(|node| plan.ends(ticket, node)).any(|end| end.active);
+    match granted && !standby {
+        true if is_allowed => Ok(Activity::Allowed),
+        false if !active.is_empty() => Err(BackendError::ActiveWithoutTicket(active)),
+        // A start restores a missing attribute. An error would stop the service on all nodes.
+        is_granted if runs || is_granted && is_allowed_somewhere => Ok(Activity::Lingering),
+        _ => Ok(Activity::Stopped),
+    }
 }
 
 /// Whether a node has the attribute that lets dependents of a ticket run.
@@ -318,6 +342,17 @@ mod tests {
         await_pending_ends(&mut doc);
         assert!(!remains(&mut doc.clone(), "t", now).unwrap().is_empty());
         assert!(schedule(&mut doc, now).unwrap().ends("t", "n1")[0].active);
+    }
+
+    #[test]
+    fn a_ticket_whose_attribute_has_gone_is_not_stopped_before_its_resources_are() {
+        let now = Moment::from_epoch(1_700_000_000, 0).unwrap();
+        let activity = |status: &str| site_activity(&mut cib(WEB, status), "t", "n1", now).ok();
+        let attribute = r#"<nvpair id="x" name="tierce-t" value="yes"/>"#;
+        assert_eq!(activity(&node(attribute, 0)), Some(Activity::Allowed));
+        assert_eq!(activity(&node("", 0)), Some(Activity::Lingering));
+        assert_eq!(activity(&node("", 7)), Some(Activity::Stopped));
+        assert_eq!(activity(&node("", 0).replace(r#"granted="true""#, "")), None);
     }
 
     #[test]

@@ -33,13 +33,13 @@ use tierce_scheduler::{End, schedule};
 use tierce_sys::process::Runner;
 use tierce_trace::Parcel;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use local_node::StopDeadlines;
 
 use self::followers::Followers;
 use super::{
-    AgentRole, BackendError, Correction, Drained, ServiceState, SiteBackend, SiteObservation,
+    Activity, AgentRole, BackendError, Correction, Drained, ServiceState, SiteBackend, SiteObservation,
     UnusedTicket,
 };
 use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK, NODES_JOIN};
@@ -104,23 +104,37 @@ impl SiteBackend for Pacemaker {
 
     async fn emergency_stop(&self, name: &str, timeout: Duration) -> Result<(), BackendError> {
         let until = Instant::now() + timeout;
-        let revoked = async {
-            // Other nodes end it sooner when they hear of it. Their own guards do not need that.
+        let revoke_by = Instant::now() + timeout / 4;
+        // Other nodes end it sooner when they hear of it. Their own guards do not need that, so
+        // the revocation must not use up the time in which this node's guard needs its answer.
+        let mut revocation = std::pin::pin!(async {
             if self.acts_for_site() {
                 let _ = ticket(name, &REVOKE, until).await;
             }
-        };
+        });
         let deadlines = StopDeadlines { by: Instant::now(), until };
-        let ended = local_node::end(&self.data, name, self.ocf_root.as_deref(), deadlines);
-        tokio::join!(revoked, ended).1
+        let ocf_root = self.ocf_root.as_deref();
+        let mut local_stop = Box::pin(local_node::end(&self.data, name, ocf_root, deadlines));
+        tokio::select! {
+            () = &mut revocation => local_stop.await,
+            result = &mut local_stop => {
+                let _ = timeout_at(revoke_by, revocation).await;
+                result
+            }
+        }
     }
 
-    async fn is_active(&self, name: &str, timeout: Duration) -> Result<bool, BackendError> {
+    async fn activity(&self, name: &str, timeout: Duration) -> Result<Activity, BackendError> {
         let until = Instant::now() + timeout;
         if self.acts_for_site() {
-            uses(name, until).await
+            let (name, node) = (name.to_owned(), node(until).await?);
+            with_cib(until, move |doc| cib::site_activity(doc, &name, &node, moment()?)).await
+        } else if local_node::is_allowed(name, until).await? {
+            Ok(Activity::Allowed)
+        } else if ends(name, until).await?.iter().any(|end| end.active) {
+            Ok(Activity::Lingering)
         } else {
-            local_node::is_allowed(name, until).await
+            Ok(Activity::Stopped)
         }
     }
 
@@ -336,17 +350,6 @@ async fn ends_everywhere(name: &str, until: Instant) -> Result<(), BackendError>
             return Err(BackendError::StillActive(remains));
         }
         sleep(CLUSTER_LOOK).await;
-    }
-}
-
-/// Whether the ticket is granted and dependents may run on this node. It is an error if dependents
-/// still run without the ticket: they must stop first.
-async fn uses(name: &str, until: Instant) -> Result<bool, BackendError> {
-    match service_state(name, until).await? {
-        // A start restores a missing attribute. An error would stop the service on all nodes.
-        ServiceState { granted: true, standby: false, allowed, .. } => Ok(allowed),
-        ServiceState { active, .. } if active.is_empty() => Ok(false),
-        ServiceState { active, .. } => Err(BackendError::ActiveWithoutTicket(active)),
     }
 }
 

@@ -442,13 +442,14 @@ impl Machine {
                 part.state = PartState::Failed;
                 failure = Some((why, true));
             }
+            (_, Verdict::Lingering) => part.state = PartState::Lingering,
             (Action::Monitor, Verdict::Cancelled) => {}
             (_, Verdict::Cancelled) => part.state = PartState::Unknown,
         }
         if let Some((why, fatal)) = failure {
             self.part_failed(now, index, busy.action, &why, fatal);
         }
-        let runs = matches!(self.parts[index].state, PartState::Running | PartState::Failed);
+        let runs = !matches!(self.parts[index].state, PartState::Stopped | PartState::Unknown);
         if runs && self.told && matches!(self.goal, Goal::Down { .. }) {
             self.note(index, "runs without a ticket: it is stopped");
             self.go_down(now, now, false);

@@ -65,7 +65,7 @@ impl Machine {
             match part.state {
                 PartState::Running => {}
                 _ if part.busy.is_some() => return false,
-                PartState::Stopped if may_start => {
+                PartState::Stopped | PartState::Lingering if may_start => {
                     self.act(now, index, Action::Start);
                     return false;
                 }
@@ -74,7 +74,7 @@ impl Machine {
                     self.parts[index].redo = true;
                     return self.all_running(now);
                 }
-                PartState::Stopped | PartState::Unknown => return false,
+                PartState::Stopped | PartState::Lingering | PartState::Unknown => return false,
             }
         }
         // Resources that the guard does not know may keep running, but get no new endpoints.

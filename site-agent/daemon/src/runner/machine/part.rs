@@ -67,6 +67,8 @@ pub(crate) enum Verdict {
     Ok,
     /// It does not run, cleanly.
     NotRunning,
+    /// Of a probe: some of it may run, though it has not failed.
+    Lingering,
     /// Of a probe or a stop: it has not run since the boot, and its agent could not start it.
     Unusable(String),
     /// Anything else, a timeout too. `fatal`: trying again cannot help (not installed, not
@@ -81,6 +83,7 @@ impl Verdict {
         match self {
             Verdict::Ok => format!("{action}: ok"),
             Verdict::NotRunning => format!("{action}: not running"),
+            Verdict::Lingering => format!("{action}: not stopped yet"),
             Verdict::Unusable(why) | Verdict::Failed { why, .. } => format!("{action}: {why}"),
             Verdict::Cancelled => format!("{action}: cancelled"),
         }
@@ -97,6 +100,8 @@ pub(crate) enum PartState {
     Stopped,
     /// It answered as running.
     Running,
+    /// Some of it may run. It needs a start to count as running, and a stop to count as stopped.
+    Lingering,
     /// It answered otherwise: it may run.
     Failed,
 }
@@ -197,7 +202,7 @@ impl Part {
             (_, PartState::Running) => ResourceState::Running,
             (_, PartState::Stopped) => ResourceState::Stopped,
             (_, PartState::Failed) => ResourceState::Failed,
-            (_, PartState::Unknown) => ResourceState::Unknown,
+            (_, PartState::Unknown | PartState::Lingering) => ResourceState::Unknown,
         }
     }
 }

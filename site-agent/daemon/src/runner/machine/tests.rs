@@ -239,6 +239,19 @@ fn starts_in_order_behind_the_guard_and_stops_in_reverse_behind_the_endpoints() 
 }
 
 #[test]
+fn what_lingers_needs_a_start_or_a_stop() {
+    for (guard, expected) in [(true, "start a"), (false, "probe a, shut, stop a")] {
+        let mut n = Node::rested(plan(&["a"]));
+        n.run(7);
+        (n.guard, n.script) = (guard, [(0, Action::Probe, Verdict::Lingering)].into());
+        n.log.clear();
+        n.input(Input::Disturbed);
+        n.stop(7);
+        assert!(n.log().contains(expected));
+    }
+}
+
+#[test]
 fn what_runs_already_is_adopted_and_not_started() {
     let mut n = Node::new(plan(&["a", "b"]));
     n.runs = vec![true, false];

@@ -6,6 +6,7 @@
 //! only queries its resource.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -132,6 +133,11 @@ impl Executor {
     /// Whether it has run since this node booted, and has not been seen to stop.
     pub fn has_run(&self, resource: &str) -> bool {
         Ran::look(&self.0.settings, resource).before
+    }
+
+    /// The file that makes [`Self::has_run`] true.
+    pub fn record_path(&self, resource: &str) -> PathBuf {
+        Ran::look(&self.0.settings, resource).path
     }
 
     /// Whether the `outcome` of a probe or a stop shows that the resource cannot be running: its

@@ -31,7 +31,7 @@ fn folder(settings: &Settings) -> PathBuf {
 
 /// The mark of one resource.
 pub(crate) struct Ran {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     /// It was there when the present action began.
     pub(crate) before: bool,
     /// What the resource was started with, if that is known.

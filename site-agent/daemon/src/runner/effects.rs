@@ -143,6 +143,9 @@ impl Service {
                     }
                     (Work::Data(_), _) => return Verdict::NotRunning,
                     (Work::Root, _) => return super::root::act(action),
+                    (Work::Removed(removed), _) => {
+                        return removed.act(&executor, action, &context).await;
+                    }
                     (Work::Cluster(_), _) => {
                         return act_on_cluster(&*backend, action, &lease, timeout).await;
                     }

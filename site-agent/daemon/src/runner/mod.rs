@@ -18,6 +18,7 @@
 //! | `endpoints` | kernel gate and address (L1), routes and DNS (L3, L4) |
 //! | `site_monitor` | compares the backend's observations with what should run |
 //! | `last_lease` | keeps the lease's deadline across a restart |
+//! | `removed` | stops resources that have left the file |
 //! | `stop_ticket` | what the guard runs when this process cannot |
 //! | `trial` | starts a ticket for the drill `rehearse`, and ends such a trial |
 //! | `settings` | a ticket's settings with defaults filled in |
@@ -35,6 +36,7 @@ pub mod limits;
 mod machine;
 mod periodic;
 mod readiness;
+mod removed;
 mod root;
 mod service;
 mod settings;

@@ -267,6 +267,8 @@ impl Service {
     // ---- views --------------------------------------------------------------------------------
 
     pub(super) fn view(&self) -> RunnerView {
+        let mut concerns = self.monitor.concerns(self.full.iter().map(|full| &full.setting));
+        concerns.extend(self.removed_findings());
         RunnerView {
             tickets: self.names.iter().map(|(name, i)| (name.clone(), self.view_of(*i))).collect(),
             bare: self.bare.values().filter(|b| b.up).count() as u32,
@@ -278,7 +280,7 @@ impl Service {
                 .map(str::to_owned),
             names: self.monitor.names().to_vec(),
             samba: self.monitor.samba().clone(),
-            concerns: self.monitor.concerns(self.full.iter().map(|full| &full.setting)),
+            concerns,
             unused: self.monitor.tickets(|state| !state.has_dependents),
             unmanaged: self.monitor.tickets(|seen| seen.unmanaged),
         }

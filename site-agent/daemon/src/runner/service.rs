@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use tierce_config::TicketConfig;
 use tierce_dns::{Prepared, Sight};
-use tierce_executor::{Action, Context, Executor, Status};
+use tierce_executor::Executor;
 use tierce_guard_client::{GuardLink, KernelLeases, News};
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{SessionId, Term, TicketId};
@@ -31,12 +31,11 @@ use super::machine::{Input, Machine, Verdict};
 use super::readiness::Checks;
 use super::settings::{Setting, Work};
 use super::site_monitor::SiteMonitor;
-use super::stop_ticket::left_over;
 use super::{Ask, Mailbox, RunnerEvent, RunnerOptions, RunnerOrder};
 use crate::backend::{BackendError, SiteBackend, SiteObservation};
 use crate::early;
 use crate::handler::HandlerError;
-use crate::processes::{Owner, Process};
+use crate::processes::Process;
 
 /// A ticket that has something to run here.
 pub(super) struct Full {
@@ -240,7 +239,7 @@ impl Service {
         let tickets = std::mem::take(&mut self.options.config.tickets);
         self.settle(&tickets);
         drop(tickets);
-        self.stop_left_over().await;
+        self.stop_removed().await;
         loop {
             let now = clock::now();
             let left = self.orders(now);
@@ -253,35 +252,6 @@ impl Service {
                 return;
             }
             self.wait().await;
-        }
-    }
-
-    /// Stops resources that an earlier agent started and that are no longer in the file. Nothing
-    /// else would stop them, and a service address would stay here while another site has it.
-    async fn stop_left_over(&self) {
-        let (started, unreadable) = self.executor.started();
-        for error in unreadable {
-            tracing::error!("{error}");
-        }
-        let tickets: BTreeSet<_> = started.iter().filter_map(|one| one.ticket.clone()).collect();
-        for ticket in tickets {
-            let known = self.names.get(&ticket).map(|index| &self.full[*index].setting.specs[..]);
-            for spec in left_over(&self.executor, &started, &ticket, known.unwrap_or_default()) {
-                tracing::warn!(
-                    ticket, resource = spec.id, agent = %spec.agent,
-                    "it was started here and is not in the file any more: it is stopped"
-                );
-                let env = Owner::of(&self.options.config).marks(&ticket);
-                let timeout = Some(self.timing.stop_budget);
-                let context = Context { env, timeout, ..Context::default() };
-                let outcome = self.executor.run(&spec, Action::Stop, &context).await;
-                if !matches!(outcome.status, Status::Ok | Status::NotRunning) {
-                    tracing::error!(
-                        resource = spec.id,
-                        "it may still run: {outcome}; stop it by hand"
-                    );
-                }
-            }
         }
     }
 
@@ -590,7 +560,7 @@ impl Service {
         hasher.finish()
     }
 
-    fn add(&mut self, now: HolderTime, mut setting: Setting) {
+    pub(super) fn add(&mut self, now: HolderTime, mut setting: Setting) {
         let read = setting.clone();
         let forbidden = self.endpoints.prepare(&setting);
         setting.plan.forbidden = setting.plan.forbidden.take().or(forbidden);

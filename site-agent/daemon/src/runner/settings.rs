@@ -14,6 +14,7 @@ use tierce_ticket::timing::Timing;
 
 use super::limits;
 use super::machine::{PartPlan, Plan};
+use super::removed::Removed;
 use crate::backend::SiteBackend;
 
 /// What happens with the dependents when the lease ends.
@@ -36,6 +37,8 @@ pub(crate) enum Work {
     Cluster(String),
     /// This machine's root file system.
     Root,
+    /// A resource that has left the file, and has not stopped.
+    Removed(Removed),
 }
 
 impl Work {
@@ -45,6 +48,7 @@ impl Work {
             Self::Resource(spec) => &spec.id,
             Self::Cluster(_) => "cluster",
             Self::Root => "root",
+            Self::Removed(removed) => removed.id(),
         }
     }
 
@@ -55,6 +59,7 @@ impl Work {
             Self::Resource(spec) => spec.agent.to_string(),
             Self::Cluster(manager) => manager.clone(),
             Self::Root => "initramfs".to_owned(),
+            Self::Removed(_) => "removed".to_owned(),
         }
     }
 }

@@ -17,7 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_config::Config;
 use tierce_executor::emergency::{EmergencyStop, StartedBy};
-use tierce_executor::{Executor, ResourceSpec, Started, turn};
+use tierce_executor::{Executor, turn};
 use tierce_ticket::data::CopyStep;
 
 use super::endpoints::Endpoints;
@@ -63,7 +63,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     // A record has the name of its resource.
     let foreign = config.tickets.iter().filter(|t| t.name != name).flat_map(|t| &t.resources);
     unreadable.retain(|error| !foreign.clone().any(|resource| error.path.ends_with(&resource.id)));
-    let left = left_over(&executor, &started, name, &setting.specs);
+    let left = super::removed::resources(&started, name, &setting.specs);
     if config.ticket(name).is_none() && left.is_empty() && unreadable.is_empty() {
         return Err(StopTicketError::NoSuch(name.to_owned()));
     }
@@ -102,6 +102,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
                 let demoted = Driver::new(config, name, data).run(&CopyStep::Demote, budget).await;
                 not_demoted = demoted.err().map(|why| still(work.id(), why.to_string()));
             }
+            Work::Removed(_) => {} // only a running agent has such parts
             Work::Cluster(_) => {
                 let result = backend.emergency_stop(name, budget).await;
                 result.map_err(|error| still(work.id(), error.to_string()))?;
@@ -126,22 +127,6 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     stop.confirm().await.map_err(|error| still("a resource", error.to_string()))?;
     not_demoted.map_or(Ok(()), Err)?;
     shut.map_err(|why| still("the service address", why.to_string()))
-}
-
-/// The resources that were started under a ticket but are not in `known`, because the file has
-/// renamed or removed them.
-pub(super) fn left_over(
-    executor: &Executor,
-    started: &[Started],
-    ticket: &str,
-    known: &[Work],
-) -> Vec<ResourceSpec> {
-    let of_ticket = started.iter().filter(|one| one.ticket.as_deref() == Some(ticket));
-    let specs = of_ticket.map(|one| one.spec.clone());
-    // Without its agent nobody can stop it.
-    let program = |spec: &ResourceSpec| executor.settings().program(&spec.agent);
-    let specs = specs.filter(|spec| program(spec).is_none_or(|program| program.exists()));
-    specs.filter(|spec| known.iter().all(|work| work.id() != spec.id)).collect()
 }
 
 /// Kills what was left behind, an action of the dead agent that is still under way included.

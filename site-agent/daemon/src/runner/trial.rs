@@ -160,7 +160,7 @@ impl Trial {
                         }),
                     }
                 }
-                Work::Cluster(_) => {}
+                Work::Cluster(_) | Work::Removed(_) => {}
                 Work::Root => return Err(TrialError::Root),
             }
         }

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tierce_agent::runner::{RunnerEvent, stop_ticket};
+use tierce_agent::runner::{RunnerEvent, executor_settings, stop_ticket};
 use tierce_tests::skip::has_root;
 use tierce_tests::wait::wait_for_async;
 use tierce_ticket::holder::StopReason;
@@ -74,6 +74,37 @@ fn neither_the_guard_nor_the_next_agent_takes_a_probe_for_a_stop() {
         assert!(!place.path("serving").exists());
         stop_ticket(&place.config(), "web").await.unwrap();
     });
+}
+
+#[test]
+fn a_removed_resource_that_may_still_run_keeps_its_ticket() {
+    for fault in ["failing stop", "uninstalled agent", "unreadable record"] {
+        let mut place = draining_service("false");
+        drop(running_agent(&place));
+        place.script("resource.d/test/new", "[ $1 != monitor ] || exit 7");
+        let config = place.text("agent.toml").replace("job'", "new'").replace("job\"", "new\"");
+        fs::write(place.path("agent.toml"), config).unwrap();
+        let record = executor_settings(&place.config()).rsctmp.join("tierce-has-run/paris/job");
+        match fault {
+            "uninstalled agent" => fs::remove_file(place.path("resource.d/test/job")).unwrap(),
+            "unreadable record" => fs::write(&record, "").unwrap(),
+            _ => {}
+        }
+        runtime().block_on(async {
+            assert!(stop_ticket(&place.config(), "web").await.is_err(), "{fault}");
+            let mut site = place.start();
+            site.keep_lease();
+            site.run(7);
+            site.started(7).await;
+            let findings = site.runner.view().await.concerns;
+            assert!(findings[0].to_string().ends_with(record.to_str().unwrap()), "{findings:?}");
+            site.stop(7, StopReason::Handover);
+            site.until(fault, |e| matches!(e, RunnerEvent::StopFailed { .. })).await;
+            fs::remove_file(&record).unwrap();
+            site.stopped(7).await;
+            assert!(site.runner.view().await.concerns.is_empty());
+        });
+    }
 }
 
 #[test]

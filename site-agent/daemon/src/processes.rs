@@ -1,8 +1,8 @@
 //! Which processes belong to a ticket at this site (R18).
 //!
-//! A process that a resource agent starts inherits the ticket's tag (`tierce_executor::tag`) and
-//! its marks in the environment. Either one identifies it, even after the agent restarts. A process
-//! that another program starts, such as a systemd unit, has neither, so `kill` does not reach it.
+//! This is for stores, and for resources without a cgroup. Their processes inherit the ticket's tag
+//! (`tierce_executor::tag`) and its marks in the environment. Either one identifies a process, even
+//! after the agent restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -62,6 +62,9 @@ pub(crate) fn of_tickets(
     config: &Config,
     names: &BTreeSet<String>,
 ) -> BTreeMap<String, Vec<Process>> {
+    if names.is_empty() {
+        return BTreeMap::new();
+    }
     let (owner, settings) = (Owner::of(config), executor_settings(config));
     let tags: BTreeMap<Tag, &String> = names.iter().map(|n| (settings.tag(n), n)).collect();
     tag::find(|pid| {

@@ -7,9 +7,14 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use nix::fcntl::{OFlag, open};
+use nix::libc;
 use nix::sched::{CloneFlags, setns};
-use nix::unistd::setsid;
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::{setsid, write};
+use tierce_containment::Entrance;
 
+use crate::containment::is_self_protected;
 use crate::outcome::{Outcome, Status};
 use crate::settings::Settings;
 use crate::spec::{Action, Class, Context, ResourceSpec};
@@ -24,6 +29,7 @@ pub(crate) fn build(
     spec: &ResourceSpec,
     action: Action,
     context: &Context,
+    cgroup: Option<Entrance>,
 ) -> Result<(Command, ReadCode), Box<Outcome>> {
     let (mut command, read) = match &spec.agent.class {
         Class::Ocf { provider } => ocf(settings, spec, provider, action, context),
@@ -31,7 +37,10 @@ pub(crate) fn build(
     };
     command.envs(&context.env);
     let tag = context.env.get("TIERCE_TICKET").map(|ticket| settings.tag(ticket));
-    separate(&mut command, settings, tag).map_err(|e| Box::new(no_netns(settings, &e)))?;
+    separate(&mut command, settings, cgroup, tag).map_err(|e| Box::new(no_netns(settings, &e)))?;
+    if !is_self_protected(&spec.agent) {
+        reset_attributes(&mut command, action);
+    }
     Ok((command, read))
 }
 
@@ -115,9 +124,33 @@ fn ocf_environment(
     }
 }
 
-/// Gives the action its tag, its network namespace and a session of its own. The session lets one
-/// signal reach all its processes.
-fn separate(command: &mut Command, settings: &Settings, tag: Option<Tag>) -> std::io::Result<()> {
+/// Keeps our umask, priority and protection from the OOM killer away from services. Stops and
+/// monitors keep the last two, because they must work on an overloaded machine.
+fn reset_attributes(command: &mut Command, action: Action) {
+    // SAFETY: runs in the child between fork and exec; all calls are plain system calls that
+    // neither allocate nor take locks.
+    unsafe {
+        command.pre_exec(move || {
+            umask(Mode::S_IWGRP | Mode::S_IWOTH);
+            if action.may_leave_daemon() {
+                // Either call fails only if it would be a gain for a process without privileges.
+                libc::setpriority(libc::PRIO_PROCESS, 0, 0);
+                let score = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty());
+                let _ = score.and_then(|score| write(score, b"0"));
+            }
+            Ok(())
+        });
+    }
+}
+
+/// Gives the action its cgroup or else its tag, its network namespace and a session of its own.
+/// The session lets one signal reach all its processes.
+fn separate(
+    command: &mut Command,
+    settings: &Settings,
+    cgroup: Option<Entrance>,
+    tag: Option<Tag>,
+) -> std::io::Result<()> {
     let netns = settings.enter_netns.as_ref().map(std::fs::File::open).transpose()?;
     // SAFETY: runs in the child between fork and exec; all calls are plain system calls that
     // neither allocate nor take locks, and the file is owned by the closure.
@@ -127,7 +160,10 @@ fn separate(command: &mut Command, settings: &Settings, tag: Option<Tag>) -> std
                 setns(netns, CloneFlags::CLONE_NEWNET)?;
             }
             setsid()?;
-            tag.into_iter().for_each(Tag::set);
+            match &cgroup {
+                Some(cgroup) => cgroup.enter()?,
+                None => tag.into_iter().for_each(Tag::set),
+            }
             Ok(())
         });
     }

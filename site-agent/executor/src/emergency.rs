@@ -7,6 +7,7 @@
 //! - A failure does not keep the other resources from being stopped.
 //! - A probe never replaces the stop of a resource that has run.
 //! - A probe that finds the resource running refutes a successful stop.
+//! - The kill of a contained resource needs no probe.
 //! - An unreadable record means that something may run.
 
 use std::collections::BTreeMap;
@@ -32,7 +33,7 @@ pub enum StartedBy {
         probe_budget: Duration,
     },
     /// Pacemaker. A probe must confirm each stop. A resource that needs the ticket only for its
-    /// promotion is demoted.
+    /// promotion is demoted. A service unit is killed shortly before the deadline.
     Pacemaker {
         /// Failed stops are repeated until then, and no action lasts longer.
         deadline: Instant,
@@ -66,6 +67,8 @@ struct Target {
     spec: ResourceSpec,
     demote: bool,
     active: bool,
+    /// Its empty cgroup has proved its stop.
+    killed: bool,
 }
 
 /// The stop of one ticket's resources on this machine.
@@ -95,14 +98,16 @@ impl<'a> EmergencyStop<'a> {
 
     /// Tries once to stop a configured resource, within the timeouts of `spec`.
     pub async fn stop(&mut self, spec: ResourceSpec) {
-        self.attempt(Target { spec, demote: false, active: true }).await;
+        self.attempt(Target { spec, demote: false, active: true, killed: false }).await;
     }
 
     /// Tries once to stop a recorded resource, and returns whether this attempt has succeeded.
     pub async fn stop_recorded(&mut self, record: &ResourceRecord) -> bool {
         let demote = record.promoted && matches!(self.started_by, StartedBy::Pacemaker { .. });
         match record.spec() {
-            Ok(spec) => self.attempt(Target { spec, demote, active: record.active }).await,
+            Ok(spec) => {
+                self.attempt(Target { spec, demote, active: record.active, killed: false }).await
+            }
             Err(error) => {
                 self.bad_records.push(StopFailure::InvalidRecord(record.id.clone(), error.into()));
                 false
@@ -147,14 +152,14 @@ impl<'a> EmergencyStop<'a> {
         }
     }
 
-    async fn attempt(&mut self, target: Target) -> bool {
-        let result = self.try_stop(&target).await;
+    async fn attempt(&mut self, mut target: Target) -> bool {
+        let result = self.try_stop(&mut target).await;
         let has_succeeded = result.is_ok();
         self.attempts.push((target, result));
         has_succeeded
     }
 
-    async fn try_stop(&mut self, target: &Target) -> Result<(), StopFailure> {
+    async fn try_stop(&mut self, target: &mut Target) -> Result<(), StopFailure> {
         let (spec, started_by) = (&target.spec, self.started_by);
         // An active resource may be stopping already, and a probe proves nothing during a stop.
         if matches!(started_by, StartedBy::Pacemaker { .. })
@@ -167,6 +172,7 @@ impl<'a> EmergencyStop<'a> {
         // Many agents fail to demote an instance that is not promoted. Pacemaker stops it, too.
         if !target.demote || !self.run(spec, Action::Demote).await.is_ok() {
             let outcome = self.run(spec, Action::Stop).await;
+            target.killed = outcome.killed;
             match (outcome.status, started_by) {
                 (Status::Ok, _)
                 | (Status::NotRunning, StartedBy::Agent | StartedBy::Pacemaker { .. }) => {}
@@ -182,6 +188,9 @@ impl<'a> EmergencyStop<'a> {
     }
 
     async fn verify(&mut self, target: &Target) -> Result<(), StopFailure> {
+        if target.killed {
+            return Ok(());
+        }
         let mut spec = target.spec.clone();
         // These describe the recorded action, and would hide from the agent that this is a probe.
         spec.params.retain(|name, _| !matches!(&**name, "CRM_meta_interval" | "CRM_meta_name"));
@@ -218,6 +227,16 @@ impl<'a> EmergencyStop<'a> {
             let outcome = tokio::time::timeout(timeout, run).await;
             return outcome.unwrap_or_else(|_| Outcome::timed_out(timeout));
         }
-        run.await
+        let (StartedBy::Pacemaker { deadline }, Action::Stop) = (self.started_by, action) else {
+            return run.await;
+        };
+        let kill = async {
+            sleep(deadline.saturating_duration_since(Instant::now()) * 3 / 4).await;
+            Box::pin(self.executor.kill_unit(spec)).await
+        };
+        tokio::select! {
+            outcome = run => outcome,
+            never = kill => match never {},
+        }
     }
 }

@@ -43,6 +43,9 @@ pub enum Error {
         /// The system's answer.
         source: std::io::Error,
     },
+    /// The registry in which the guard finds a ticket's resources cannot be changed.
+    #[error("{0}; check that /run has free space")]
+    Registry(#[from] tierce_containment::Error),
     /// The agent's metadata could not be had or read.
     #[error("metadata of {agent}: {why}; its defaults are not known; set timeouts yourself")]
     Metadata {

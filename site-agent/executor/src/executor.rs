@@ -5,24 +5,30 @@
 //! wait for the monitors of other resources. For the same reason, a stop interrupts an action that
 //! only queries its resource.
 
+mod confine;
+mod stop;
+
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use futures::FutureExt as _;
+use tierce_containment::{Entrance, Registry};
 use tierce_sys::process::{Keep, ProcessGroup, Runner};
 use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore, oneshot, watch};
 
-use crate::containment::{Containment, Observation, Reason, classify};
+use crate::containment::Containment;
 use crate::limits::{KILL_WAIT, MAX_METADATA_BYTES, MAX_OUTPUT_BYTES, UNIT_POLL};
+use crate::membership::Membership;
 use crate::metadata::Metadata;
 use crate::orphan::{Mark, Orphan};
 use crate::outcome::{Outcome, Status};
 use crate::pending_stop::PendingStop;
 use crate::process;
 use crate::ran::{Ran, Started};
-use crate::record::UnreadableRecord;
+use crate::record::{ResourceRecord, UnreadableRecord};
 use crate::settings::Settings;
 use crate::spec::{Action, Class, Context, ResourceSpec};
 use crate::systemd::{ManagedUnit, Systemd, UnitAction, UnitReport};
@@ -159,9 +165,24 @@ impl Executor {
 
     /// What ends the resource if its stop action does not.
     pub fn containment(&self, spec: &ResourceSpec) -> Containment {
-        let is_unit = self.0.settings.unit(&spec.agent).is_some();
-        let observation = Observation { obstacle: Some(Reason::NoCgroups), is_unit, escape: None };
-        classify(&spec.agent, spec.contained, &observation)
+        Membership::new(&self.0.settings, spec).containment()
+    }
+
+    /// Puts a resource that runs already under the tickets of `record`. It is not contained unless
+    /// it was started in a cgroup. After an error, the guard may not know the resource.
+    pub fn adopt(&self, record: &ResourceRecord) -> Result<()> {
+        let spec = record.spec()?;
+        let membership = Membership::new(&self.0.settings, &spec);
+        match record.promoted {
+            _ if !membership.is_eligible() => Ok(()),
+            true => Ok(membership.set_promotion_tickets(&record.tickets)?),
+            false => Ok(membership.set_tickets(&record.tickets)?),
+        }
+    }
+
+    /// Kills the processes in all cgroups of a ticket, and does not wait for their end.
+    pub fn kill_cgroups(&self, ticket: &str) {
+        Registry::new(&self.0.settings.owner).ticket(ticket).kill_all();
     }
 
     /// Ends whatever runs or waits for this resource; the outcomes say so.
@@ -235,12 +256,14 @@ impl Executor {
         let over = move |i: &Interrupts| {
             i.cancels != seen.cancels || (action.only_asks() && i.stops != seen.stops)
         };
-        let mut interrupted = std::pin::pin!(async move {
+        let interrupted = async move {
             tokio::select! {
                 _ = interrupts.wait_for(over) => {}
                 _ = asker_gone => {}
             }
-        });
+        };
+        // The steps of an action wait for it in turn, also after it has completed.
+        let mut interrupted = std::pin::pin!(interrupted.fuse());
         let inner = &self.0;
         let my_turn = async {
             let turn = turn.busy.lock().await;
@@ -283,8 +306,19 @@ impl Executor {
         }
         let told = ran.told(settings, spec, action, context.probe);
         let pending_stop = PendingStop::begin(settings, &spec.id, action, ran.before);
-        let outcome = self.run_agent(&told, action, context, interrupted).await;
-        ran.end(spec, action, context, pending_stop.finish(outcome))
+        let run = self.run_confined(&told, action, context, ran.before, interrupted.as_mut());
+        let outcome = Box::pin(run).await;
+        let outcome = ran.end(spec, action, context, pending_stop.finish(outcome));
+        tokio::select! {
+            biased;
+            result = Box::pin(self.review(&told, action, context, &outcome)) => {
+                if let Err(error) = result {
+                    tracing::warn!(resource = spec.id, %error, "cannot update the guard's entry");
+                }
+            }
+            () = interrupted => {}
+        }
+        outcome
     }
 
     async fn run_agent(
@@ -351,7 +385,19 @@ async fn run_program(
     timeout: Duration,
     interrupted: Pin<&mut impl Future<Output = ()>>,
 ) -> Outcome {
-    let (mut command, read_code) = match command::build(settings, spec, action, context) {
+    run_program_in(None, settings, spec, action, context, timeout, interrupted).await
+}
+
+async fn run_program_in(
+    cgroup: Option<Entrance>,
+    settings: &Settings,
+    spec: &ResourceSpec,
+    action: Action,
+    context: &Context,
+    timeout: Duration,
+    interrupted: Pin<&mut impl Future<Output = ()>>,
+) -> Outcome {
+    let (mut command, read_code) = match command::build(settings, spec, action, context, cgroup) {
         Ok(built) => built,
         Err(outcome) => return *outcome,
     };

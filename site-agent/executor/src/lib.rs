@@ -12,6 +12,7 @@
 //! * An action ends at its timeout. Its whole process group gets TERM, and KILL after a grace time.
 //! * No zombie is left, however an action ends. That includes dropping its future.
 //! * The agent's environment is built, not inherited.
+//! * A resource under a ticket starts in its own cgroup, and a successful stop leaves that empty.
 //! * A stop never waits for a monitor or for other resources.
 //! * A probe says "not installed" only if the resource has not run since the node booted.
 //! * Once a stop has begun, no monitor says "not running" until a stop has succeeded.
@@ -32,6 +33,7 @@ pub mod tag;
 mod command;
 mod error;
 mod executor;
+mod membership;
 mod metadata;
 mod orphan;
 mod outcome;

@@ -36,6 +36,23 @@ pub const UNIT_STARTUP: Range<Duration> = Duration::from_secs(5)..Duration::from
 /// The polling interval for a unit that is changing its state.
 pub const UNIT_POLL: Duration = Duration::from_millis(100);
 
+/// The time for systemd to describe a unit.
+pub const SYSTEMD_ANSWER: Duration = Duration::from_secs(5);
+/// The same for the description before a stop, which must not wait for a hanging bus.
+pub const OBSERVATION_BEFORE_STOP: Duration = Duration::from_millis(250);
+/// The polling interval for a cgroup whose processes are ending.
+pub const CGROUP_POLL: Duration = Duration::from_millis(4);
+/// How often a stop reads its lease, which a forced revoke can shorten.
+pub const LEASE_POLL: Duration = Duration::from_millis(50);
+/// The least time for the stop action that cleans up after the kill of a contained resource.
+pub const MIN_CLEANUP: Duration = Duration::from_millis(100);
+/// The most time for that action.
+pub const MAX_CLEANUP: Duration = Duration::from_secs(1);
+/// How long a planned stop lets the peers acknowledge queued data.
+pub const DRAIN: Duration = Duration::from_secs(1);
+/// How long the kill of a contained resource answers further stops, unless a probe objects.
+pub const KILL_PROOF_LIFETIME: Duration = Duration::from_mins(1);
+
 /// The pause before an emergency stop repeats the stops that have failed.
 pub const EMERGENCY_RETRY: Duration = Duration::from_millis(100);
 /// Processes that one search looks at.

@@ -207,6 +207,11 @@ impl Action {
     pub const fn only_asks(self) -> bool {
         matches!(self, Self::Monitor | Self::ValidateAll | Self::MetaData)
     }
+
+    /// Many agents restart their daemon for a change of its role or its parameters.
+    pub(crate) const fn may_leave_daemon(self) -> bool {
+        !self.only_asks() && !matches!(self, Self::Stop | Self::MigrateTo)
+    }
 }
 
 impl fmt::Display for Action {
@@ -220,7 +225,8 @@ impl fmt::Display for Action {
 pub struct Context {
     /// Further environment, such as `TIERCE_TICKET` and `TIERCE_TERM`.
     pub env: BTreeMap<String, String>,
-    /// The tickets that cover the resource's start. A start without any gets no cgroup.
+    /// The tickets that cover a start or a promotion, or what a probe finds running. A start
+    /// without any gets no cgroup.
     pub tickets: Vec<String>,
     /// Depth of a monitor (`OCF_CHECK_LEVEL`).
     pub check_level: Option<u32>,

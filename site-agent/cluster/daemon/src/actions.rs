@@ -26,6 +26,8 @@ pub(crate) struct Agents {
     pub(crate) executor: Executor,
     /// What they are told besides: where the cluster's commands are.
     pub(crate) env: Arc<BTreeMap<String, String>>,
+    /// The timed tickets that cover the operation.
+    tickets: Vec<String>,
 }
 
 impl Agents {
@@ -66,7 +68,7 @@ impl Agents {
             ("OCF_RESKEY_crm_feature_set", FEATURES.to_owned()),
         ];
         let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        Ok(Self { executor: executor(settings)?, env: Arc::new(env) })
+        Ok(Self { executor: executor(settings)?, env: Arc::new(env), tickets: Vec::new() })
     }
 }
 
@@ -85,9 +87,10 @@ pub async fn attempt(
 
 impl Agents {
     /// The same for what begins under a ticket: it is told which, and the term (R18).
-    pub(crate) fn under(&self, held: Option<&Held>) -> Self {
+    pub(crate) fn under(&self, held: &[Held]) -> Self {
         let mut agents = self.clone();
-        if let Some(held) = held {
+        agents.tickets = held.iter().map(|held| held.ticket.clone()).collect();
+        if let Some(held) = held.first() {
             let env = Arc::make_mut(&mut agents.env);
             env.insert("TIERCE_TICKET".to_owned(), held.ticket.clone());
             env.insert("TIERCE_TERM".to_owned(), held.term.to_string());
@@ -98,7 +101,7 @@ impl Agents {
 
 /// Runs an operation once.
 pub(crate) async fn run(agents: &Agents, operation: &Operation) -> Ending {
-    let (spec, action, context) = match described(operation, &agents.env) {
+    let (spec, action, context) = match described(operation, agents) {
         Ok(described) => described,
         // A resource that has run may still be running, even if its agent is now misconfigured.
         Err(why) if agents.executor.has_run(&operation.record.rsc) => {
@@ -170,7 +173,7 @@ enum InvalidOperation {
 
 fn described(
     operation: &Operation,
-    env: &BTreeMap<String, String>,
+    agents: &Agents,
 ) -> Result<(ResourceSpec, Action, Context), InvalidOperation> {
     let record = &operation.record;
     let agent = agent_name(operation);
@@ -190,8 +193,8 @@ fn described(
     spec.params = operation.parameters.iter().cloned().collect();
     let level = spec.params.remove("OCF_CHECK_LEVEL").and_then(|level| level.parse().ok());
     let context = Context {
-        env: env.clone(),
-        tickets: Vec::new(),
+        env: (*agents.env).clone(),
+        tickets: agents.tickets.clone(),
         check_level: level,
         probe: action == Action::Monitor && record.interval == 0,
         timeout: Some(Duration::from_millis(operation.timeout)),

@@ -415,7 +415,8 @@ impl Thread {
 
     /// Tells the guard which process groups its last resort `kill` must end.
     fn tell_groups(&mut self) {
-        if !self.link.wants_groups() || self.held.is_empty() {
+        let is_tagged = |ticket: &String| tag::is_needed(&self.executor, ticket);
+        if !self.link.wants_groups() || !self.held.keys().any(is_tagged) {
             return;
         }
         let tags: BTreeMap<_, _> =

@@ -105,7 +105,8 @@ impl Service {
             env.insert("TIERCE_TERM".to_owned(), term.to_string()); // R18
         }
         let (probe, behind_mount) = (action == Action::Probe, full.setting.is_behind_mount(part));
-        let context = Context { env, probe, timeout: Some(timeout), ..Context::default() };
+        let tickets = vec![name.clone()];
+        let context = Context { env, tickets, probe, timeout: Some(timeout), ..Context::default() };
         let (cancel, cancelled) = oneshot::channel::<()>();
         full.cancels[part] = Some(cancel);
         let executor = self.executor.clone();

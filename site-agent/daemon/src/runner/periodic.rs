@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tierce_api::control::{ResourceState, ResourceView};
 use tierce_cluster::control::Held;
+use tierce_executor::tag;
 use tierce_guard::LastResortSpec::{Sysrq, Watchdog};
 use tierce_guard_client::GuardMode;
 use tierce_ticket::ids::Term;
@@ -199,9 +200,15 @@ impl Service {
             return;
         }
         self.scanning = true;
-        let names = std::mem::take(&mut self.scan_wanted);
-        let config = self.options.config.clone();
-        self.tasks.spawn_blocking(move || Done::Processes(processes::of_tickets(&config, &names)));
+        let mut names = std::mem::take(&mut self.scan_wanted);
+        let (config, executor) = (self.options.config.clone(), self.executor.clone());
+        let settings = self.full.iter().map(|full| &full.setting);
+        let stores = settings.filter(|setting| !setting.copies.is_empty());
+        let stores: Vec<_> = stores.map(|setting| setting.name.clone()).collect();
+        self.tasks.spawn_blocking(move || {
+            names.retain(|name| stores.contains(name) || tag::is_needed(executor.settings(), name));
+            Done::Processes(processes::of_tickets(&config, &names))
+        });
     }
 
     pub(super) fn processes(&mut self, found: &BTreeMap<String, Vec<Process>>) {

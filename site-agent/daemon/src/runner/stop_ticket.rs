@@ -4,7 +4,7 @@
 //! starts may still be running, and could bring a service up after the stop. So this program:
 //!
 //! 1. shuts the gate;
-//! 2. stops all resources in reverse order;
+//! 2. stops all resources in reverse order, and kills their cgroups halfway through the budget;
 //! 3. kills the ticket's remaining processes, except a demoted store that keeps its data in memory;
 //! 4. repeats each stop that has failed, and probes every resource.
 //!
@@ -17,7 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_config::Config;
 use tierce_executor::emergency::{EmergencyStop, StartedBy};
-use tierce_executor::{Executor, turn};
+use tierce_executor::{Executor, tag, turn};
 use tierce_ticket::data::CopyStep;
 
 use super::endpoints::Endpoints;
@@ -84,6 +84,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     super::trial::end(&config.data);
     let _turn = turn(&lock_path(executor.settings(), name), LOCK_WAIT).await;
 
+    let has_tagged_resources = tag::is_needed(executor.settings(), name);
     let mut env = Owner::of(config).marks(name);
     env.extend(std::env::var("TIERCE_TERM").ok().map(|term| ("TIERCE_TERM".to_owned(), term)));
     let mut stop = EmergencyStop::new(&executor, StartedBy::Agent, env, unreadable);
@@ -113,11 +114,13 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
         (spec.timeouts.stop, spec.timeouts.monitor) = (timing.stop_budget, timing.stop_budget);
         stop.stop(spec).await;
     }
+    executor.kill_cgroups(name);
     // A store may have writes only in its memory (D7). A promotion that was under way may have
     // overtaken the demotion, so the store is demoted once more.
     let data = config.ticket(name).and_then(|ticket| ticket.data.as_ref());
     let demoted = data.filter(|_| not_demoted.is_none());
-    if sweep(config, name, |pid| demoted.is_some() && processes::keeps_data(pid))
+    if (data.is_some() || has_tagged_resources)
+        && sweep(config, name, |pid| demoted.is_some() && processes::keeps_data(pid))
         && let Some(data) = demoted
         && let driver = Driver::new(config, name, data)
         && driver.run(&CopyStep::Demote, setting.plan.stop_budget).await.is_err()

@@ -115,6 +115,8 @@ enum AdoptError {
     Cib(tierce_scheduler::Error),
     #[error("{0}: {1}; check the disk")]
     Record(PathBuf, std::io::Error),
+    #[error(transparent)]
+    Registry(tierce_executor::Error),
 }
 
 impl Task {
@@ -193,6 +195,9 @@ impl Task {
             {
                 result = Err(AdoptError::Record(folder.clone(), e));
                 continue;
+            }
+            if let Err(error) = self.agents.executor.adopt(&note) {
+                result = Err(AdoptError::Registry(error));
             }
             tracing::info!(rsc, promoted, tickets = ?note.tickets, "the guard's tickets change");
             tickets.extend(note.tickets.iter().cloned());

@@ -66,7 +66,7 @@ impl Task {
         let held: Vec<Held> = held.filter(|h| operation.tickets.contains(&h.ticket)).collect();
         self.running.ordered(&operation, !held.is_empty());
         let until = held.iter().map(|h| h.until).min();
-        let (agents, guarded) = (self.agents.under(held.first()), self.guarded(&operation, held));
+        let (agents, guarded) = (self.agents.under(&held), self.guarded(&operation, held));
         let folder = self.file.folder.clone();
         self.work.spawn(async move {
             let not_begun = |why: String| actions::ending(1, None, why, Duration::ZERO);

@@ -39,8 +39,8 @@ use local_node::StopDeadlines;
 
 use self::followers::Followers;
 use super::{
-    Activity, AgentRole, BackendError, Correction, Drained, ServiceState, SiteBackend, SiteObservation,
-    UnusedTicket,
+    Activity, AgentRole, BackendError, Correction, Drained, ServiceState, SiteBackend,
+    SiteObservation, UnusedTicket,
 };
 use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK, NODES_JOIN};
 use crate::clock;

@@ -1,0 +1,288 @@
+//! Gives a resource its cgroup before it starts (C1), and checks that it stays there (C2).
+
+use std::io;
+use std::path::Path;
+use std::pin::Pin;
+use std::process::Stdio;
+use std::time::Duration;
+
+use tierce_containment::{Cgroup, Entrance, Manager, hierarchy};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use super::{Executor, run_program_in};
+use crate::containment::{Escape, Observation, Reason, is_self_protected};
+use crate::limits::{DEFAULT_TIMEOUT, SYSTEMD_ANSWER};
+use crate::membership::Membership;
+use crate::outcome::{Outcome, Status};
+use crate::spec::{Action, Context, ResourceSpec};
+
+#[derive(Debug, thiserror::Error)]
+enum CgroupError {
+    #[error(transparent)]
+    Kernel(#[from] tierce_containment::Error),
+    #[error(transparent)]
+    Systemd(#[from] crate::UnitError),
+    #[error("systemd does not answer")]
+    Timeout(#[from] tokio::time::error::Elapsed),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// The way of one action into its resource's cgroup.
+#[derive(Default)]
+struct Admission {
+    entrance: Option<Entrance>,
+    /// systemd creates a scope only for an existing process. This one ends with its input.
+    placeholder: Option<Child>,
+}
+
+impl Executor {
+    /// Runs an action, in the resource's cgroup if it can leave a daemon.
+    pub(super) async fn run_confined(
+        &self,
+        spec: &ResourceSpec,
+        action: Action,
+        context: &Context,
+        has_run: bool,
+        mut interrupted: Pin<&mut impl Future<Output = ()>>,
+    ) -> Outcome {
+        let settings = self.settings();
+        let membership = Membership::new(settings, spec);
+        if !membership.is_eligible() {
+            return self.run_agent(spec, action, context, interrupted).await;
+        } else if action == Action::Stop {
+            return self.stop(spec, context, interrupted).await;
+        }
+        let admission = tokio::select! {
+            () = &mut interrupted => return Outcome::cancelled(),
+            admission = self.admit(spec, action, &context.tickets, has_run) => admission,
+        };
+        let has_lease = |ticket: &String| membership.registry.ticket(ticket).lease().is_some();
+        let Admission { entrance, placeholder } = match admission {
+            Err(error) if context.tickets.iter().any(has_lease) => {
+                return Outcome::told(Status::Error, format!("cannot tell the guard: {error}"));
+            }
+            // The guard does not rely on a registry that has no lease.
+            admission => admission.unwrap_or_default(),
+        };
+        let outcome = if entrance.is_some() {
+            let timeout = context.timeout.unwrap_or_else(|| spec.timeout(action));
+            run_program_in(entrance, settings, spec, action, context, timeout, interrupted).await
+        } else {
+            self.run_agent(spec, action, context, interrupted).await
+        };
+        if let Some(mut placeholder) = placeholder {
+            let _ = placeholder.kill().await; // the guard may have killed it
+        }
+        if context.probe
+            && outcome.status == Status::NotRunning
+            && let Some(cgroup) = membership.member().and_then(|member| member.cgroup)
+            && cgroup.is_populated().unwrap_or(true)
+        {
+            let reason = format!("it has left processes in {}", cgroup.path().display());
+            return Outcome { status: Status::Error, reason, ..outcome };
+        }
+        outcome
+    }
+
+    /// A missing cgroup makes the resource uncontained. Only a failed enrollment is an error.
+    async fn admit(
+        &self,
+        spec: &ResourceSpec,
+        action: Action,
+        tickets: &[String],
+        has_run: bool,
+    ) -> Result<Admission, tierce_containment::Error> {
+        let membership = Membership::new(self.settings(), spec);
+        match action {
+            Action::Start | Action::MigrateFrom if tickets.is_empty() => {
+                membership.forget();
+                return Ok(Admission::default());
+            }
+            Action::Start | Action::MigrateFrom => self.enroll(spec, tickets, has_run).await?,
+            Action::Promote => membership.set_promotion_tickets(tickets)?,
+            _ => {}
+        }
+        if action.may_leave_daemon()
+            && self.settings().unit(&spec.agent).is_none()
+            && let Some(member) = membership.member()
+            && let Some(cgroup) = &member.cgroup
+        {
+            match self.open(spec, cgroup).await {
+                Ok(admission) => return Ok(admission),
+                Err(error) => tracing::warn!(resource = spec.id, %error, "cannot enter its cgroup"),
+            }
+            let observation =
+                Observation { obstacle: Some(Reason::NoCgroups), ..membership.observation() };
+            let member = membership.describe(&member.tickets, member.cgroup, &observation);
+            membership.enroll(&member, observation)?;
+        }
+        Ok(Admission::default())
+    }
+
+    async fn enroll(
+        &self,
+        spec: &ResourceSpec,
+        tickets: &[String],
+        has_run: bool,
+    ) -> Result<(), tierce_containment::Error> {
+        let membership = Membership::new(self.settings(), spec);
+        // A start does not move what runs already.
+        let mut observation =
+            if has_run { membership.observation() } else { membership.blank_observation() };
+        if !is_self_protected(&spec.agent) {
+            let enrolled = self.parent_cgroup(spec, tickets).await.and_then(|cgroup| {
+                let mut member = membership.describe(tickets, Some(cgroup), &observation);
+                // Tierce assumes nothing of a unit that it has not observed yet.
+                member.contained &= spec.contained.is_some();
+                Ok(membership.enroll(&member, observation)?)
+            });
+            match enrolled {
+                Ok(()) => return Ok(()),
+                Err(error) => tracing::info!(resource = spec.id, %error, "it gets no cgroup"),
+            }
+        }
+        observation.obstacle = Some(Reason::NoCgroups);
+        let earlier = membership.member().and_then(|member| member.cgroup);
+        membership.enroll(&membership.describe(tickets, earlier, &observation), observation)
+    }
+
+    async fn parent_cgroup(
+        &self,
+        spec: &ResourceSpec,
+        tickets: &[String],
+    ) -> Result<Cgroup, CgroupError> {
+        let settings = self.settings();
+        if settings.drop_in_dir().is_none() {
+            return Ok(Membership::new(settings, spec)
+                .registry
+                .cgroup(&spec.id, Manager::Tierce)?);
+        }
+        // This may wait for a reload of systemd.
+        let slice = Box::pin(self.0.systemd.start_slice(settings, spec, tickets));
+        locate(&timeout(DEFAULT_TIMEOUT, slice).await??)
+    }
+
+    async fn open(&self, spec: &ResourceSpec, parent: &Cgroup) -> Result<Admission, CgroupError> {
+        let settings = self.settings();
+        if settings.drop_in_dir().is_none() {
+            return Ok(Admission { entrance: Some(parent.entrance()?), placeholder: None });
+        }
+        let mut command = Command::new("cat");
+        command.env_clear().env("PATH", &settings.path).current_dir("/").kill_on_drop(true);
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        #[expect(clippy::disallowed_methods, reason = "systemd needs the id of the live process")]
+        let placeholder = command.spawn()?;
+        let pid = placeholder.id().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
+        self.0.systemd.start_scope(settings, &spec.id, pid).await?;
+        let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
+        let path = cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
+        let scope = locate(Path::new(path))?;
+        if !scope.path().starts_with(parent.path()) {
+            return Err(io::Error::other(format!("its scope {path} is in another slice")).into());
+        }
+        Ok(Admission { entrance: Some(scope.entrance()?), placeholder: Some(placeholder) })
+    }
+
+    /// Brings the membership in line with the final `outcome` of an action.
+    pub(super) async fn review(
+        &self,
+        spec: &ResourceSpec,
+        action: Action,
+        context: &Context,
+        outcome: &Outcome,
+    ) -> Result<(), tierce_containment::Error> {
+        let membership = Membership::new(self.settings(), spec);
+        match (action, outcome.status) {
+            _ if outcome.cancelled || !membership.is_eligible() => {}
+            (Action::Stop | Action::Demote, Status::Ok | Status::NotRunning) => {
+                membership.set_promotion_tickets(&[])?;
+            }
+            (Action::Monitor, Status::NotRunning) if context.probe => {
+                // Only the resource's manager passes tickets. It has no start under way.
+                if let Some(member) = membership.member().filter(|_| !context.tickets.is_empty()) {
+                    super::stop::close_connections(&member, Duration::ZERO).await?;
+                    membership.withdraw(false)?;
+                }
+                if let Some((_, escape)) = self.observe_unit(spec, SYSTEMD_ANSWER).await
+                    && membership.member().is_none()
+                    && !membership.was_just_killed()
+                {
+                    membership.remember(Observation { escape, ..membership.blank_observation() });
+                }
+            }
+            (Action::Monitor, status) if membership.member().is_none() => {
+                if status.is_running() || context.probe && !self.is_unusable(spec, outcome) {
+                    membership.forget();
+                    membership.set_tickets(&context.tickets)?;
+                }
+            }
+            (Action::Start | Action::MigrateFrom | Action::Monitor, status) => {
+                self.reclassify(spec, status.is_running(), SYSTEMD_ANSWER).await?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Observes a member again. Whatever speaks against its containment stays until its stop.
+    pub(super) async fn reclassify(
+        &self,
+        spec: &ResourceSpec,
+        is_running: bool,
+        patience: Duration,
+    ) -> Result<(), tierce_containment::Error> {
+        let membership = Membership::new(self.settings(), spec);
+        let Some(cgroup) = membership.member().and_then(|member| member.cgroup) else {
+            return Ok(());
+        };
+        let unit = self.observe_unit(spec, patience).await;
+        let mut observation = membership.observation();
+        // Another process may have stopped the resource meanwhile.
+        let Some(old) = membership.member().filter(|_| !membership.was_just_killed()) else {
+            return Ok(());
+        };
+        let runs_without_process = is_running && !cgroup.is_populated().unwrap_or(false);
+        let is_outside = match unit {
+            None if observation.is_unit => return Ok(()),
+            None => runs_without_process,
+            Some((own, escape)) => {
+                observation.escape = observation.escape.or(escape);
+                // A socket or a timer may wait without a process.
+                own.is_some_and(|own| !own.path().starts_with(cgroup.path()))
+                    || runs_without_process && escape.is_some()
+            }
+        };
+        let describe = |observation: &Observation| {
+            membership.describe(&old.tickets, Some(cgroup.clone()), observation)
+        };
+        if is_outside && describe(&observation).contained {
+            observation.obstacle = Some(Reason::Adopted);
+        }
+        let mut member = describe(&observation);
+        // The connections of a daemon that has crashed still need their rule.
+        member.confined |= old.confined && !is_running;
+        membership.remember(observation);
+        if member == old { Ok(()) } else { membership.enroll(&member, observation) }
+    }
+
+    /// The unit's own cgroup, and what leaves it. `None` for a program, or without an answer.
+    pub(super) async fn observe_unit(
+        &self,
+        spec: &ResourceSpec,
+        patience: Duration,
+    ) -> Option<(Option<Cgroup>, Option<Escape>)> {
+        let unit = self.settings().unit(&spec.agent)?;
+        let request = Box::pin(self.0.systemd.observe(self.settings(), &unit));
+        let observation = timeout(patience, request).await.ok()?.ok()?;
+        Some((observation.cgroup.as_deref().map(locate).transpose().ok()?, observation.escape))
+    }
+}
+
+/// The cgroup with a path as systemd and `/proc` give it.
+fn locate(path: &Path) -> Result<Cgroup, CgroupError> {
+    // The root would stand for the whole machine.
+    let below_root = path.strip_prefix("/").ok().filter(|path| path.file_name().is_some());
+    Ok(Cgroup::at(hierarchy()?.join(below_root.ok_or(io::Error::from(io::ErrorKind::NotFound))?)))
+}

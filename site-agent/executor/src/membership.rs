@@ -1,0 +1,198 @@
+//! A resource's entry in the registry of `tierce-containment`, and the observations behind it.
+//!
+//! Both are on tmpfs, because the guard's stop command and the next process must come to the same
+//! result. The guard spares the machine if all members of a ticket are contained and empty. So each
+//! resource that may run is a member, also one without a cgroup.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tierce_containment::{Cgroup, Error, Member, Registry};
+use tierce_sys::clock::boottime;
+use tierce_sys::fs::AtomicWrite;
+
+use crate::containment::{Containment, Escape, Observation, Reason, classify, is_self_protected};
+use crate::limits::KILL_PROOF_LIFETIME;
+use crate::settings::Settings;
+use crate::spec::ResourceSpec;
+
+/// Beneath the folder for the agents' state.
+const FOLDER: &str = "tierce-observed";
+/// Tierce's own agents whose effects need no reset, because they end or lose with the lease.
+const ENDPOINT_AGENTS: [&str; 6] = ["bgp", "dns", "drain", "gate", "ospf", "vip"];
+
+static MACHINE_OBSTACLE: LazyLock<Option<Reason>> =
+    LazyLock::new(|| match tierce_containment::probe() {
+        Ok(()) => None,
+        Err(Error::Bpf(_)) => Some(Reason::NoRule),
+        Err(_) => Some(Reason::NoCgroups),
+    });
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum State {
+    Observed(Observation),
+    /// Its empty cgroup has proved its stop at this time since the boot.
+    Killed(Duration),
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Membership<'a> {
+    settings: &'a Settings,
+    spec: &'a ResourceSpec,
+    pub(crate) registry: Registry,
+}
+
+impl<'a> Membership<'a> {
+    pub(crate) fn new(settings: &'a Settings, spec: &'a ResourceSpec) -> Self {
+        Self { settings, spec, registry: Registry::new(&settings.owner) }
+    }
+
+    /// Whether the resource becomes a member when it runs under a ticket.
+    pub(crate) fn is_eligible(self) -> bool {
+        let agent = &self.spec.agent;
+        Registry::is_available()
+            && !(is_self_protected(agent) && ENDPOINT_AGENTS.contains(&&*agent.agent_type))
+    }
+
+    /// An unreadable entry gives `None`, so only a successful stop action proves the stop.
+    pub(crate) fn member(self) -> Option<Member> {
+        self.registry.member(&self.spec.id).ok().flatten()
+    }
+
+    /// An observation without any finding.
+    pub(crate) fn blank_observation(self) -> Observation {
+        let is_unit = self.settings.unit(&self.spec.agent).is_some();
+        Observation { is_unit, ..Observation::default() }
+    }
+
+    /// What is known of a resource that may run.
+    pub(crate) fn observation(self) -> Observation {
+        match self.state() {
+            Some(State::Observed(observation)) if self.member().is_some() => observation,
+            _ => Observation { obstacle: Some(Reason::Adopted), ..self.blank_observation() },
+        }
+    }
+
+    pub(crate) fn containment(self) -> Containment {
+        let mut observation = self.blank_observation();
+        match (self.member(), self.state()) {
+            (Some(member), _) => {
+                observation = self.observation();
+                if member.contained && !self.registry.is_contained(&member.resource) {
+                    observation.obstacle = Some(Reason::NoRule);
+                }
+            }
+            (None, _) if observation.is_unit && self.settings.runtime_unit_dir.is_none() => {
+                observation.obstacle = Some(Reason::Foreign);
+            }
+            (None, Some(State::Observed(last))) => observation.escape = last.escape,
+            (None, _) => {}
+        }
+        observation.obstacle = MACHINE_OBSTACLE.or(observation.obstacle);
+        classify(&self.spec.agent, self.spec.contained, &observation)
+    }
+
+    /// The entry that follows from an observation.
+    pub(crate) fn describe(
+        self,
+        tickets: &[String],
+        cgroup: Option<Cgroup>,
+        observation: &Observation,
+    ) -> Member {
+        let ResourceSpec { id, agent, contained: declared, .. } = self.spec;
+        let contained = cgroup.is_some() && classify(agent, *declared, observation).is_contained();
+        // The sockets of a mount or of DRBD inherit the cgroup, and a late stop needs them. So an
+        // uncontained resource gets the egress rule only if it looks like a daemon.
+        let is_daemon = *declared != Some(false)
+            && agent.agent_type != "Filesystem"
+            && observation.escape != Some(Escape::Mount)
+            && cgroup.as_ref().is_some_and(|cgroup| cgroup.is_populated().unwrap_or(false));
+        let (resource, confined) = (id.clone(), contained || is_daemon);
+        Member { resource, tickets: tickets.to_vec(), cgroup, confined, contained }
+    }
+
+    pub(crate) fn enroll(self, member: &Member, observation: Observation) -> Result<(), Error> {
+        self.remember(observation);
+        if let Some(error) = self.registry.enroll(member)?.unconfined {
+            tracing::warn!(resource = member.resource, %error, "its packets may outlast the lease");
+        }
+        Ok(())
+    }
+
+    /// Puts a running resource under `tickets`.
+    pub(crate) fn set_tickets(self, tickets: &[String]) -> Result<(), Error> {
+        let observation = self.observation();
+        match self.member() {
+            Some(old) => self.enroll(&Member { tickets: tickets.to_vec(), ..old }, observation),
+            None if tickets.is_empty() => Ok(()),
+            None => self.enroll(&self.describe(tickets, None, &observation), observation),
+        }
+    }
+
+    /// A ticket that covers only the promotion must not end the cgroup. It gets a member of its
+    /// own, which is never contained.
+    pub(crate) fn set_promotion_tickets(self, tickets: &[String]) -> Result<(), Error> {
+        let resource = format!("{}:promoted", self.spec.id);
+        let covered = self.member().map(|member| member.tickets).unwrap_or_default();
+        let tickets: Vec<_> = tickets.iter().filter(|t| !covered.contains(t)).cloned().collect();
+        if tickets.is_empty() {
+            return self.registry.withdraw(&resource);
+        }
+        let member = Member { resource, tickets, cgroup: None, confined: false, contained: false };
+        self.registry.enroll(&member).map(drop)
+    }
+
+    /// Ends the membership after the proof of a stop.
+    pub(crate) fn withdraw(self, was_killed: bool) -> Result<(), Error> {
+        // Another process must find the member or this proof.
+        if was_killed {
+            self.store(State::Killed(boottime()));
+        }
+        self.registry.withdraw(&self.spec.id)?;
+        if !self.was_just_killed() {
+            self.forget();
+        }
+        Ok(())
+    }
+
+    /// At the end of a lease, both the manager and the guard's stop command stop each resource.
+    /// The second one no longer finds the cgroup, and must not wait for the same slow action.
+    pub(crate) fn was_just_killed(self) -> bool {
+        let is_recent = |at| (at..at + KILL_PROOF_LIFETIME).contains(&boottime());
+        matches!(self.state(), Some(State::Killed(at)) if is_recent(at))
+    }
+
+    pub(crate) fn remember(self, observation: Observation) {
+        self.store(State::Observed(observation));
+    }
+
+    pub(crate) fn forget(self) {
+        let _ = fs::remove_file(self.path()); // most resources have no such file
+    }
+
+    fn path(self) -> PathBuf {
+        let node = self.settings.node.replace('/', "%");
+        self.settings.rsctmp.join(FOLDER).join(node).join(&self.spec.id)
+    }
+
+    fn state(self) -> Option<State> {
+        serde_json::from_slice(&fs::read(self.path()).ok()?).ok()
+    }
+
+    fn store(self, state: State) {
+        let path = self.path();
+        let write = || {
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            AtomicWrite::volatile().write(&path, serde_json::to_vec(&state)?)
+        };
+        if self.state() != Some(state)
+            && let Err(error) = write()
+        {
+            tracing::warn!(%error, path = %path.display(), "the resource counts as uncontained");
+            self.forget();
+        }
+    }
+}

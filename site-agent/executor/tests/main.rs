@@ -1,6 +1,7 @@
 //! Agents, scripts and units as real processes, well-behaved or not.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
+mod cgroups;
 mod common;
 mod emergency;
 mod init_scripts;

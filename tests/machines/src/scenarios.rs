@@ -29,6 +29,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("postgresql", &["docs/postgresql.md"]),
     ("mariadb", &["docs/mariadb.md"]),
     ("data-nodes", &["docs/data-nodes.md"]),
+    ("slow-stops", &["tests/machines/pages/slow-stops.md"]),
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
     ("units", &["tests/machines/pages/units.md"]),
     (LSB, &["docs/tutorial.md"]),

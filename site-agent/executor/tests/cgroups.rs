@@ -77,11 +77,7 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        self.registry.ticket("web").kill_all();
-        for member in self.registry.members().unwrap_or_default() {
-            let _ = member.cgroup.map(|cgroup| cgroup.wait_empty(TIMEOUT));
-            let _ = self.registry.withdraw(&member.resource);
-        }
+        let _ = self.registry.purge();
     }
 }
 

@@ -5,12 +5,13 @@ use std::time::Duration;
 use tierce_containment::{Lease, TicketDirectory};
 
 use super::RunPhase;
+use super::removed::Removed;
 use super::service::Service;
 use super::settings::{Loss, Work};
 
 /// Whether the executor runs it, and enrolls it in the registry.
 fn is_member(work: &Work) -> bool {
-    !matches!(work, Work::Data(_) | Work::Cluster(_) | Work::Root)
+    matches!(work, Work::Resource(_) | Work::Removed(Removed::Resource(_)))
 }
 
 impl Service {

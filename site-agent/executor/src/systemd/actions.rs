@@ -201,6 +201,10 @@ fn lacks_clean_stop(unit: &Unit, containment: Containment) -> bool {
         Containment::Uncontained(Reason::Unit(_) | Reason::Declared) => {
             unit.stop_commands().any(has_failed)
         }
+        // Tierce kills such a unit at the end of its lease, which must not pass for its stop.
+        Containment::Uncontained(Reason::Adopted | Reason::Foreign) => {
+            unit.stop_commands().any(|c| (c.code, c.status) == (CLD_KILLED, SIGKILL))
+        }
         _ => false,
     }
 }

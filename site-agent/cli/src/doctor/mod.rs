@@ -180,7 +180,11 @@ fn round_trips(seen: &StatusView, config: &Config) -> Check {
 
 fn certificate(seen: &StatusView) -> Check {
     let Some(days) = seen.certificate_days else {
-        return Check::weak("certificate", "the daemon knows of none", Tierce::PkiRotateHelp);
+        return Check::weak(
+            "certificate",
+            "the daemon knows of no certificate",
+            Tierce::PkiRotateHelp,
+        );
     };
     match rules::certificate(days) {
         Some(finding) => Check::weak("certificate", format!("{days:.1} days left"), finding.next),

@@ -175,7 +175,7 @@ fn certificate(scene: &Scene) -> Vec<Check> {
     let findings = scene.seen.iter().filter_map(|Seen { status, .. }| {
         let finding = match status.certificate_days {
             Some(days) => rules::certificate(days)?,
-            None => Finding::site("the daemon knows of none", Tierce::PkiRotateHelp),
+            None => Finding::site("the daemon knows of no certificate", Tierce::PkiRotateHelp),
         };
         Some(rules::at_site(&status.member, &finding))
     });
@@ -280,7 +280,7 @@ fn marked(scene: &Scene) -> Check {
     let site = t.site.as_deref().unwrap_or("SITE");
     let mark = Tierce::SitesSetAttribute(&site, &CANARY, &"yes", &t.name);
     let next = remedy!("if no client needs it: {mark}");
-    Check::bad("canary", format!("{} is not marked as one", t.name), next)
+    Check::bad("canary", format!("{} is not marked as a canary", t.name), next)
 }
 
 /// An observer that was named and does not answer would be missed afterwards.

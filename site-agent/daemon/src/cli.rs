@@ -136,6 +136,11 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let config = match Config::load(&path) {
         Ok(config) => config,
+        // A read error may pass, and systemd does not restart the agent after `CONFIG`.
+        Err(e @ ConfigError::Read { .. }) => {
+            let inspect = Tierce::ConfigCheckConfig(&path.display());
+            return fail(&e.to_string(), "the agent was not started", inspect);
+        }
         Err(e) => return bad_config(&path, &e),
     };
     // An agent that cannot run must neither replace the early agent nor start a node.

@@ -341,6 +341,13 @@ fn sites_whose_files_differ_found_no_cluster_and_later_name_each_other_and_go_on
 }
 
 #[test]
+fn a_read_error_exits_with_a_code_that_systemd_restarts() {
+    let (code, output) = Cluster::new(|_, text| text).run(&["run", "--foreground"], ".");
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("Is a directory"), "{output}");
+}
+
+#[test]
 fn lease_times_that_cannot_be_safe_keep_the_agent_from_starting_and_their_numbers_are_shown() {
     let cluster = Cluster::new(|_, text| {
         let unsafe_ =

@@ -275,10 +275,10 @@ impl Service {
             Err(trouble) => format!("names not written: {trouble}"),
         };
         match (outcome, opening) {
-            (Err(why), Some(serial)) if why.is_overruled() => {
+            (Err(why), Some(serial)) if why.is_superseded() => {
                 self.step(now, index, Input::Opened { serial, outcome: Err(why) });
             }
-            (Err(why), None) if why.is_overruled() => {
+            (Err(why), None) if why.is_superseded() => {
                 self.step(now, index, Input::Hopeless(why.to_string()));
             }
             (outcome, opening) => {

@@ -51,7 +51,7 @@ pub(crate) enum EndpointError {
 
 impl EndpointError {
     /// Returns true if another holder has written the name, so that this site must not serve.
-    pub(super) fn is_overruled(&self) -> bool {
+    pub(super) fn is_superseded(&self) -> bool {
         use tierce_dns::DnsError::{Superseded, TermTaken};
         matches!(self, Self::Dns(Superseded { .. } | TermTaken { .. }))
     }

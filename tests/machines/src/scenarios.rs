@@ -30,6 +30,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("mariadb", &["docs/mariadb.md"]),
     ("data-nodes", &["docs/data-nodes.md"]),
     ("slow-stops", &["tests/machines/pages/slow-stops.md"]),
+    ("frozen", &["tests/machines/pages/frozen.md"]),
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
     ("units", &["tests/machines/pages/units.md"]),
     (LSB, &["docs/tutorial.md"]),

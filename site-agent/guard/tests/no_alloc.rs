@@ -6,7 +6,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::process::Command;
 use std::time::Duration;
-use tierce_containment::{self as containment, Manager, Member, Publisher, Registry};
+use tierce_containment::{self as containment, Member, Publisher, Registry};
 use tierce_guard::{
     ArmEntry, Code, Daemon, GuardClient, LastResortSpec, Lease, Options, Reply, Role, Term, Ticket,
     boot_now,
@@ -108,7 +108,7 @@ fn a_hanging_stop_resets_the_machine_only_for_an_uncontained_resource() {
         publisher.publish(containment::Lease::default()).unwrap();
         client.set_stop(Ticket(id), &[b"/bin/sleep", b"100"]).unwrap();
         client.set_directory(Ticket(id), Some(registry.ticket(&resource))).unwrap();
-        let cgroup = registry.cgroup(&resource, Manager::Tierce).unwrap();
+        let cgroup = registry.cgroup(&resource).unwrap();
         let (procs, tickets) = (cgroup.path().join("cgroup.procs"), vec![resource.clone()]);
         let member = Member { resource, tickets, cgroup: Some(cgroup), confined: true, contained };
         registry.enroll(&member).unwrap();

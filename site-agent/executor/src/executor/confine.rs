@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tierce_containment::{Cgroup, Entrance, Manager, hierarchy};
+use tierce_containment::{Cgroup, Entrance, hierarchy};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -155,9 +155,7 @@ impl Executor {
     ) -> Result<Cgroup, CgroupError> {
         let settings = self.settings();
         if settings.drop_in_dir().is_none() {
-            return Ok(Membership::new(settings, spec)
-                .registry
-                .cgroup(&spec.id, Manager::Tierce)?);
+            return Ok(Membership::new(settings, spec).registry.cgroup(&spec.id)?);
         }
         // This may wait for a reload of systemd.
         let slice = Box::pin(self.0.systemd.start_slice(settings, spec, tickets));

@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 
 pub use cgroup::{Cgroup, Entrance, hierarchy};
 pub use lease::{Lease, Publisher};
-pub use registry::{Enrollment, Manager, Member, Registry, Repair};
+pub use registry::{Enrollment, Member, Registry, Repair};
 pub use ticket::TicketDirectory;
 
 const RUNTIME_DIRECTORY: &str = "/run/tierce/containment";

@@ -26,15 +26,6 @@ use crate::{
 /// because a frozen agent would block the emergency stop with it.
 static CHANGES: Mutex<()> = Mutex::new(());
 
-/// The creator of a resource's parent cgroup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manager {
-    /// The cgroup is a slice below `tierce.slice`.
-    Systemd,
-    /// The cgroup is a child of the root, and exists while the resource is enrolled.
-    Tierce,
-}
-
 /// A resource that may run under tickets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
@@ -159,18 +150,14 @@ impl Registry {
         format!("tierce-{}.slice", self.file_name(resource))
     }
 
-    /// Names the resource's parent cgroup. [`Self::enroll`] creates it.
-    pub fn cgroup(self, resource: &str, manager: Manager) -> Result<Cgroup, Error> {
-        Ok(Cgroup::at(hierarchy()?.join(match manager {
-            Manager::Systemd => format!("tierce.slice/{}", self.slice_name(resource)),
-            Manager::Tierce => {
-                // Containers can share the hierarchy and the owner's name, but not their /run.
-                let runtime = Path::new(RUNTIME_DIRECTORY);
-                create_private_directory(runtime)?;
-                let device = fs::metadata(runtime).map_err(Error::at(runtime))?.dev();
-                format!("tierce-{}-{device:x}", self.file_name(resource))
-            }
-        })))
+    /// Names the resource's parent cgroup on a machine without systemd. It is a child of the root,
+    /// and exists while the resource is enrolled.
+    pub fn cgroup(self, resource: &str) -> Result<Cgroup, Error> {
+        let (root, runtime) = (hierarchy()?, Path::new(RUNTIME_DIRECTORY));
+        create_private_directory(runtime)?;
+        // Containers can share the hierarchy and the owner's name, but not their /run.
+        let device = fs::metadata(runtime).map_err(Error::at(runtime))?.dev();
+        Ok(Cgroup::at(root.join(format!("tierce-{}-{device:x}", self.file_name(resource)))))
     }
 
     /// Creates the member's cgroup, attaches its rules, and records it for the guard. It changes

@@ -9,9 +9,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use tierce_containment::{
-    Cgroup, Error, Lease, Manager, Member, Publisher, Registry, Repair, probe,
-};
+use tierce_containment::{Cgroup, Error, Lease, Member, Publisher, Registry, Repair, probe};
 use tierce_sys::clock::boottime;
 use tierce_tests::skip;
 
@@ -39,7 +37,7 @@ impl Service {
         let registry = Registry::new(&format!("{} {:?}", std::process::id(), boottime()));
         let mut publisher = Publisher::new(registry.ticket("web"));
         publisher.publish(lease(1, LONG)).unwrap();
-        let cgroup = registry.cgroup("db", Manager::Tierce).unwrap();
+        let cgroup = registry.cgroup("db").unwrap();
         let member = Member {
             resource: "db".to_owned(),
             tickets: vec!["web".to_owned()],

@@ -49,7 +49,7 @@ struct Cli {
 enum Suite {
     /// Types the commands of the tutorials and how-tos.
     Pages {
-        /// Names of scenarios, or paths of Markdown files. The default is all scenarios.
+        /// Names of scenarios, or paths of Markdown files. The default is all that CI runs.
         scenarios: Vec<String>,
     },
     /// Plays the events of an ordinary day, and compares their cost with their budget.

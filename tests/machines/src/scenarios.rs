@@ -10,6 +10,8 @@ use crate::page::Page;
 
 /// The scenario that runs without systemd.
 const LSB: &str = "tutorial-lsb";
+/// The scenario that runs only if it is named.
+const LONG: &str = "kinds-faults";
 
 /// Names and files, with the slowest first.
 const SCENARIOS: &[(&str, &[&str])] = &[
@@ -33,6 +35,8 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("frozen", &["tests/machines/pages/frozen.md"]),
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
     ("units", &["tests/machines/pages/units.md"]),
+    ("kinds", &["tests/machines/pages/kinds.md", "tests/machines/pages/kinds-starts.md"]),
+    (LONG, &["tests/machines/pages/kinds.md", "tests/machines/pages/kinds-faults.md"]),
     (LSB, &["docs/tutorial.md"]),
     (
         "ldap",
@@ -67,10 +71,14 @@ impl Scenario {
     }
 }
 
-/// Validates `names`. An empty list selects all scenarios.
+/// Validates `names`. An empty list selects all scenarios but [`LONG`].
 pub(crate) fn select(names: &[String]) -> Result<Vec<&str>> {
     if names.is_empty() {
-        return Ok(SCENARIOS.iter().map(|scenario| scenario.0).collect());
+        return Ok(SCENARIOS
+            .iter()
+            .map(|scenario| scenario.0)
+            .filter(|name| *name != LONG)
+            .collect());
     }
     names.iter().map(|name| Scenario::load(name).map(|_| name.as_str())).collect()
 }

@@ -33,6 +33,10 @@ pub(crate) const PIECES: &[Part] = &[
         parts::machines(cx, &["day", "--seed", &cx.settings.seed.to_string()])
     })
     .after(FOR_MACHINES),
+    root_piece("kinds-faults", "tests each kind of service under each fault", |cx| {
+        parts::machines(cx, &["pages", "kinds-faults"])
+    })
+    .after(FOR_MACHINES),
     test_piece("guests-resets", "tests watchdogs, SBD and crash dumps", |cx| {
         guests(cx, "not package(tierce-rig)")
     }),

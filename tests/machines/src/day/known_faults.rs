@@ -1,7 +1,6 @@
 //! The cells that fail today. The change that removes a cause also removes its entries.
 
 use std::fmt;
-use std::time::Duration;
 
 use super::cost::{Budget, Cost, Violation};
 use super::events::{Event, RECOVERY, RESTART, SLOW_RESTART};
@@ -15,17 +14,6 @@ struct KnownFault {
 }
 
 const KNOWN_FAULTS: &[KnownFault] = &[
-    KnownFault {
-        setups: &["single", "stack", "nodes"],
-        events: &["upgrade-service"],
-        ceiling: Budget {
-            overlap: Some(Duration::from_secs(30)),
-            restarts: 12,
-            untrue_status: Duration::from_secs(20),
-            ..RESTART
-        },
-        cause: "a package can start its unit at a standby, where it runs until the next monitor",
-    },
     KnownFault {
         setups: &["single", "stack", "nodes", "database"],
         events: &["frozen-disk"],

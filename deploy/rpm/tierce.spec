@@ -61,6 +61,7 @@ if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
 	done
 fi
 if [ "$1" = 0 ]; then
+	tierce-agent release-units || exit 1
 	systemctl disable tierce-agent tierce-gate tierce-guard tierce-arbitrator tierce-drill.timer || :
 fi
 

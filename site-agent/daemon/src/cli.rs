@@ -70,6 +70,11 @@ pub enum AgentCommand {
         #[arg(long, default_value = "/etc/tierce/agent.toml")]
         config: PathBuf,
     },
+    /// Gives all managed systemd units back, stopped and disabled. Stop the agent first.
+    ReleaseUnits,
+    /// Forbids the start of each unit whose lease is over. systemd runs this command.
+    #[command(hide = true)]
+    CheckLeases,
     /// Waits until this machine may mount its root file system. The initramfs runs this command.
     #[command(hide = true)]
     Early {
@@ -105,12 +110,19 @@ pub fn run(args: AgentArgs) -> ExitCode {
             Err(e) => bad_config(&path, &e),
         },
         AgentCommand::StopNode { config } => stop_node(&config),
+        AgentCommand::ReleaseUnits => units_exit(tierce_executor::release_units()),
+        AgentCommand::CheckLeases => units_exit(tierce_executor::revoke_expired_permits()),
         AgentCommand::Early { timeout } => {
             early_exit(early::wait((timeout > 0).then(|| Duration::from_secs(timeout))))
         }
         AgentCommand::EarlyKeeper => early_exit(early::keep()),
         AgentCommand::Shut { config } => shut(&config),
     }
+}
+
+fn units_exit(result: Result<(), tierce_executor::UnitError>) -> ExitCode {
+    let Err(e) = result else { return ExitCode::SUCCESS };
+    fail(&e.to_string(), "the managed units cannot start", remedy!("systemctl --failed"))
 }
 
 fn early_exit(result: Result<(), impl Display>) -> ExitCode {

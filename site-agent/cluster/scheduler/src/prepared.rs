@@ -29,6 +29,8 @@ pub struct Needs {
     pub promote: Vec<String>,
     /// Its position in the configuration.
     pub position: u64,
+    /// The full name of its agent, such as `systemd:nginx`. Empty for a collective.
+    pub agent: String,
 }
 
 /// See the module.
@@ -56,7 +58,9 @@ impl<'a> Prepared<'a> {
         for (position, rsc) in (0..).zip(c.rscs.keys()).filter(|(_, r)| !status[*r].removed) {
             let [start, promote] =
                 [Task::Start, Task::Promote].map(|t| constraints.tickets_for(&c, Some(rsc), t));
-            let needs = Needs { start, promote, position };
+            let mut agent = vec![c.rscs[rsc].class, c.rscs[rsc].provider, c.rscs[rsc].agent];
+            agent.retain(|part| !part.is_empty());
+            let needs = Needs { start, promote, position, agent: agent.join(":") };
             if c.anonymous(rsc) {
                 all.insert(c.rscs[rsc].base.to_owned(), needs.clone());
             }

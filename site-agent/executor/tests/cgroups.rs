@@ -71,7 +71,7 @@ impl Holder {
     }
 
     fn guard_has_proof(&self) -> bool {
-        self.registry.ticket("web").proves_stop()
+        self.registry.ticket("web").proves_stop(1)
     }
 }
 

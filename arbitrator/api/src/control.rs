@@ -21,6 +21,7 @@ pub use tierce_ticket::report::SambaReport;
 
 use crate::check::Check;
 use crate::finding::Finding;
+use crate::safeguard::SafeguardView;
 pub use crate::states::{
     CopyState, Health, HolderChange, Participation, ResourceState, StepKind, Suffrage, TicketState,
 };
@@ -354,8 +355,14 @@ pub struct TicketView {
     pub policy: PolicyView,
     /// Layers that protect it at the member that answers: "L0 agent timer", "L1 kernel gate", ….
     pub protection: Vec<String>,
-    /// Whether the guard is missing or too weak there.
+    /// Whether the guard is missing there.
     pub lacks_guard: bool,
+    /// What protects each resource there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub safeguards: Vec<SafeguardView>,
+    /// A cost of the configuration there. It does not change the verdict.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<Finding>,
     /// Longest cut that never moves it, milliseconds.
     pub blip_budget_ms: u64,
     /// For each site, what prevents a grant there. Empty if nothing does.
@@ -535,6 +542,9 @@ pub struct PlanView {
     pub outage_ms: u64,
     /// What could be lost.
     pub loss_window: String,
+    /// What may still run at the last holder. Empty if nothing is known to.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub risk: String,
     /// How to go back.
     pub undo: String,
 }

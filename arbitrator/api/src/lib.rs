@@ -7,6 +7,7 @@ pub mod check;
 pub mod control;
 pub mod query;
 pub mod rules;
+pub mod safeguard;
 mod states;
 pub mod units;
 

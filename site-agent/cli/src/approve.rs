@@ -92,7 +92,7 @@ pub(crate) fn plan_text(p: &PlanView, colour: bool) -> String {
     }
     out.push_str(&steps.text(colour));
     let _ = writeln!(out, "outage: {}", ms(p.outage_ms));
-    for (word, text) in [("could be lost", &p.loss_window), ("undo", &p.undo)] {
+    for (word, text) in [("could be lost", &p.loss_window), ("risk", &p.risk), ("undo", &p.undo)] {
         if !text.is_empty() {
             let _ = writeln!(out, "{word}: {}", plain(text));
         }

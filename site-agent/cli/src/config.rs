@@ -18,6 +18,7 @@ use crate::format::plain;
 use crate::import;
 use crate::local;
 use crate::local::usual_config;
+use crate::protection::check_protection;
 use crate::table::{Paint, Table};
 use crate::tickets::change;
 
@@ -140,8 +141,9 @@ fn check_file(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
         Ok(config) => {
             let mut found = check(&config);
             found.extend(check_keys(&config, path));
+            let failure = found.iter().any(|f| f.level == Level::Error).then(|| no_start(path));
+            found.extend(check_protection(&config));
             found.sort_by_key(|f| f.level);
-            let failure = found.first().filter(|f| f.level == Level::Error).map(|_| no_start(path));
             (found, Some(config), failure)
         }
         Err(e) => {

@@ -66,6 +66,7 @@ mod nodes;
 mod pki;
 mod plan;
 mod programs;
+mod protection;
 #[cfg(test)]
 mod remedy_tests;
 mod report;

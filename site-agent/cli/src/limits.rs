@@ -41,3 +41,6 @@ pub(crate) const JOIN_AGAIN: Duration = Duration::from_secs(1);
 pub(crate) const MEMBERSHIP_POLL: Duration = Duration::from_millis(200);
 /// A shared disk answers within this time, or counts as hung. A ping takes up to 5 s of it.
 pub(crate) const SBD_DISK: Duration = Duration::from_secs(10);
+
+/// How long a check of agent.toml waits for the CIB of Pacemaker.
+pub(crate) const CIB_QUERY: Duration = Duration::from_secs(5);

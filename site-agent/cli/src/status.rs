@@ -94,6 +94,7 @@ fn text(s: &StatusView, ctx: &Ctx, now: SystemTime) -> String {
         }
     };
     section("ALSO WRONG", &findings(s.findings.get(1..).unwrap_or_default(), colour));
+    section("WARNINGS", &warnings(&s.tickets));
     section("MEMBERS", &members(&s.members, wide).text(colour));
     section("TICKETS", &tickets(&s.tickets, wide, now).text(colour));
     section("COPIES", &copies(&s.tickets).text(colour));
@@ -114,6 +115,13 @@ fn findings(findings: &[Finding], colour: bool) -> String {
     findings.iter().fold(String::new(), |mut out, f| {
         let word = Paint::of_verdict(f.severity.into()).put(f.severity.word(), colour);
         let _ = writeln!(out, "{word}: {}\n  next: {}", plain(&f.text), plain(&f.next));
+        out
+    })
+}
+
+fn warnings(tickets: &[TicketView]) -> String {
+    tickets.iter().filter_map(|t| t.warning.as_ref()).fold(String::new(), |mut out, warning| {
+        let _ = writeln!(out, "{}\n  next: {}", plain(&warning.text), plain(&warning.next));
         out
     })
 }

@@ -446,6 +446,7 @@ pub(crate) fn ticket_text(t: &TicketView, colour: bool, now: SystemTime) -> Stri
     say("next", &t.next);
     say("blip budget", &format!("a cut below {} never moves it", ms(t.blip_budget_ms)));
     say("protection", &t.protection.join(", "));
+    say("warning", &t.warning.as_ref().map(ToString::to_string).unwrap_or_default());
     let p = &t.policy;
 
     let duration = |span: Option<Span>| span.map(|span| span.to_string()).unwrap_or_default();
@@ -485,7 +486,13 @@ pub(crate) fn ticket_text(t: &TicketView, colour: bool, now: SystemTime) -> Stri
             (&r.last).into(),
         ]);
     }
-    for table in [sites, status::copies(std::slice::from_ref(t)), resources] {
+    let mut safeguards = Table::new(&["RESOURCE", "PROTECTED BY", "CONTAINMENT"]);
+    for view in &t.safeguards {
+        let paint = if view.safeguard.is_enforced() { Paint::Good } else { Paint::Warn };
+        let safeguard = Cell::painted(view.safeguard.description(), paint);
+        safeguards.row(vec![(&view.resource).into(), safeguard, (&view.containment).into()]);
+    }
+    for table in [sites, status::copies(std::slice::from_ref(t)), resources, safeguards] {
         let text = table.text(colour);
         if !text.is_empty() {
             let _ = write!(out, "\n{text}");

@@ -499,7 +499,8 @@ mod tests {
             (zurich, "", "two voters"),
             (zurich, "", "never fails over"),
             (zurich, fourth.as_str(), "even count"),
-            ("params =", "stop-timeout = \"20s\"\nparams =", "guard steps in before"),
+            ("contained = true", "stop-timeout = \"20s\"", "dummy may take 20s"),
+            ("prefer =", "accept-uncontained = ['dumy']\nprefer =", "`dumy` is no resource"),
             ("mode = \"auto\"", "loss-policy = \"freeze\"", "go on without a ticket"),
             ("prefer = [\"paris\", \"rome\"]", "prefer = [\"rome\"]", "nowhere to go"),
             (

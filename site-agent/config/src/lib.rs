@@ -28,6 +28,7 @@ mod names;
 mod nodes;
 mod order;
 mod place;
+mod protection;
 mod root;
 pub mod speakers;
 mod tickets;

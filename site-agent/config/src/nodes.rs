@@ -11,7 +11,9 @@ use tierce_guard::LastResortSpec;
 use tierce_guard_client::GuardMode;
 use toml::Value;
 
-use crate::types::{ClusterConfig, Config, DumpConfig, MEMBER_PORT, MemberConfig, NodeConfig};
+use crate::types::{
+    ClusterConfig, Config, DumpConfig, MEMBER_PORT, MemberConfig, NodeConfig, SiteKind,
+};
 
 /// Name of the node's socket. It lies beside the agent's.
 pub const NODE_SOCKET: &str = "site.sock";
@@ -66,6 +68,16 @@ impl Config {
         }
     }
 
+    /// The last resort on this machine, whether the agent or the node process runs the guard.
+    pub fn last_resort(&self) -> GuardMode {
+        match (&self.guard.of_node, &self.sbd) {
+            _ if !matches!(self.site_kind(), SiteKind::Nodes(_)) => self.guard.mode(),
+            (Some(configured), _) => configured.clone(),
+            (None, Some(_)) => GuardMode::On(LastResortSpec::default_watchdog()),
+            (None, None) => GuardMode::KILL,
+        }
+    }
+
     /// The settings of the node process. `None`: the file lists no nodes for this site.
     pub fn node_settings(&self) -> Option<File> {
         let cluster = self.cluster.clone().filter(|_| !self.own_nodes().is_empty())?;
@@ -77,10 +89,10 @@ impl Config {
         };
         let arbitrator = self.members.iter().find(|m| cluster.arbitrator.as_ref() == Some(&m.name));
         let usual = self.sbd.as_ref().map_or_else(GuardSettings::default, |sbd| GuardSettings {
-            last_resort: GuardMode::On(LastResortSpec::default_watchdog()),
             margin_ms: self.timing().watchdog.as_millis() as u64,
             sbd: Some(sbd.disks.clone()),
             sbd_site: Some(format!("{}/{}", self.tenant, self.site)),
+            ..GuardSettings::default()
         });
         Some(File {
             node: self.node.clone()?,
@@ -95,7 +107,7 @@ impl Config {
             ocf_root: self.ocf_root.clone(),
             fence_agents: cluster.fence_agents,
             guard: GuardSettings {
-                last_resort: self.guard.of_node.clone().unwrap_or(usual.last_resort),
+                last_resort: self.last_resort(),
                 margin_ms: cluster.guard_margin_ms.unwrap_or(usual.margin_ms),
                 ..usual
             },
@@ -106,6 +118,7 @@ impl Config {
                 pki: self.pki_dir(),
             }),
             nodes: self.own_nodes().iter().map(node).collect(),
+            tickets: self.protection_policies(),
         })
     }
 

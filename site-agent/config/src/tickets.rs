@@ -1,7 +1,6 @@
 //! What can be said about the tickets of a file: policies, resources, addresses, names and routes.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use tierce_api::units::Span;
 use tierce_dns::{DnsError, client_bound};
@@ -58,6 +57,7 @@ impl Checker {
             }
             self.policy(c, t, &place);
             self.resources(t, &place, &mut resources);
+            self.protection(c, t, &place);
             if self.cluster {
                 self.in_cluster(c, t, &place);
             }
@@ -157,7 +157,6 @@ impl Checker {
     }
 
     fn resources(&mut self, t: &TicketConfig, place: &str, seen: &mut BTreeSet<String>) {
-        let budget = t.stop_budget.map_or(self.timing.stop_budget, Duration::from);
         for r in &t.resources {
             let place = format!("{place}, resource {}", r.id);
             let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
@@ -180,16 +179,6 @@ impl Checker {
                 if span.is_some_and(|s| s.0.is_zero()) {
                     self.error(&place, format!("{key} is zero"), "give it time to answer");
                 }
-            }
-            if let Some(stop) = r.stop_timeout
-                && stop.0 > budget
-            {
-                let what = format!(
-                    "stop-timeout {stop} is longer than the stop budget {}: at the end of a lease \
-                     the guard steps in before the agent has given up",
-                    Span(budget)
-                );
-                self.warn(&place, what, "lower it, or choose a slower profile");
             }
         }
         if t.resources.is_empty() && !t.has_endpoint() && !t.is_root() && !self.cluster {

@@ -238,6 +238,10 @@ pub struct TicketConfig {
     /// The time within which the ticket's resources must stop. Default and maximum: `stop-budget`
     /// of `[timing]`.
     pub stop_budget: Option<Span>,
+    /// The resources that may run at two sites if their stop fails or hangs, or `["*"]` for all.
+    /// See [containment.md](containment.md).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_uncontained: Vec<String>,
     /// The ticket's group. `tierce sites evacuate` moves the tickets of a group to the same site.
     pub group: Option<String>,
     /// The tickets and groups that `tierce sites evacuate` moves before this ticket. Takeovers
@@ -321,6 +325,9 @@ pub struct ResourceConfig {
     /// How many times the site restarts a failed resource before it gives the ticket up.
     /// Default: 3.
     pub restarts: Option<u32>,
+    /// Whether the end of its processes ends all its effects. That is false for a mount or an
+    /// address. Default: Tierce assumes it of an ordinary service unit.
+    pub contained: Option<bool>,
 }
 
 /// A check that must pass before this site gets the ticket, like booth's before-acquire-handler.

@@ -48,6 +48,7 @@ const TICKET_CHANGES: &[&str] = &[
     "prefer = ['rome', 'paris']",
     "one-move-per = '5m'",
     "require = { power = 'good' }",
+    "accept-uncontained = ['other']",
     "group = 'shop'",
     "after = ['db']",
     "root = true",

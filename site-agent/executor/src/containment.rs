@@ -48,6 +48,10 @@ pub enum Reason {
     Adopted,
     /// The kernel has refused the rule that drops its packets after the lease.
     NoRule,
+    /// The ticket covers only its promotion, so its processes outlive the lease.
+    Promotion,
+    /// Its loss policy is freeze, so no guard ends it.
+    Frozen,
     /// Its unit has effects outside the cgroup.
     Unit(Escape),
 }
@@ -123,6 +127,8 @@ impl fmt::Display for Reason {
             Self::Foreign => "Pacemaker starts it",
             Self::Adopted => "it was found running outside its cgroup",
             Self::NoRule => "the kernel cannot drop its packets after the lease",
+            Self::Promotion => "the ticket covers only its promotion",
+            Self::Frozen => "its loss policy is freeze",
             Self::Unit(escape) => return escape.fmt(f),
         })
     }

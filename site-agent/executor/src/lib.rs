@@ -27,7 +27,9 @@
 
 pub mod containment;
 pub mod emergency;
+pub mod inventory;
 pub mod limits;
+pub mod protection;
 pub mod tag;
 
 mod command;

@@ -65,7 +65,8 @@ impl Scenario {
             return Ok(Self { page, init: Init::Systemd });
         }
         for block in &mut page.blocks {
-            block.commands = block.commands.replace("systemd:", "lsb:");
+            block.commands =
+                block.commands.replace(r#""systemd:nginx""#, r#""lsb:nginx", contained = true"#);
         }
         Ok(Self { page, init: Init::None })
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use tierce_agent::primary;
-use tierce_cib::views::ties::TICKET;
+use tierce_cib::views::ties::{CONTAINED, TICKET};
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_config::Config;
 use tierce_output::args::pair;
@@ -64,6 +64,9 @@ struct Service {
     /// Let the resource run at every site at once, without a ticket.
     #[arg(long, conflicts_with = "ticket")]
     no_ticket: bool,
+    /// Declare that the end of the resource's processes ends all its effects.
+    #[arg(long, conflicts_with = "no_ticket")]
+    contained: bool,
     /// An IP address that moves with the resource and starts before it.
     #[arg(long, value_name = "IP/PREFIX", value_parser = address)]
     address: Option<(IpAddr, u8)>,
@@ -296,6 +299,8 @@ impl Service {
             start_timeout(doc, own, &self.name, "90s");
             // A stall during the start fails it. That must not bar the node for ever.
             pairs(doc, own, "meta_attributes", &self.name, [("failure-timeout", "60s")]);
+        } else if self.contained {
+            pairs(doc, own, "meta_attributes", &self.name, [(CONTAINED, "true")]);
         }
         if let Some(ticket) = ticket {
             tie(doc, &top, ticket);

@@ -8,6 +8,7 @@
 
 mod look;
 mod nodes;
+mod protection;
 mod samba;
 
 use std::path::{Path, PathBuf};
@@ -78,7 +79,12 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
         }
         all.extend([file(&check(&config)), keys(&check_keys(&config, &path))]);
         if let Ok(seen) = &seen {
-            all.extend([round_trips(seen, &config), certificate(seen), protection(seen)]);
+            all.extend([
+                round_trips(seen, &config),
+                certificate(seen),
+                protection::guard(seen, &config),
+            ]);
+            all.extend(protection::slow_stops(seen));
             let sites = seen.members.iter().filter(|member| member.role == Role::Site);
             let sites: Vec<_> = sites.map(|site| site.name.as_str()).collect();
             all.extend(seen.tickets.iter().flat_map(|ticket| samba::compare(ticket, &sites)));
@@ -90,7 +96,8 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
         all.push(disk(&look::disk(&config.data), &config.data, config.timing().renew_every));
         all.push(ways(&look::ways(&config)));
         all.extend(look::devices(&config)?.into_iter().map(device));
-        all.extend(nodes::watchdog(&config));
+        all.extend(protection::watchdog(&config));
+        all.extend(protection::cgroups(&config));
         all.extend(nodes::sbd(&config));
         all.extend(nodes::fencing(&config));
         config.site
@@ -189,17 +196,6 @@ fn certificate(seen: &StatusView) -> Check {
     match rules::certificate(days) {
         Some(finding) => Check::weak("certificate", format!("{days:.1} days left"), finding.next),
         None => Check::good("certificate", format!("{days:.0} days left")),
-    }
-}
-
-fn protection(seen: &StatusView) -> Check {
-    let bare = seen.tickets.iter().find(|t| t.lacks_guard);
-    match bare {
-        Some(ticket) => {
-            let found = format!("{}: {}", ticket.name, ticket.protection.join(", "));
-            Check::weak("guard", found, remedy!("[guard] last-resort = \"watchdog\" or \"sysrq\""))
-        }
-        None => Check::good("guard", "somebody ends what runs when the agent does not"),
     }
 }
 

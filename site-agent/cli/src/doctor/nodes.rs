@@ -9,19 +9,6 @@ use tierce_sbd::{Disk, admin};
 
 use crate::limits::SBD_DISK;
 
-/// Reports a missing watchdog device. It must not be opened, because that would start it.
-pub(super) fn watchdog(config: &Config) -> Option<Check> {
-    let mode =
-        config.node_settings().map_or_else(|| config.guard.mode(), |node| node.guard.last_resort);
-    let missing = mode.watchdog_device().filter(|device| !device.exists())?.display();
-    let found = format!("{missing} does not exist, so the guard cannot start");
-    Some(Check::bad(
-        "watchdog",
-        found,
-        remedy!("load the driver of the machine's watchdog, then: wdctl"),
-    ))
-}
-
 /// Reads each disk of SBD. That needs no daemon, and a node does not start without its disks.
 pub(super) fn sbd(config: &Config) -> Vec<Check> {
     let Some((sbd, times)) = config.sbd.as_ref().zip(crate::sbd::times(config)) else {

@@ -142,7 +142,8 @@ fn doctor_works_at_an_arbitrator() {
 
 #[test]
 fn a_start_that_times_out_is_not_repeated_before_the_ticket_moves() {
-    let ticket = FROZEN.replace("loss-policy = \"freeze\"", "mode = \"auto\"");
+    let ticket =
+        FROZEN.replace("loss-policy = \"freeze\"", "mode = 'auto'\naccept-uncontained = ['*']");
     let c = Cluster::of(3, &(ticket + "start-timeout = \"1s\"\n"), |dir| {
         file_agent(dir);
         let agent = dir.join("ocf/resource.d/test/file");

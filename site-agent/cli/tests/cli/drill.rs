@@ -21,6 +21,7 @@ const TICKET: &str = r#"
 [[ticket]]
 name = "web"
 mode = "manual"
+accept-uncontained = ["flag"]
 stop-budget = "300ms"
 
 [[ticket.resource]]

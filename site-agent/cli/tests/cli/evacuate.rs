@@ -65,6 +65,7 @@ fn cluster(groups: &[&str], size: usize, seconds: f64) -> Cluster {
             let _ = write!(
                 file,
                 "[[ticket]]\nname = \"{name}\"\nmode = \"auto\"\ngroup = \"all-{group}\"\n\
+                 accept-uncontained = ['*']\n\
                  after = {after:?}\n[[ticket.resource]]\nid = \"{name}-{size}-{seconds}\"\n\
                  agent = \"ocf:test:slow\"\n\
                  params = {{ site = \"{{site}}\", takes = \"{takes:.2}\" }}\n"

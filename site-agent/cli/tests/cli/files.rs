@@ -33,6 +33,7 @@ name = "web"
 mode = "auto"
 prefer = ["paris", "rome"]
 stop-budget = "300ms"
+accept-uncontained = ["dummy"]
 
 [[ticket.resource]]
 id = "dummy"

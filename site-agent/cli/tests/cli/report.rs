@@ -5,7 +5,7 @@ use tierce_trace::Parcel;
 use super::support::tierce;
 use super::world::{Cluster, text, until};
 
-const TICKETS: &str = "[[ticket]]\nname = \"web\"\nmode = \"auto\"\n\
+const TICKETS: &str = "[[ticket]]\nname = \"web\"\nmode = \"auto\"\naccept-uncontained = ['*']\n\
      [[ticket.resource]]\nid = \"web\"\nagent = \"ocf:heartbeat:Dummy\"\n\
      params = { passwd = \"s3cret\" }\n";
 

@@ -22,6 +22,7 @@ use tierce_cib::xml::{Document, Element};
 use tierce_remedy::Tierce;
 use tierce_scheduler::simulate::{Verb, monitor};
 use tierce_scheduler::{Error, schedule};
+use tierce_ticket::finding::Finding;
 
 use crate::node_list::{NodeList, fit, members, nodes};
 
@@ -100,6 +101,8 @@ pub enum Consequence {
         /// What.
         resources: Vec<String>,
     },
+    /// The stops of a ticket's uncontained resources may exceed its stop budget.
+    SlowStops(Finding),
     /// Resource agents that are missing on the machine that checked, so their parameters are
     /// unchecked.
     Absent {
@@ -164,6 +167,7 @@ impl Consequence {
             | Self::Unprotected { by: Protection::Recovery }
             | Self::Interrupts { .. }
             | Self::Absent { .. }
+            | Self::SlowStops(_)
             | Self::Stops { by: By::Change, .. } => false,
             Self::Foreign { .. }
             | Self::Swapped { .. }
@@ -213,6 +217,7 @@ impl Consequence {
             },
             Self::Stops { resources, .. } => format!("{} stopped", are(resources)),
             Self::Interrupts { resources } => format!("{} interrupted", are(resources)),
+            Self::SlowStops(_) => "a resource may outlast its lease".to_owned(),
             Self::Absent { .. } => "what uses them does not start on this machine".to_owned(),
             Self::Unfit { .. } => "it does not start, or runs otherwise than was meant".to_owned(),
             Self::InvalidDuration { .. } => "the default applies instead".to_owned(),
@@ -308,6 +313,7 @@ impl fmt::Display for Consequence {
             Self::Interrupts { resources } => {
                 write!(f, "{} would be restarted or moved", list(resources))
             }
+            Self::SlowStops(finding) => finding.fmt(f),
             Self::Absent { agents } => {
                 write!(f, "{} not on this machine: nothing is said of what uses it", are(agents))
             }

@@ -190,6 +190,7 @@ fn described(
         other => return Err(InvalidOperation::Action(other)),
     };
     let mut spec = ResourceSpec::new(&record.rsc, &agent)?;
+    spec.contained = operation.contained;
     spec.params = operation.parameters.iter().cloned().collect();
     let level = spec.params.remove("OCF_CHECK_LEVEL").and_then(|level| level.parse().ok());
     let context = Context {

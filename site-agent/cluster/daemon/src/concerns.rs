@@ -33,6 +33,10 @@ pub(crate) const DUMP_FAULT: &str = "tierce-fault-dump";
 pub(crate) const NOTE_FAULT: &str = "tierce-fault-note";
 /// The value is this node's worst [`Finding`] about SBD, as JSON.
 pub(crate) const SBD_FAULT: &str = "tierce-fault-sbd";
+/// Followed by the id of a resource that should be contained. The value says why not, as JSON.
+pub(crate) const UNCONTAINED_FAULT: &str = "tierce-fault-uncontained-";
+/// The value is a [`Finding`] as JSON: this node's own file leaves a resource unprotected.
+pub(crate) const CHOICE_FAULT: &str = "tierce-fault-choice";
 /// The node has failed the last `tierce fence test`. The testing node sets it.
 pub(crate) const FAILED_TEST: &str = "tierce-fence-test-failed";
 /// Followed by the id of an alert or of its recipient. The value says how its agent fails.
@@ -62,6 +66,10 @@ pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<Finding> 
             remedy!("on {node}: stop that resource, then delete the file"),
         ));
     }
+    look.found.extend(reported(doc, CHOICE_FAULT).into_iter().find_map(|[node, _, json]| {
+        let finding: Finding = serde_json::from_str(json).ok()?;
+        Some(Finding { next: remedy!("on {node}: {}", finding.next), ..finding })
+    }));
     look.links();
     look.nodes();
     look.fencing();
@@ -109,7 +117,7 @@ pub fn unplugged(doc: &Document) -> Vec<[&str; 3]> {
 }
 
 /// Node, rest of the name, and value of each attribute with this prefix on a node that is up.
-fn reported<'a>(doc: &'a Document, prefix: &str) -> Vec<[&'a str; 3]> {
+pub(crate) fn reported<'a>(doc: &'a Document, prefix: &str) -> Vec<[&'a str; 3]> {
     let of = |node| {
         let all = attributes(doc, node).into_iter();
         all.filter_map(move |(name, value)| Some([node, name.strip_prefix(prefix)?, value]))

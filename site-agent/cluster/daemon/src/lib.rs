@@ -20,6 +20,7 @@
 //! | [`commands`] | Pacemaker's command names, which agents call |
 //! | [`concerns`] | what is wrong in a cluster, for `tierce status` |
 //! | [`observation`] | the state of each ticket's service, for the site's agent |
+//! | [`inventory`] | which resources of a CIB are contained |
 //! | [`links`] | which interfaces have no carrier |
 //! | [`store`] | the CIB on disk: intact after any crash, with ten versions |
 //! | [`metrics`] | Prometheus metrics |
@@ -38,6 +39,7 @@ pub mod agent;
 pub mod commands;
 pub mod concerns;
 pub mod control;
+pub mod inventory;
 pub mod limits;
 pub mod links;
 pub mod metrics;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tierce_coordinator::NodeList;
+use tierce_executor::protection::ProtectionPolicy;
 use tierce_guard_client::GuardMode;
 pub use tierce_ring::Timing;
 use tierce_ring::{NodeId, TieBreaker};
@@ -65,6 +66,9 @@ pub struct File {
     pub arbitrator: Option<ArbitratorSettings>,
     /// All nodes of the site.
     pub nodes: Vec<One>,
+    /// The policies against which the node checks the CIB's resources.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tickets: Vec<ProtectionPolicy>,
 }
 
 /// How the site's nodes reach the tenant's arbitrator. It matters only if the number of votes is
@@ -324,6 +328,7 @@ impl File {
             dump: None,
             arbitrator: None,
             nodes: Vec::new(),
+            tickets: Vec::new(),
         }
     }
 

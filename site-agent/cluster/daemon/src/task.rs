@@ -10,6 +10,7 @@ mod health;
 mod leaving;
 mod members;
 mod orders;
+mod protection;
 mod sbd;
 mod start;
 mod strays;
@@ -233,6 +234,7 @@ impl Task {
         self.membership.change(settings).await?;
         self.node.step(clock(), Input::Nodes(file.node_list(), votes));
         self.file = file;
+        self.health.protection = protection::ProtectionCache::default();
         Ok(())
     }
 

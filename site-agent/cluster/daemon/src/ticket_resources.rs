@@ -49,7 +49,7 @@ pub fn resource_record(operation: &Operation) -> ResourceRecord {
         promoted: matches!(operation.record.task, Task::Promote | Task::Demote),
         active: true,
         stop_timeout: Duration::from_millis(operation.timeout),
-        contained: None,
+        contained: operation.contained,
     }
 }
 

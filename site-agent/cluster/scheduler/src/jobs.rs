@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use tierce_cib::values::INFINITY;
+use tierce_cib::views::ties::CONTAINED;
 
 use crate::action::{Action, Task};
 use crate::actions::Transition;
@@ -70,6 +71,8 @@ pub struct Operation {
     pub failure: Option<i32>,
     /// Tickets without which it must not begin: of starts and promotions.
     pub tickets: Vec<String>,
+    /// The meta-attribute [`CONTAINED`] of the resource.
+    pub contained: Option<bool>,
 }
 
 /// How an operation ended, for the history.
@@ -209,8 +212,13 @@ impl Transition<'_> {
                 timeout: self.options_of(a).map_or(20_000, |o| o.timeout),
                 failure: self.counts(a),
                 tickets: self.constraints.tickets_for(self, a.rsc, a.task),
+                contained: a.rsc.and_then(|rsc| self.declared_containment(rsc)),
             })),
         }
+    }
+
+    fn declared_containment(&self, rsc: RscIx) -> Option<bool> {
+        self.rscs[rsc].meta.get(CONTAINED).and_then(tierce_cib::values::boolean)
     }
 
     /// The name by which a resource goes in the history of a node.
@@ -278,6 +286,7 @@ impl Transition<'_> {
             timeout: self.op_options(rsc, task.word(), 0).timeout,
             failure: None,
             tickets: Vec::new(),
+            contained: self.declared_containment(rsc),
         }
     }
 }

@@ -255,12 +255,17 @@ impl Agent {
     pub(super) async fn refresh(&mut self) {
         self.refresh_at = None;
         let begun = Instant::now();
-        let read = self
-            .shared
-            .member
-            .read(|m, _| (m.registry().map(names_of), m.holder().and_then(Holder::session)));
-        let Some((names, session)) = read.await else { return };
-        if let Some(names) = names {
+        let read = self.shared.member.read(|m, _| {
+            let tickets = m.registry().map(|registry| {
+                let policies =
+                    registry.tickets().map(|t| (t.id, (t.policy.mode, t.policy.regrant)));
+                (names_of(registry), RunnerOrder::Policies(policies.collect()))
+            });
+            (tickets, m.holder().and_then(Holder::session))
+        });
+        let Some((tickets, session)) = read.await else { return };
+        if let Some((names, policies)) = tickets {
+            self.shared.runner.order(policies);
             let known = names.iter().map(|(id, n)| (*id, n.clone())).collect();
             if self.shared.learn_names(names) {
                 self.shared.runner.order(RunnerOrder::KnownTickets(known));

@@ -3,6 +3,7 @@
 mod alone;
 mod authority;
 pub(super) mod data;
+mod protection;
 mod remove;
 
 use std::collections::BTreeMap;
@@ -300,6 +301,7 @@ impl Client<'_> {
     async fn grant(&self, n: TicketName, to: MemberName, wait_ms: u64) -> Answer {
         self.await_copies(&n, &to).await;
         self.must_serve(&n, &to).await?;
+        let risk = self.grant_risk(&n, &to).await;
         let command = Command::Grant { name: n.clone(), to: to.clone() };
         let index = match self.command(command, Some(n.as_str())).await {
             Ok((index, _)) => index,
@@ -310,7 +312,9 @@ impl Client<'_> {
                 _ => return Err(refused),
             },
         };
-        self.wait(&n, Goal::Runs { to, index }, wait_ms).await
+        let mut done = self.wait(&n, Goal::Runs { to, index }, wait_ms).await?;
+        done.text.extend(risk.map(|risk| format!("; {risk}")));
+        Ok(done)
     }
 
     /// Refuses a site that would hold the ticket and run nothing.

@@ -14,6 +14,7 @@ use toml::Value;
 const KEY_FILE_BYTES: u64 = 4096;
 /// Keys of the agent's file whose values are names.
 const NAMES: &[&str] = &[
+    "accept-uncontained",
     "agent",
     "arbitrator",
     "id",

@@ -14,6 +14,7 @@
 //! | `service` | the loop: orders, results and time into the machines, their effects outward |
 //! | `effects` | carries the machines' effects out: actions, endpoints, names, what is told |
 //! | `periodic` | checks, renewals, evidence of life: what is done without an order |
+//! | `protection` | what ends each resource if its stop does not |
 //! | `guard` | settings and ids for the link to the node guard (L2) |
 //! | `endpoints` | kernel gate and address (L1), routes and DNS (L3, L4) |
 //! | `site_monitor` | compares the backend's observations with what should run |
@@ -35,6 +36,7 @@ mod last_lease;
 pub mod limits;
 mod machine;
 mod periodic;
+mod protection;
 mod readiness;
 mod removed;
 mod root;
@@ -52,6 +54,8 @@ use std::time::Duration;
 use tierce_api::control::{ResourceView, RouteView};
 use tierce_api::finding::Finding;
 use tierce_config::{Config, TicketConfig};
+use tierce_executor::protection::Assessment;
+use tierce_ticket::entry::{Mode, Regrant};
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{SessionId, Term, TicketId};
 use tierce_ticket::message::Readiness;
@@ -133,6 +137,8 @@ pub enum RunnerOrder {
     Session(SessionId),
     /// The tickets of the ledger, by number and name; replaces the list before.
     KnownTickets(Vec<(TicketId, String)>),
+    /// The ledger's rules for the takeover of each ticket.
+    Policies(BTreeMap<TicketId, (Mode, Regrant)>),
 }
 
 /// What the runner tells the agent.
@@ -258,8 +264,10 @@ pub struct TicketRun {
     pub resources: Vec<ResourceView>,
     /// The layers that protect it now, and those that are missing ("no L2 …").
     pub protection: Vec<String>,
-    /// Whether no guard would end it. The last resort `kill` ends no units, mounts or addresses.
+    /// Whether no guard would end it.
     pub lacks_guard: bool,
+    /// Its resources at this site, under the policy in force.
+    pub assessment: Assessment,
     /// Its stop has failed, but the end of the lease is certain to end all of its resources.
     pub ends_with_lease: bool,
     /// What became of its routes.

@@ -276,6 +276,7 @@ impl Service {
     pub(super) fn view(&self) -> RunnerView {
         let mut concerns = self.monitor.concerns(self.full.iter().map(|full| &full.setting));
         concerns.extend(self.removed_findings());
+        self.add_missing_choices(&mut concerns);
         RunnerView {
             tickets: self.names.iter().map(|(name, i)| (name.clone(), self.view_of(*i))).collect(),
             bare: self.bare.values().filter(|b| b.up).count() as u32,
@@ -317,6 +318,7 @@ impl Service {
             resources: full.machine.parts().iter().zip(&full.setting.specs).map(resource).collect(),
             protection: self.protection(index),
             lacks_guard: self.lacks_guard(index),
+            assessment: self.assess(full),
             ends_with_lease: full.machine.phase() == RunPhase::StopFailed
                 && self.ends_with_lease(index),
             routes: self.endpoints.routes(&full.setting),
@@ -348,7 +350,7 @@ impl Service {
     fn lacks_guard(&self, index: usize) -> bool {
         let full = &self.full[index];
         let lacks = if full.setting.plan.guarded {
-            !full.machine.armed() || *self.guard.resort() == GuardMode::KILL
+            !full.machine.armed()
         } else {
             !self.guard.is_on() && !self.backend.enforces_leases()
         };

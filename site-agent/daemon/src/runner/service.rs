@@ -28,6 +28,7 @@ use super::guard;
 use super::last_lease::{Memory, grace};
 use super::limits::{MAX_HANDLERS, MAX_STOPS};
 use super::machine::{Input, Machine, Verdict};
+use super::protection::ProtectionInputs;
 use super::readiness::Checks;
 use super::settings::{Setting, Work};
 use super::site_monitor::SiteMonitor;
@@ -181,6 +182,7 @@ pub(super) struct Service {
     pub(super) grace: HolderTime,
     pub(super) backend: Arc<dyn SiteBackend>,
     pub(super) monitor: SiteMonitor,
+    pub(super) protection: ProtectionInputs,
 }
 
 impl Service {
@@ -199,6 +201,7 @@ impl Service {
         Self {
             backend,
             monitor,
+            protection: ProtectionInputs::default(),
             timing,
             site: config.site.clone(),
             data: config.data.clone(),
@@ -410,6 +413,9 @@ impl Service {
                 self.told = None;
                 self.tell_readiness();
             }
+            RunnerOrder::Policies(policies) => {
+                self.protection.ledger = policies;
+            }
             RunnerOrder::KnownTickets(tickets) => {
                 for (ticket, name) in &tickets {
                     self.find(*ticket, name);
@@ -466,6 +472,7 @@ impl Service {
         match done {
             Done::Acted { ticket, part, serial, verdict } => {
                 self.acted(now, ticket, part, serial, verdict);
+                self.classify_resources(ticket);
             }
             Done::Asked { ticket, check, said } => {
                 self.full[ticket].checks.answered(now, check, said);
@@ -528,7 +535,9 @@ impl Service {
         let mut seen = BTreeSet::new();
         let is_clustered = self.backend.is_clustered();
         let has_work = |t: &&TicketConfig| is_clustered || Setting::has_work(t);
+        self.protection.file.clear();
         for ticket in tickets.iter().filter(has_work) {
+            self.protection.file.insert(ticket.name.clone(), ticket.clone());
             let setting = Setting::new(ticket, &self.timing, guard, &*self.backend);
             seen.insert(setting.name.clone());
             match self.names.get(&setting.name).copied() {
@@ -581,6 +590,7 @@ impl Service {
             read,
         });
         self.names.insert(self.full[index].setting.name.clone(), index);
+        self.classify_resources(index);
         self.touched.insert(index);
     }
 
@@ -612,6 +622,7 @@ impl Service {
         full.cancels = setting.specs.iter().map(|_| None).collect();
         full.setting = setting;
         full.machine.resume(now);
+        self.classify_resources(index);
         self.note(index, None, "new settings are in force");
         self.tell_readiness();
     }

@@ -225,6 +225,7 @@ impl Setting {
 fn spec(resource: &ResourceConfig) -> Result<ResourceSpec, tierce_executor::Error> {
     let mut spec = ResourceSpec::new(&resource.id, &resource.agent)?;
     spec.params.clone_from(&resource.params);
+    spec.contained = resource.contained;
     spec.monitor_interval = interval(resource).unwrap_or(Duration::ZERO);
     spec.check()?;
     Ok(spec)

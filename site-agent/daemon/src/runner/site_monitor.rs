@@ -9,6 +9,7 @@ use std::time::Duration;
 use tierce_api::finding::Finding;
 use tierce_cluster::observation::read_node_log;
 use tierce_config::Config;
+use tierce_executor::inventory::Inventory;
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_ticket::time::HolderTime;
 
@@ -127,6 +128,11 @@ impl SiteMonitor {
             }));
         }
         all
+    }
+
+    /// The resources that the cluster runs under a ticket.
+    pub(super) fn inventory(&self, ticket: &str) -> Option<&Inventory> {
+        self.look.inventories.get(ticket)
     }
 
     /// The Samba server of each ticket that has one.

@@ -7,8 +7,9 @@ use std::time::Duration;
 use tierce_api::control::{PlanStep, PlanView, StepKind};
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_remedy::{Tierce, remedy};
+use tierce_ticket::entry::Proof;
 use tierce_ticket::ids::MemberName;
-use tierce_ticket::registry::Ticket;
+use tierce_ticket::registry::{FreeBecause, Holding, Ticket};
 
 use super::Scene;
 use super::findings::ticket_finding;
@@ -66,6 +67,9 @@ impl Scene {
             loss_window: to
                 .and_then(|to| self.data_loss(t, to))
                 .unwrap_or_else(|| loss_window(from.as_ref(), to).to_owned()),
+            risk: lapsed_holder(t, to)
+                .and_then(|site| self.run_of(t)?.assessment.risk_after_lapse(site.as_str()))
+                .unwrap_or_default(),
             undo: undo(t, from.as_ref(), to),
             from: from.map(|f| f.to_string()),
             to: to.map(ToString::to_string),
@@ -187,6 +191,13 @@ impl Scene {
         let text = format!("{to} could not run it: {why}");
         Some(ticket_finding(t, Severity::Degraded, Cause::StandbyUnfit, text, next))
     }
+}
+
+/// The site that has lost a free ticket without any proof of a stop, unless that is `to`.
+pub(crate) fn lapsed_holder<'a>(t: &'a Ticket, to: Option<&MemberName>) -> Option<&'a MemberName> {
+    let Holding::Free { because, .. } = &t.holding else { return None };
+    let FreeBecause::Lost { site, proof: Proof::Lapsed, .. } = because else { return None };
+    (site != to?).then_some(site)
 }
 
 /// For a ticket without data.

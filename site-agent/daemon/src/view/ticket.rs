@@ -71,6 +71,8 @@ impl Scene {
             policy: policy_view(&t.policy),
             protection: self.protection(t),
             lacks_guard: self.local.runner.no_guard.is_some() || run.is_some_and(|r| r.lacks_guard),
+            safeguards: run.map(|r| r.assessment.safeguards()).unwrap_or_default(),
+            warning: run.and_then(|r| r.assessment.slow_stops()),
             blip_budget_ms: ms(blip),
             sites: self.against(t),
             attributes: self.attributes(t),

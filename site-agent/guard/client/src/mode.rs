@@ -20,6 +20,11 @@ impl GuardMode {
     /// The guard kills the service's processes. This is the default.
     pub const KILL: Self = Self::On(LastResortSpec::Kill);
 
+    /// Whether the last resort resets the machine. `record` stands in for a reset in tests.
+    pub fn resets_machine(&self) -> bool {
+        *self != Self::Off && *self != Self::KILL
+    }
+
     /// The device, if the last resort is a watchdog.
     pub fn watchdog_device(&self) -> Option<&Path> {
         match self {

@@ -255,7 +255,8 @@ impl Lab {
         let (service, database) = (self.services[site], data.database(site));
         let postgresql = database.postgresql.map(|at| format!("postgresql = {}\n", quoted(&at)));
         let ticket = format!(
-            "\n[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"0s\"\n\n\
+            "\n[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"0s\"\n\
+             accept-uncontained = [\"*\"]\n\n\
              [[ticket.resource]]\nid = \"{TICKET}\"\nagent = \"ocf:tierce:demo-service\"\n\
              monitor-interval = \"1s\"\n\n\
              [ticket.resource.params]\nprogram = {exe}\nlisten = \"{service}\"\n\

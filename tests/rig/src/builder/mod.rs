@@ -83,7 +83,13 @@ impl Ticket {
 
     /// A ticket that fails over by itself, however often.
     pub fn automatic(name: &str) -> Self {
-        Self::new(name).set("mode", "auto").set("one-move-per", "0s")
+        Self::new(name).set("mode", "auto").set("one-move-per", "0s").accept_uncontained()
+    }
+
+    /// Accepts all uncontained resources, because a test cannot reset its machine.
+    pub fn accept_uncontained(mut self) -> Self {
+        self.keys += &line("accept-uncontained", vec!["*"]);
+        self
     }
 
     /// Adds a key of its policy.

@@ -139,7 +139,8 @@ impl Plan {
         }
         let (key, value) = if self.pair { ("loss-policy", "freeze") } else { ("mode", "auto") };
         self.tickets.iter().fold(builder, |builder, name| {
-            let ticket = Ticket::new(name).set(key, value).set("one-move-per", "0s");
+            let ticket =
+                Ticket::new(name).set(key, value).set("one-move-per", "0s").accept_uncontained();
             builder.ticket(&ticket.set("regrant", if self.proof { "fenced" } else { "lapse" }))
         })
     }

@@ -134,7 +134,11 @@ impl Options {
             let mut params = vec![("log", log.as_str())];
             params.extend(shared.iter().flat_map(|at| [("shared", &**at), ("site", "{site}")]));
             let auto = Ticket::new(name).set("mode", "auto").set("one-move-per", self.one_move_per);
-            builder = builder.ticket(&auto.resource("witness", "ocf:rig:witness", &params));
+            builder = builder.ticket(&auto.accept_uncontained().resource(
+                "witness",
+                "ocf:rig:witness",
+                &params,
+            ));
         }
         (0..self.bare).fold(builder, |all, n| all.ticket(&Ticket::automatic(&Self::bare_name(n))))
     }

@@ -37,7 +37,10 @@ fn add_tickets(lab: &Lab, site: &str, [paris, rome]: [Ipv4Addr; 2]) {
             if name == "web" {
                 file = file.replace("[[ticket]]", &head);
             } else {
-                let _ = writeln!(file, "{head}\nname = '{name}'\nmode = 'auto'");
+                let _ = writeln!(
+                    file,
+                    "{head}\nname = '{name}'\nmode = 'auto'\naccept-uncontained = ['*']"
+                );
             }
             let (takes, port) = (0.6 + 0.1 * (g + n) as f64, STORES[n]);
             let _ = writeln!(

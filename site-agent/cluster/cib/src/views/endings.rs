@@ -41,7 +41,16 @@ enum Act {
 type ResourceAct<'a> = (&'a str, Act);
 
 /// What ends with each ticket.
-pub fn endings<'a>(doc: &'a Document) -> BTreeMap<&'a str, Ending<'a>> {
+pub fn endings(doc: &Document) -> BTreeMap<&str, Ending<'_>> {
+    weighted_endings(doc, |_, _, timeout| timeout.unwrap_or(DEFAULT_TIMEOUT))
+}
+
+/// Like [`endings`], but `weight` gives the time of each stop or demotion. Its arguments are the
+/// ticket, the id of the resource, and the configured timeout.
+pub fn weighted_endings<'a>(
+    doc: &'a Document,
+    weight: impl Fn(&str, &str, Option<Duration>) -> Duration,
+) -> BTreeMap<&'a str, Ending<'a>> {
     let ids = Ids::of(doc);
     let mut all = All {
         doc,
@@ -72,13 +81,14 @@ pub fn endings<'a>(doc: &'a Document) -> BTreeMap<&'a str, Ending<'a>> {
             steps.extend(acts.iter().map(|act| (id, *act)).filter(|s| all.times.contains_key(s)));
         }
     }
-    let ending = |(names, steps): (BTreeSet<&'a str>, BTreeSet<ResourceAct<'a>>)| {
+    let ending = |ticket: &str, (names, steps): (BTreeSet<&'a str>, BTreeSet<ResourceAct<'a>>)| {
         let resources = tops.iter().map(Resource::id).filter(|id| names.contains(id)).collect();
-        let longest = all.longest(&steps);
-        let sum = || steps.iter().map(|step| all.times[step]).sum();
+        let time = |step: &ResourceAct<'a>| weight(ticket, step.0, all.times[step]);
+        let longest = all.longest(&steps, time);
+        let sum = || steps.iter().map(time).sum();
         Ending { resources, time: longest.unwrap_or_else(sum), in_a_ring: longest.is_none() }
     };
-    steps.into_iter().map(|(ticket, found)| (ticket, ending(found))).collect()
+    steps.into_iter().map(|(ticket, found)| (ticket, ending(ticket, found))).collect()
 }
 
 struct All<'i, 'a> {
@@ -86,8 +96,8 @@ struct All<'i, 'a> {
     ids: &'i Ids<'a>,
     /// The resources with an agent inside each resource, and those that use each template.
     within: BTreeMap<&'a str, Vec<&'a str>>,
-    /// All that can be done, with its time.
-    times: BTreeMap<ResourceAct<'a>, Duration>,
+    /// All that can be done, with its configured timeout.
+    times: BTreeMap<ResourceAct<'a>, Option<Duration>>,
     /// What comes after a step.
     next: BTreeMap<ResourceAct<'a>, BTreeSet<ResourceAct<'a>>>,
 }
@@ -137,7 +147,7 @@ impl<'a> All<'_, 'a> {
     }
 
     /// From the resource, its template and the defaults. An attribute wins over a set.
-    fn time(&self, resource: &Resource<'a>, name: &'static str) -> Duration {
+    fn time(&self, resource: &Resource<'a>, name: &'static str) -> Option<Duration> {
         let agent = Agent {
             class: resource.attr("class").unwrap_or_default(),
             provider: resource.attr("provider"),
@@ -153,7 +163,7 @@ impl<'a> All<'_, 'a> {
         let defaults =
             || self.doc.root().child("configuration").and_then(|c| c.child("op_defaults"));
         let found = op.and_then(of).or_else(|| defaults().and_then(of));
-        found.filter(|ms| *ms > 0).map_or(DEFAULT_TIMEOUT, Duration::from_millis)
+        found.filter(|ms| *ms > 0).map(Duration::from_millis)
     }
 
     /// All steps for which a step of a resource, a template or a tag stands.
@@ -216,7 +226,11 @@ impl<'a> All<'_, 'a> {
     }
 
     /// How long the longest chain takes. `None` if there is a cycle.
-    fn longest(&self, steps: &BTreeSet<ResourceAct<'a>>) -> Option<Duration> {
+    fn longest(
+        &self,
+        steps: &BTreeSet<ResourceAct<'a>>,
+        time: impl Fn(&ResourceAct<'a>) -> Duration,
+    ) -> Option<Duration> {
         let next = |step: &ResourceAct<'a>| {
             self.next.get(step).into_iter().flatten().filter(|next| steps.contains(*next))
         };
@@ -230,7 +244,7 @@ impl<'a> All<'_, 'a> {
         let (mut done, mut longest) = (0, Duration::ZERO);
         while let Some(step) = ready.pop() {
             done += 1;
-            let end = begins.get(&step).copied().unwrap_or_default() + self.times[&step];
+            let end = begins.get(&step).copied().unwrap_or_default() + time(&step);
             longest = longest.max(end);
             for after in next(&step) {
                 let begin = begins.entry(*after).or_default();

@@ -58,6 +58,9 @@ pub fn ties(doc: &Document) -> BTreeMap<&str, Tied<'_>> {
 /// A meta-attribute. With the value `none`, a resource runs without a ticket on purpose.
 pub const TICKET: &str = "tierce-ticket";
 
+/// A boolean meta-attribute. It declares that the end of a resource's cgroup ends all its effects.
+pub const CONTAINED: &str = "tierce-contained";
+
 /// The resources that have a meta-attribute with such a value, and all that is in them.
 pub fn marked<'a>(doc: &'a Document, name: &str, fits: impl Fn(&str) -> bool) -> BTreeSet<&'a str> {
     let section = doc.root().child("configuration").and_then(|c| c.child("resources"));

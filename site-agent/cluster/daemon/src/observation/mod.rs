@@ -12,11 +12,13 @@ use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_cib::time::Moment;
 use tierce_cib::version::{NoVersion, Version};
 use tierce_cib::xml::Document;
+use tierce_executor::inventory::Inventory;
 use tierce_remedy::{Remedy, remedy};
 use tierce_scheduler::history::{self, Change};
 
 use self::tickets::ServiceState;
 use crate::concerns::{self, Manager};
+use crate::inventory::inventories;
 
 /// The state of a site's cluster at one moment.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -25,6 +27,8 @@ pub struct SiteObservation {
     pub version: Option<String>,
     /// The state of each requested ticket, by name.
     pub tickets: BTreeMap<String, ServiceState>,
+    /// The resources of each ticket that has some.
+    pub inventories: BTreeMap<String, Inventory>,
     /// What is wrong in the cluster, and what helps.
     pub concerns: Vec<Finding>,
     /// The names of all nodes and resources.
@@ -80,6 +84,7 @@ pub(crate) fn observe(
         primaries,
         samba,
         in_service,
+        inventories: inventories(&doc, Manager::Tierce),
         ..SiteObservation::default()
     })
 }

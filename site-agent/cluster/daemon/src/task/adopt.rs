@@ -91,6 +91,11 @@ impl Running {
         }
     }
 
+    /// The record of a resource that may run here, or of one of its instances.
+    pub(super) fn record(&self, id: &str) -> Option<&ResourceRecord> {
+        self.all.values().map(|one| &one.note).find(|note| note.id.split(':').next() == Some(id))
+    }
+
     /// The resources that may run here.
     pub(super) fn resources(&self) -> BTreeSet<String> {
         self.all.keys().map(|(rsc, _)| rsc.clone()).collect()

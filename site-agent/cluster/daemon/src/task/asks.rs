@@ -29,7 +29,9 @@ impl Task {
                 self.step_awaited(tell, |number| Input::Patch { number, text });
             }
             Ask::Compare(new, tell) => {
-                let _ = tell.send(self.node.compare(&new, clock().moment));
+                let mut found = self.node.compare(&new, clock().moment);
+                found.extend(self.protection_consequences(&new));
+                let _ = tell.send(found);
             }
             Ask::Push(new, force, tell) => {
                 self.step_awaited(tell, |number| Input::Push { number, new, force });

@@ -10,6 +10,7 @@ use tierce_scheduler::history::Change;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
+use super::protection::ProtectionCache;
 use super::{Done, Task, clock};
 use crate::concerns::{
     ADDRESS_FAULT, BOOT, DEVICE_FAULT, DUMP_FAULT, FAULT, LINK_FAULT, NO_AGENT, NOTE_FAULT,
@@ -23,6 +24,7 @@ use crate::view::{MembershipView, PathCondition};
 pub(super) struct Health {
     /// When the agent here last acted for the site.
     pub(super) acted_at: Option<Duration>,
+    pub(super) protection: ProtectionCache,
     no_agent_since: Option<Duration>,
     sbd_fault_since: Option<Duration>,
     /// The fence devices whose last check failed, and how.
@@ -45,6 +47,7 @@ impl Task {
         let unreadable = self.repair_notes();
         faults.extend(unreadable.map(|path| (NOTE_FAULT.to_owned(), path.display().to_string())));
         faults.extend(self.alerts.faults());
+        faults.extend(self.protection_faults());
         faults.extend(self.keep_dumps().await.map(|why| (DUMP_FAULT.to_owned(), why)));
         let (now, health) = (clock(), &mut self.health);
         let lacks = self.agent.is_none() && self.node.acting().is_some();

@@ -46,6 +46,7 @@ impl Dependents {
         let record = |end: &End| ResourceRecord {
             active: end.active,
             tickets: vec![ticket.to_owned()],
+            contained: None,
             ..tierce_cluster::resource_record(&end.operation)
         };
         Self { node, resources: ends.iter().map(record).collect() }

@@ -26,6 +26,7 @@ use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_cluster::concerns::{self, Manager};
 use tierce_cluster::control::Held;
+use tierce_cluster::inventory::inventories;
 use tierce_cluster::observation::tickets::online;
 use tierce_config::Config;
 use tierce_remedy::Verb;
@@ -420,6 +421,7 @@ async fn observe(
         Ok(SiteObservation {
             version,
             tickets: states,
+            inventories: inventories(doc, Manager::Pacemaker),
             concerns,
             names: concerns::names(doc),
             online,

@@ -1,0 +1,119 @@
+//! Checks what ends the services if their stops do not. Holder and standby get the same grades.
+
+use std::fs;
+use std::path::Path;
+
+use tierce_api::check::Check;
+use tierce_api::control::{StatusView, TicketView};
+use tierce_config::{Config, GuardMode, SiteKind};
+use tierce_containment::Error as KernelError;
+use tierce_remedy::{Remedy, Tierce, remedy};
+
+pub(super) fn guard(status: &StatusView, config: &Config) -> Check {
+    let mode = config.last_resort();
+    let choose_reset = remedy!("[guard] last-resort = \"watchdog\" or \"sysrq\"");
+    if mode == GuardMode::Off {
+        return Check::weak("guard", "it is off", choose_reset);
+    }
+    if let Some(TicketView { name, protection, .. }) = status.tickets.iter().find(|t| t.lacks_guard)
+    {
+        let next = remedy!("find the reason: journalctl -u 'tierce*' -n 50");
+        return Check::weak("guard", format!("{name}: {}", protection.join(", ")), next);
+    }
+    for ticket in &status.tickets {
+        let exposed = ticket.safeguards.iter().filter(|view| !view.safeguard.is_enforced());
+        let exposed: Vec<_> = exposed.map(|view| view.resource.as_str()).collect();
+        if !exposed.is_empty() {
+            let text = format!("{}: {mode} may not end {}", ticket.name, exposed.join(", "));
+            let show = Tierce::TicketsShow(&ticket.name).into();
+            let next = if mode.resets_machine() { show } else { choose_reset };
+            return Check::weak("guard", text, next);
+        }
+    }
+    if mode.name() == "record" {
+        Check::weak("guard", "it only records a reset", choose_reset)
+    } else if mode == GuardMode::KILL && config.tickets.iter().any(|t| t.data.is_some()) {
+        Check::weak("guard", "a database keeps running if both agent and guard die", choose_reset)
+    } else {
+        Check::good("guard", format!("each resource is protected, with the last resort {mode}"))
+    }
+}
+
+pub(super) fn slow_stops(status: &StatusView) -> impl Iterator<Item = Check> {
+    let warnings = status.tickets.iter().filter_map(|ticket| ticket.warning.clone());
+    warnings.map(|warning| Check::weak("stops", warning.text, warning.next))
+}
+
+/// `None` where Pacemaker starts the resources.
+pub(super) fn cgroups(config: &Config) -> Option<Check> {
+    if matches!(config.site_kind(), SiteKind::Pacemaker { .. }) {
+        return None;
+    }
+    Some(match tierce_containment::probe() {
+        Ok(()) => Check::good("cgroups", "the kernel can end a contained resource"),
+        Err(KernelError::NotRoot) => {
+            Check::weak("cgroups", "nothing is contained without root", remedy!("run it as root"))
+        }
+        Err(error) => Check::weak(
+            "cgroups",
+            format!("nothing is contained: {error}"),
+            remedy!("see docs/containment.md"),
+        ),
+    })
+}
+
+/// Reports a watchdog that the guard cannot open. Opening it here would start it.
+pub(super) fn watchdog(config: &Config) -> Option<Check> {
+    let mode = config.last_resort();
+    let device = mode.watchdog_device()?;
+    let (fault, next) = if device.exists() {
+        let owner = watchdog_owner(Path::new("/proc"), device)?;
+        (format!("is in use by {owner}"), release_watchdog(&owner)?)
+    } else {
+        let next = remedy!("load the driver of the machine's watchdog, then: wdctl");
+        ("does not exist".to_owned(), next)
+    };
+    let text = format!("{} {fault}, so the guard cannot start", device.display());
+    Some(Check::bad("watchdog", text, next))
+}
+
+/// `None` if the owner is the guard itself.
+fn release_watchdog(owner: &str) -> Option<Remedy> {
+    match owner {
+        "tierce-guard" => None,
+        "systemd" => Some(remedy!(
+            "set RuntimeWatchdogSec=off in /etc/systemd/system.conf, then: systemctl \
+             daemon-reexec; or write last-resort = \"sysrq\" into [guard]"
+        )),
+        _ => Some(remedy!("write last-resort = \"sysrq\" into [guard], or name another device")),
+    }
+}
+
+/// The name of the process that has `device` open.
+fn watchdog_owner(proc: &Path, device: &Path) -> Option<String> {
+    // The first watchdog has two nodes, and systemd prefers the numbered one.
+    let is_first = |path: &Path| ["/dev/watchdog", "/dev/watchdog0"].map(Path::new).contains(&path);
+    let device = fs::canonicalize(device).unwrap_or_else(|_| device.to_owned());
+    let owner = fs::read_dir(proc).ok()?.flatten().find(|process| {
+        let descriptors = fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten();
+        let mut files = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
+        files.any(|file| file == device || (is_first(&file) && is_first(&device)))
+    })?;
+    Some(fs::read_to_string(owner.path().join("comm")).ok()?.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_names_the_setting_by_which_systemd_holds_the_watchdog() {
+        let proc = tempfile::tempdir().unwrap();
+        fs::create_dir_all(proc.path().join("1/fd")).unwrap();
+        fs::write(proc.path().join("1/comm"), "systemd\n").unwrap();
+        std::os::unix::fs::symlink("/dev/watchdog0", proc.path().join("1/fd/9")).unwrap();
+        let owner = watchdog_owner(proc.path(), Path::new("/dev/watchdog")).unwrap();
+        assert!(release_watchdog(&owner).unwrap().contains("RuntimeWatchdogSec"));
+        assert_eq!(watchdog_owner(proc.path(), Path::new("/dev/watchdog1")), None);
+    }
+}

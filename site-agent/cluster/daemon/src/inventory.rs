@@ -1,0 +1,131 @@
+//! Reads from a CIB which resources end with each ticket, and whether they are contained.
+
+use std::collections::BTreeMap;
+
+use tierce_cib::ids::Ids;
+use tierce_cib::nvset::Pairs;
+use tierce_cib::rules::{Agent, Situation};
+use tierce_cib::values::boolean;
+use tierce_cib::views::endings::weighted_endings;
+use tierce_cib::views::resources::Resource as CibResource;
+use tierce_cib::views::ties::{CONTAINED, Hold, ties};
+use tierce_cib::xml::Document;
+use tierce_executor::ResourceSpec;
+use tierce_executor::containment::{Containment, Reason};
+use tierce_executor::inventory::{Inventory, Resource, expected_containment};
+use tierce_executor::protection::{Assessment, ProtectionPolicy, needs_stop_action};
+
+use crate::concerns::{Manager, UNCONTAINED_FAULT, reported};
+
+/// The inventory of each ticket on which a resource depends, with what the nodes have observed.
+pub fn inventories(doc: &Document, manager: Manager) -> BTreeMap<String, Inventory> {
+    let reports = reported(doc, UNCONTAINED_FAULT).into_iter();
+    let observed = reports.filter_map(|[_, id, json]| Some((id, serde_json::from_str(json).ok()?)));
+    build_inventories(doc, manager, &observed.collect())
+}
+
+/// Judges the configuration of a CIB under each of `policies`, in their order.
+pub fn assess(doc: &Document, manager: Manager, policies: &[ProtectionPolicy]) -> Vec<Assessment> {
+    if policies.is_empty() {
+        return Vec::new();
+    }
+    let mut inventories = build_inventories(doc, manager, &BTreeMap::new());
+    let assess = |policy: &ProtectionPolicy| Assessment {
+        policy: policy.clone(),
+        inventory: inventories.remove(&policy.ticket).unwrap_or_default(),
+    };
+    policies.iter().map(assess).collect()
+}
+
+/// The resources under tickets that should be contained, without their parameters.
+pub(crate) fn contained_resources(doc: &Document) -> Vec<ResourceSpec> {
+    let ids = Ids::of(doc);
+    let tied = ties(doc).into_iter().filter(|(_, tied)| !tied.tickets.is_empty());
+    tied.filter_map(|(id, _)| {
+        let (agent, contained) = declaration(doc, &ids, id)?;
+        let mut spec = ResourceSpec::new(id, &agent).ok()?;
+        spec.contained = contained;
+        expected_containment(&agent, contained).is_contained().then_some(spec)
+    })
+    .collect()
+}
+
+fn build_inventories(
+    doc: &Document,
+    manager: Manager,
+    observed: &BTreeMap<&str, Reason>,
+) -> BTreeMap<String, Inventory> {
+    let (ids, mut all) = (Ids::of(doc), BTreeMap::<String, Inventory>::new());
+    for (id, tied) in ties(doc) {
+        for (ticket, hold) in tied.tickets {
+            let (agent, declared) = declaration(doc, &ids, id).unwrap_or_default();
+            let containment = match (expected_containment(&agent, declared), hold) {
+                (_, Hold::Frozen) => Containment::Uncontained(Reason::Frozen),
+                (Containment::SelfProtected, _) => Containment::SelfProtected,
+                _ if manager == Manager::Pacemaker => Containment::Uncontained(Reason::Foreign),
+                (_, Hold::Promoted) => Containment::Uncontained(Reason::Promotion),
+                (expected, Hold::Whole) => expected,
+            };
+            let mut resource =
+                Resource { top_level: Some(tied.top.to_owned()), ..Resource::new(id, containment) };
+            if let Some(reason) = observed.get(id) {
+                resource.observe(Containment::Uncontained(*reason));
+            }
+            all.entry(ticket.to_owned()).or_default().resources.push(resource);
+        }
+    }
+    // A default timeout says nothing about the time that a stop needs.
+    let chains = weighted_endings(doc, |ticket, id, timeout| {
+        let counts = || all[ticket].resources.iter().any(|r| r.id == id && needs_stop_action(r));
+        timeout.filter(|_| counts()).unwrap_or_default()
+    });
+    for (ticket, ending) in chains {
+        all.entry(ticket.to_owned()).or_default().stop_chain = ending.time;
+    }
+    all
+}
+
+/// A primitive's agent and its [`CONTAINED`], with the scheduler's precedence. `None` for a bundle.
+fn declaration<'a>(doc: &'a Document, ids: &Ids<'a>, id: &str) -> Option<(String, Option<bool>)> {
+    let resource = CibResource::of(ids.named("primitive", id)?, ids)?;
+    let (class, kind) = (resource.attr("class")?, resource.attr("type")?);
+    let agent = Some(Agent { class, provider: resource.attr("provider"), kind });
+    let (situation, mut meta) = (Situation { agent, ..Situation::default() }, Pairs::default());
+    meta.add(resource.sets("meta_attributes"), ids, &situation);
+    let parents = std::iter::successors(resource.element.parent(), |element| element.parent());
+    for holder in parents.chain(doc.root().child("configuration")?.child("rsc_defaults")) {
+        meta.add(holder.children_named("meta_attributes"), ids, &situation);
+    }
+    Some((resource.agent()?, meta.get(CONTAINED).and_then(boolean)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CIB: &str = "<cib><configuration><resources><group id='app'>
+        <meta_attributes id='m'><nvpair id='n' name='tierce-contained' value='true'/>
+        </meta_attributes>
+        <primitive id='fs' class='ocf' provider='heartbeat' type='Filesystem'>
+          <meta_attributes id='o'><nvpair id='p' name='tierce-contained' value='false'/>
+          </meta_attributes>
+          <operations><op id='q' name='stop' interval='0' timeout='7s'/></operations></primitive>
+        <primitive id='db' class='ocf' provider='heartbeat' type='anything'>
+          <operations><op id='r' name='stop' interval='0' timeout='60s'/></operations></primitive>
+        <primitive id='vip' class='ocf' provider='tierce' type='vip'/>
+        </group></resources><constraints><rsc_ticket id='t' rsc='app' ticket='web'/></constraints>
+        </configuration></cib>";
+
+    #[test]
+    fn only_uncontained_resources_count_in_the_chain() {
+        let doc = Document::parse(CIB).unwrap();
+        for (manager, expected, seconds) in
+            [(Manager::Tierce, &["fs"][..], 7), (Manager::Pacemaker, &["db", "fs"][..], 67)]
+        {
+            let inventory = &inventories(&doc, manager)["web"];
+            let uncontained = inventory.resources.iter().filter(|r| r.containment.needs_choice());
+            assert_eq!(uncontained.map(|r| r.id.as_str()).collect::<Vec<_>>(), expected);
+            assert_eq!(inventory.stop_chain.as_secs(), seconds);
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Checks the resources of the CIB against this node's file and its observations (C5).
+
+use tierce_cib::version::Version;
+use tierce_cib::xml::Document;
+use tierce_coordinator::Consequence;
+use tierce_executor::ResourceSpec;
+use tierce_executor::containment::Containment;
+use tierce_executor::protection::Assessment;
+
+use super::Task;
+use crate::concerns::{CHOICE_FAULT, Manager, UNCONTAINED_FAULT};
+use crate::inventory::{assess, contained_resources};
+
+/// What follows from one configuration under this node's file.
+#[derive(Default)]
+pub(super) struct ProtectionCache {
+    /// The `admin_epoch` and `epoch` of that configuration.
+    epochs: Option<(u64, u64)>,
+    assessments: Vec<Assessment>,
+    contained: Vec<ResourceSpec>,
+}
+
+impl Task {
+    fn assess(&self, cib: &Document) -> Vec<Assessment> {
+        assess(cib, Manager::Tierce, &self.file.tickets)
+    }
+
+    /// What an operator should know about the protection of a new configuration.
+    pub(super) fn protection_consequences(&self, new: &Document) -> Vec<Consequence> {
+        let mut found = Vec::new();
+        for (old, new) in self.assess(self.node.cib()).iter().zip(self.assess(new)) {
+            found.extend(new.slow_stops().filter(|_| new != *old).map(Consequence::SlowStops));
+        }
+        found
+    }
+
+    /// The node attributes that tell the acting agent what only this node knows.
+    pub(super) fn protection_faults(&mut self) -> Vec<(String, String)> {
+        let cib = self.node.cib();
+        let epochs = Version::of(cib.root()).ok().map(|now| (now.admin_epoch, now.epoch));
+        if self.health.protection.epochs != epochs && !self.file.tickets.is_empty() {
+            let (assessments, contained) = (self.assess(cib), contained_resources(cib));
+            self.health.protection = ProtectionCache { epochs, assessments, contained };
+        }
+        let cache = &self.health.protection;
+        let escaped = cache.contained.iter().filter_map(|spec| {
+            // The guard knows the declaration with which the resource has started.
+            let started = self.running.record(&spec.id).and_then(|record| record.spec().ok());
+            let observed = self.agents.executor.containment(started.as_ref().unwrap_or(spec));
+            let Containment::Uncontained(reason) = observed else { return None };
+            Some((format!("{UNCONTAINED_FAULT}{}", spec.id), serde_json::to_string(&reason).ok()?))
+        });
+        let missing = cache.assessments.iter().find_map(Assessment::missing_choice);
+        let missing = missing.and_then(|finding| serde_json::to_string(&finding).ok());
+        escaped.chain(missing.map(|json| (CHOICE_FAULT.to_owned(), json))).collect()
+    }
+}

@@ -1,0 +1,204 @@
+//! Decides what keeps each resource of a ticket from outlasting its lease (C5). It does no I/O.
+//!
+//! Every check of a file, a CIB or a running site builds an [`Assessment`], so they all agree.
+
+use serde::{Deserialize, Serialize};
+use tierce_api::control::{Mode, Regrant};
+use tierce_api::finding::{Cause, Finding, Severity};
+use tierce_api::safeguard::{Safeguard, SafeguardView};
+use tierce_api::units::Span;
+use tierce_cib::views::ties::CONTAINED;
+use tierce_remedy::{Remedy, remedy};
+
+use crate::containment::{Containment, Escape, Reason};
+use crate::inventory::{Inventory, Resource};
+
+/// The entry of `accept-uncontained` that stands for all resources.
+pub const ACCEPT_ALL: &str = "*";
+
+/// The operator's choices for one ticket on one machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct ProtectionPolicy {
+    /// The name of the ticket.
+    pub ticket: String,
+    /// Who starts a takeover.
+    pub mode: Mode,
+    /// What a takeover waits for.
+    pub regrant: Regrant,
+    /// The guard's last resort resets the machine.
+    pub resets: bool,
+    /// The ticket's `accept-uncontained`.
+    pub accepted: Vec<String>,
+    /// The time for all stops at the end of a lease.
+    pub stop_budget: Span,
+}
+
+/// A ticket's resources under a policy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Assessment {
+    /// The operator's choices.
+    pub policy: ProtectionPolicy,
+    /// The resources.
+    pub inventory: Inventory,
+}
+
+impl Assessment {
+    fn safeguard(&self, resource: &Resource) -> Safeguard {
+        let policy = &self.policy;
+        let names_it = |name: &String| {
+            name == ACCEPT_ALL || *name == resource.id || resource.top_level.as_ref() == Some(name)
+        };
+        match resource.containment {
+            Containment::Declared | Containment::Assumed => Safeguard::Cgroup,
+            Containment::SelfProtected => Safeguard::Agent,
+            Containment::Uncontained(reason) if policy.resets && reason != Reason::Frozen => {
+                Safeguard::Reset
+            }
+            _ if policy.regrant != Regrant::Lapse => Safeguard::Fencing,
+            _ if policy.accepted.iter().any(names_it) => Safeguard::Accepted,
+            _ if policy.mode != Mode::Auto => Safeguard::Operator,
+            Containment::Uncontained(_) => Safeguard::Missing,
+        }
+    }
+
+    /// What protects each resource.
+    pub fn safeguards(&self) -> Vec<SafeguardView> {
+        let view = |resource: &Resource| SafeguardView {
+            resource: resource.id.clone(),
+            safeguard: self.safeguard(resource),
+            containment: resource.containment.to_string(),
+        };
+        self.inventory.resources.iter().map(view).collect()
+    }
+
+    fn unprotected(&self) -> impl Iterator<Item = &Resource> {
+        let resources = self.inventory.resources.iter();
+        resources.filter(|resource| self.safeguard(resource) == Safeguard::Missing)
+    }
+
+    /// Reports the resources for which the operator has yet to choose, with the lines to write.
+    pub fn missing_choice(&self) -> Option<Finding> {
+        let Resource { id, containment, .. } = self.unprotected().next()?;
+        let (ticket, names) = (&self.policy.ticket, join_ids(self.unprotected()));
+        let text = format!(
+            "{names} may outlast the lease of the automatic ticket {ticket} ({id} is {containment})"
+        );
+        Some(self.finding(text, self.choices()))
+    }
+
+    fn choices(&self) -> Remedy {
+        let mut accepted: Vec<_> = self.policy.accepted.iter().collect();
+        accepted.extend(self.unprotected().map(|resource| &resource.id));
+        let reset = if self.unprotected().any(is_frozen) {
+            ""
+        } else {
+            "last-resort = \"watchdog\" into [guard], or "
+        };
+        let may_declare = |resource: &&Resource| {
+            matches!(
+                resource.containment,
+                Containment::Uncontained(Reason::Undeclared | Reason::Unit(Escape::NoMainProcess))
+            )
+        };
+        let declaration = match self.unprotected().find(may_declare).map(|r| &r.top_level) {
+            Some(Some(_)) => format!("; for a plain daemon, the meta attribute {CONTAINED}=true"),
+            Some(None) => "; for a plain daemon, contained = true".to_owned(),
+            None => String::new(),
+        };
+        remedy!(
+            "in agent.toml, write {reset}regrant = \"fenced\" or accept-uncontained = {accepted:?} \
+             into the ticket{declaration}"
+        )
+    }
+
+    /// Warns if the stops of the uncontained resources may take longer than the stop budget.
+    pub fn slow_stops(&self) -> Option<Finding> {
+        let ProtectionPolicy { ticket, stop_budget, resets, regrant, .. } = &self.policy;
+        let chain = Span(self.inventory.stop_chain);
+        if chain.0 <= stop_budget.0 {
+            return None;
+        }
+        let names = join_ids(self.inventory.resources.iter().filter(|r| needs_stop_action(r)));
+        let effect = match (resets, regrant) {
+            (true, _) => "resets the machine at the end of a lease",
+            (false, Regrant::Lapse) => "overlaps with the next site after the end of a lease",
+            (false, _) => "outlasts the lease, until the site is switched off",
+        };
+        let text = format!(
+            "the stop of {names} may take {chain}, but the stop budget of {ticket} is \
+             {stop_budget}: a slower stop {effect}"
+        );
+        let next = remedy!("lower the stop timeouts to what is needed, or choose a slower profile");
+        Some(self.finding(text, next))
+    }
+
+    /// Names what may still run at `site` after a lapse, if it is set up like this one.
+    pub fn risk_after_lapse(&self, site: &str) -> Option<String> {
+        let resources = self.inventory.resources.iter();
+        let names = join_ids(resources.filter(|resource| !self.safeguard(resource).is_enforced()));
+        (!names.is_empty()).then(|| {
+            format!("{names} may still run at {site}, which has confirmed no stop; check it there")
+        })
+    }
+
+    fn finding(&self, text: String, next: Remedy) -> Finding {
+        let finding = Finding::new(Severity::Degraded, Cause::Config, text, next);
+        Finding { ticket: Some(self.policy.ticket.clone()), ..finding }
+    }
+}
+
+/// Whether the resource counts in [`Inventory::stop_chain`].
+pub fn needs_stop_action(resource: &Resource) -> bool {
+    resource.containment.needs_choice() && !is_frozen(resource)
+}
+
+fn is_frozen(resource: &Resource) -> bool {
+    resource.containment == Containment::Uncontained(Reason::Frozen)
+}
+
+fn join_ids<'a>(resources: impl Iterator<Item = &'a Resource>) -> String {
+    resources.map(|resource| resource.id.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SCRIPT: Containment = Containment::Uncontained(Reason::Undeclared);
+
+    fn automatic(containment: Containment) -> Assessment {
+        let mut assessment = Assessment::default();
+        assessment.policy.mode = Mode::Auto;
+        assessment.inventory.resources.push(Resource::new("fs", containment));
+        assessment
+    }
+
+    #[test]
+    fn each_choice_suffices_but_only_some_exclude_an_overlap() {
+        let base = || automatic(SCRIPT).policy;
+        let accept = |name: &str| ProtectionPolicy { accepted: vec![name.to_owned()], ..base() };
+        for (policy, expected, is_risky) in [
+            (ProtectionPolicy { resets: true, ..base() }, Safeguard::Reset, false),
+            (ProtectionPolicy { regrant: Regrant::Fenced, ..base() }, Safeguard::Fencing, false),
+            (ProtectionPolicy { mode: Mode::Confirm, ..base() }, Safeguard::Operator, true),
+            (accept("fs"), Safeguard::Accepted, true),
+            (accept("*"), Safeguard::Accepted, true),
+            (accept("ip"), Safeguard::Missing, true),
+        ] {
+            let assessment = Assessment { policy, ..automatic(SCRIPT) };
+            assert_eq!(assessment.safeguards()[0].safeguard, expected);
+            assert_eq!(assessment.risk_after_lapse("paris").is_some(), is_risky);
+            let line = r#"accept-uncontained = ["ip", "fs"]"#;
+            let has_line = assessment.missing_choice().map(|finding| finding.next.contains(line));
+            assert_eq!(has_line, (expected == Safeguard::Missing).then_some(true));
+        }
+    }
+
+    #[test]
+    fn a_reset_does_not_cover_a_frozen_resource() {
+        let mut assessment = automatic(Containment::Uncontained(Reason::Frozen));
+        assessment.policy.resets = true;
+        assert!(!assessment.missing_choice().unwrap().next.contains("last-resort"));
+    }
+}

@@ -18,7 +18,7 @@ use crate::format::plain;
 use crate::import;
 use crate::local;
 use crate::local::usual_config;
-use crate::protection::check_protection;
+use crate::protection::{check_protection, require_choice};
 use crate::table::{Paint, Table};
 use crate::tickets::change;
 
@@ -143,6 +143,7 @@ fn check_file(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
             found.extend(check_keys(&config, path));
             let failure = found.iter().any(|f| f.level == Level::Error).then(|| no_start(path));
             found.extend(check_protection(&config));
+            let failure = failure.or_else(|| require_choice(&found).err());
             found.sort_by_key(|f| f.level);
             (found, Some(config), failure)
         }

@@ -9,8 +9,11 @@ use tierce_cluster::inventory::assess;
 use tierce_config::{Config, Diagnostic, Level, SiteKind};
 use tierce_containment::Error as KernelError;
 use tierce_executor::protection::Assessment;
+use tierce_remedy::remedy;
 use tierce_sys::process::Runner;
 
+use crate::codes;
+use crate::failure::Failure;
 use crate::limits::CIB_QUERY;
 
 /// Returns what [`tierce_config::check`] leaves out. It skips a cluster that does not answer.
@@ -22,7 +25,7 @@ pub(crate) fn check_protection(config: &Config) -> Vec<Diagnostic> {
     let mut found: Vec<_> = slow.map(|finding| diagnostic(Level::Warning, finding)).collect();
     assessments.extend(config.tickets.iter().map(|ticket| config.assess(ticket)));
     let missing = assessments.iter().filter_map(Assessment::missing_choice);
-    found.extend(missing.map(|finding| diagnostic(Level::Warning, finding)));
+    found.extend(missing.map(|finding| diagnostic(Level::Error, finding)));
     let mut resources = assessments.iter().flat_map(|assessment| &assessment.inventory.resources);
     if resources.any(|resource| resource.containment.is_contained())
         && let Err(error) = tierce_containment::probe()
@@ -37,6 +40,18 @@ pub(crate) fn check_protection(config: &Config) -> Vec<Diagnostic> {
         });
     }
     found
+}
+
+/// Turns the first error of [`check_protection`] into the failure of a command.
+pub(crate) fn require_choice(found: &[Diagnostic]) -> Result<(), Failure> {
+    let Some(error) = found.iter().find(|one| one.level == Level::Error) else { return Ok(()) };
+    Err(Failure::new(
+        codes::CONFIG,
+        error.what.clone(),
+        "with this file, the site takes no grant of that ticket",
+        remedy!("docs/containment.md"),
+        remedy!("{}", error.next),
+    ))
 }
 
 fn diagnostic(level: Level, Finding { ticket, text, next, .. }: Finding) -> Diagnostic {

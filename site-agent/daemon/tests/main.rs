@@ -6,6 +6,7 @@ mod bad_input;
 mod bad_machine;
 mod cib_kill;
 mod moves;
+mod protection;
 mod reload;
 mod runner;
 mod runner_endpoints;

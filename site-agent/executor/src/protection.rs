@@ -87,6 +87,19 @@ impl Assessment {
         Some(self.finding(text, self.choices()))
     }
 
+    /// The reason for refusing a change from `old`. A gap that exists already blocks no change.
+    pub fn regression_from(&self, old: &Self) -> Option<Finding> {
+        let is_new = |resource: &Resource| old.unprotected().all(|known| known.id != resource.id);
+        self.missing_choice().filter(|_| self.unprotected().any(is_new))
+    }
+
+    /// Why the site must not get the ticket. The text is short, because other members bound it.
+    pub fn grant_refusal(&self) -> Option<String> {
+        // The state of a machine can change without notice, so it must not prevent a takeover.
+        let refuses = self.unprotected().any(|resource| !resource.is_circumstantial);
+        refuses.then(|| format!("a resource is not contained; {}", self.choices()))
+    }
+
     fn choices(&self) -> Remedy {
         let mut accepted: Vec<_> = self.policy.accepted.iter().collect();
         accepted.extend(self.unprotected().map(|resource| &resource.id));
@@ -192,6 +205,19 @@ mod tests {
             let line = r#"accept-uncontained = ["ip", "fs"]"#;
             let has_line = assessment.missing_choice().map(|finding| finding.next.contains(line));
             assert_eq!(has_line, (expected == Safeguard::Missing).then_some(true));
+        }
+    }
+
+    #[test]
+    fn a_discovery_is_a_finding_and_blocks_neither_grants_nor_other_changes() {
+        for reason in [Reason::NoCgroups, Reason::Adopted, Reason::Unit(Escape::Mount)] {
+            for (expected, refuses) in [(Containment::Assumed, false), (SCRIPT, true)] {
+                let mut assessment = automatic(expected);
+                assessment.inventory.resources[0].observe(Containment::Uncontained(reason));
+                assert!(assessment.missing_choice().is_some());
+                assert_eq!(assessment.grant_refusal().is_some(), refuses);
+                assert_eq!(assessment.regression_from(&assessment), None);
+            }
         }
     }
 

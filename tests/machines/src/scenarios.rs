@@ -26,7 +26,15 @@ const SCENARIOS: &[(&str, &[&str])] = &[
         ],
     ),
     ("patroni-nodes", &["docs/patroni-nodes.md"]),
-    ("sbd", &["docs/tutorial-nodes.md", "tests/machines/pages/sbd-before.md", "docs/sbd.md"]),
+    (
+        "sbd",
+        &[
+            "docs/tutorial-nodes.md",
+            "tests/machines/pages/uncontained.md",
+            "tests/machines/pages/sbd-before.md",
+            "docs/sbd.md",
+        ],
+    ),
     ("patroni", &["docs/patroni.md"]),
     ("postgresql", &["docs/postgresql.md"]),
     ("mariadb", &["docs/mariadb.md"]),

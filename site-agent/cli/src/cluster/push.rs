@@ -61,6 +61,7 @@ pub(super) fn offer(
     let changes = changes(old, new)?;
     eprintln!("asking the agents of this machine for their parameters");
     let found = findings(socket, old, new)?;
+    let force = force && !found.iter().any(Consequence::refuses_force);
     let refuses = !force && found.iter().any(Consequence::refuses);
     if changes.is_empty() || dry_run {
         if ctx.out.is_json() {
@@ -75,6 +76,7 @@ pub(super) fn offer(
         return Ok(if unwell { Exit::Unwell(codes::UNSAFE) } else { Exit::Ok });
     }
     eprint!("{}{}", text_of(&changes), text_of_findings(&found, force, false));
+    refuse_uncontained(&found)?;
     if refuses {
         let first = found.iter().find(|finding| finding.refuses());
         let what = first.map_or_else(String::new, |finding| plain(&finding.to_string()));
@@ -92,6 +94,20 @@ pub(super) fn offer(
     approve::ordinary(ctx, "Give this to the site?")?;
     call_node(socket, PushCib { cib: new.write(), force }).map_err(|e| failed(&e))?;
     done(ctx, success)
+}
+
+/// Fails if a consequence needs a change of agent.toml, which no option can replace.
+pub(crate) fn refuse_uncontained(found: &[Consequence]) -> Result<(), Failure> {
+    found.iter().try_for_each(|consequence| match consequence {
+        Consequence::Uncontained(finding) => Err(Failure::new(
+            codes::UNSAFE,
+            plain(&finding.text),
+            "nothing was changed",
+            remedy!("docs/containment.md"),
+            finding.next.clone(),
+        )),
+        _ => Ok(()),
+    })
 }
 
 /// What the site and the agents of this machine say about a new configuration.

@@ -15,7 +15,7 @@ use tierce_scheduler::history::Change;
 
 use super::route::Status;
 use crate::cib::change::check;
-use crate::cluster::push::findings;
+use crate::cluster::push::{findings, refuse_uncontained};
 use crate::codes;
 use crate::failure::Failure;
 use crate::format::plain;
@@ -92,7 +92,9 @@ fn push(socket: &Path, old: &Document, mut new: Document) -> Result<(), Failure>
     let refuse = |code, what: &str, next: Remedy| {
         Err(Failure::new(code, what, "nothing was changed", Tierce::CibShow, next))
     };
-    for finding in findings(socket, old, &new)?.into_iter().filter(Consequence::refuses) {
+    let found = findings(socket, old, &new)?;
+    refuse_uncontained(&found)?;
+    for finding in found.into_iter().filter(Consequence::refuses) {
         if matches!(finding, Consequence::Older { .. }) {
             let what = "somebody else has changed the configuration at the same time";
             return refuse(codes::RETRY, what, remedy!("repeat the command"));

@@ -30,6 +30,7 @@ use crate::failure::Failure;
 use crate::limits::INVITE_TTL;
 use crate::local::{foreign_gates, usual_config};
 use crate::pki;
+use crate::protection::{check_protection, require_choice};
 
 /// What an invitation brings, as JSON.
 #[derive(Serialize, Deserialize)]
@@ -73,6 +74,7 @@ pub(crate) fn init(ctx: &Ctx, args: &InitArgs) -> Result<Exit, Failure> {
     let path = usual_config();
     let config = load(&path)?;
     has_not_joined(&config.pki_dir())?;
+    require_choice(&check_protection(&config))?;
     let dir = config.ca.clone().unwrap_or_else(|| config.first_authority());
     let ca = if dir.join(tierce_link::pki::CA_FILE).exists() {
         pki::open(&dir)?

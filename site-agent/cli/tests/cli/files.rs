@@ -87,6 +87,22 @@ fn an_unsound_file_is_78_with_every_finding_at_its_line() {
 }
 
 #[test]
+fn an_uncontained_resource_without_a_choice_is_78_with_the_line_to_write() {
+    let dir = tempdir().unwrap();
+    let (file, line) = (dir.path().join("agent.toml"), r#"accept-uncontained = ["dummy"]"#);
+    let check = |content: &str| {
+        std::fs::write(&file, content).unwrap();
+        tierce(&["config", "check", text(&file)])
+    };
+    let bare = SOUND.replace(line, "");
+    assert!(check(&bare).failed(78).err.contains(line));
+    check(&bare.replace("ocf:heartbeat:Dummy", "systemd:srv.mount")).failed(78);
+    check(&bare.replace("ocf:heartbeat:Dummy", "systemd:web")).ok();
+    check(&format!("{bare}contained = true")).ok();
+    check(&format!("{bare}[guard]\nlast-resort = 'sysrq'")).ok();
+}
+
+#[test]
 fn an_unknown_key_is_78_with_its_line_and_the_word_that_was_meant() {
     let dir = tempdir().unwrap();
     let file = dir.path().join("agent.toml");

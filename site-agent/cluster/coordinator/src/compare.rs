@@ -103,6 +103,8 @@ pub enum Consequence {
     },
     /// The stops of a ticket's uncontained resources may exceed its stop budget.
     SlowStops(Finding),
+    /// Nothing would protect an uncontained resource of an automatic ticket.
+    Uncontained(Finding),
     /// Resource agents that are missing on the machine that checked, so their parameters are
     /// unchecked.
     Absent {
@@ -178,9 +180,15 @@ impl Consequence {
             | Self::Unfenced { .. }
             | Self::Unprotected { .. }
             | Self::Unfit { .. }
+            | Self::Uncontained(_)
             | Self::InvalidDuration { .. }
             | Self::Stops { .. } => true,
         }
+    }
+
+    /// Whether it blocks a forced configuration too. The site would take no grant with it.
+    pub fn refuses_force(&self) -> bool {
+        matches!(self, Self::Uncontained(_))
     }
 
     /// Whether it also blocks a single change by a command, which cannot be forced.
@@ -217,7 +225,9 @@ impl Consequence {
             },
             Self::Stops { resources, .. } => format!("{} stopped", are(resources)),
             Self::Interrupts { resources } => format!("{} interrupted", are(resources)),
-            Self::SlowStops(_) => "a resource may outlast its lease".to_owned(),
+            Self::SlowStops(_) | Self::Uncontained(_) => {
+                "a resource may outlast its lease".to_owned()
+            }
             Self::Absent { .. } => "what uses them does not start on this machine".to_owned(),
             Self::Unfit { .. } => "it does not start, or runs otherwise than was meant".to_owned(),
             Self::InvalidDuration { .. } => "the default applies instead".to_owned(),
@@ -313,7 +323,7 @@ impl fmt::Display for Consequence {
             Self::Interrupts { resources } => {
                 write!(f, "{} would be restarted or moved", list(resources))
             }
-            Self::SlowStops(finding) => finding.fmt(f),
+            Self::SlowStops(finding) | Self::Uncontained(finding) => finding.fmt(f),
             Self::Absent { agents } => {
                 write!(f, "{} not on this machine: nothing is said of what uses it", are(agents))
             }

@@ -9,7 +9,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tierce_config::Config;
+use tierce_api::finding::Finding;
+use tierce_config::{Config, TicketConfig};
+use tierce_executor::protection::Assessment;
 use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_ticket::command::{Command, Outcome, RefusalCode};
 use tierce_ticket::entry::Policy;
@@ -110,6 +112,10 @@ impl Agent {
             }
         }
         self.check_freeze_changes(&new, &runs).await?;
+        let regression = |t: &TicketConfig| lost_protection(&old, &new, t, runs.get(&t.name));
+        if let Some(finding) = new.tickets.iter().find_map(regression) {
+            return Err(ReloadError::Unprotected(finding));
+        }
         let active = runs.iter().filter(|(_, run)| run.is_active());
         let active: Vec<_> = active.map(|(name, _)| name.clone()).collect();
         self.shared.runner.backend().reload(&old, &new, &active).await?;
@@ -171,6 +177,30 @@ impl Agent {
         });
         Ok(format!("the file was read again; {}", said.join("; ")))
     }
+}
+
+/// Reports the resources that `ticket` of the `new` file would leave unprotected (C5).
+fn lost_protection(
+    old: &Config,
+    new: &Config,
+    ticket: &TicketConfig,
+    run: Option<&TicketRun>,
+) -> Option<Finding> {
+    let mut planned = new.assess(ticket);
+    let Some((run, before)) = run.and_then(|run| Some((run, old.ticket(&ticket.name)?))) else {
+        return planned.regression_from(&Assessment::default());
+    };
+    let (current, timing) = (&run.assessment, new.timing());
+    // Only a policy that the file changes goes to the ledger.
+    if before.policy(&timing) == ticket.policy(&timing) {
+        (planned.policy.mode, planned.policy.regrant) =
+            (current.policy.mode, current.policy.regrant);
+    }
+    let in_file = planned.regression_from(current);
+    // What runs keeps its settings until its next start, and a cluster's resources are in no file.
+    let stays = run.is_active() || (before.resources == ticket.resources && !before.freezes());
+    planned.inventory.clone_from(&current.inventory);
+    in_file.or_else(|| planned.regression_from(current).filter(|_| stays))
 }
 
 /// The changes that this site must make. `None` if that is another site's job or there is no

@@ -94,6 +94,8 @@ pub(crate) enum ReloadError {
          move it first: {}", Tierce::NodesStandby(.node)
     )]
     PrimaryChanged { ticket: String, node: String },
+    #[error("{0}")]
+    Unprotected(tierce_api::finding::Finding),
     #[error("loss-policy may not change while {0} is being probed; try again")]
     PolicyDuringProbe(String),
     #[error(

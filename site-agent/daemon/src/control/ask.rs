@@ -481,6 +481,7 @@ impl Client<'_> {
             )
             .into());
         }
+        self.check_protection(&n, &policy).await?;
         let text = format!("{n} is {}", if made { "made" } else { "changed" });
         self.simple(Command::SetTicket { name: n.clone(), policy }, Some(n.as_str()), text).await
     }

@@ -252,8 +252,9 @@ impl Service {
         for full in &self.full {
             let Some(id) = full.id else { continue };
             let mut found = full.checks.readiness();
-            let unused = self.monitor.blocked(&full.setting);
-            if let Some(why) = full.setting.plan.forbidden.as_ref().or(unused.as_ref()) {
+            let obstacle =
+                self.monitor.blocked(&full.setting).or_else(|| self.assess(full).grant_refusal());
+            if let Some(why) = full.setting.plan.forbidden.as_ref().or(obstacle.as_ref()) {
                 found.get_or_insert_with(TicketReadiness::default).blocked = Some(why.clone());
             }
             tickets.extend(found.map(|found| (id, found)));

@@ -54,9 +54,20 @@ impl Service {
         Assessment { policy, inventory }
     }
 
+    /// Updates a report that has gone out. The first one must wait for the ledger's tickets.
+    pub(super) fn retell_readiness(&mut self) {
+        if self.told.is_some() {
+            self.tell_readiness();
+        }
+    }
+
     /// Adds the missing choices to the site's findings. They replace those of single nodes.
     pub(super) fn add_missing_choices(&self, findings: &mut Vec<Finding>) {
-        for finding in self.full.iter().filter_map(|full| self.assess(full).missing_choice()) {
+        for assessment in self.full.iter().map(|full| self.assess(full)) {
+            let Some(mut finding) = assessment.missing_choice() else { continue };
+            if assessment.grant_refusal().is_some() {
+                finding.text.insert_str(0, "it takes no new grant, because ");
+            }
             findings.retain(|other| other.cause != Cause::Config || other.ticket != finding.ticket);
             findings.push(finding);
         }

@@ -343,6 +343,7 @@ impl Service {
                     self.timing = timing;
                     self.guard.follow(guard::times(&timing));
                     self.settle(&tickets);
+                    self.retell_readiness();
                 }
                 Ask::Shutdown(answer) => end = Some(answer),
             }
@@ -415,6 +416,7 @@ impl Service {
             }
             RunnerOrder::Policies(policies) => {
                 self.protection.ledger = policies;
+                self.retell_readiness();
             }
             RunnerOrder::KnownTickets(tickets) => {
                 for (ticket, name) in &tickets {
@@ -472,7 +474,9 @@ impl Service {
         match done {
             Done::Acted { ticket, part, serial, verdict } => {
                 self.acted(now, ticket, part, serial, verdict);
-                self.classify_resources(ticket);
+                if self.classify_resources(ticket) {
+                    self.retell_readiness();
+                }
             }
             Done::Asked { ticket, check, said } => {
                 self.full[ticket].checks.answered(now, check, said);

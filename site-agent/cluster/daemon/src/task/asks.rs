@@ -1,6 +1,7 @@
 //! Answers the requests that come through the node's handle.
 
 use tierce_cib::version::Version;
+use tierce_cib::xml::Document;
 use tierce_coordinator::{Input, Role};
 use tierce_fencing::Action as Power;
 
@@ -25,17 +26,13 @@ impl Task {
             }
             Ask::State(tell) => drop(tell.send(self.state())),
             Ask::Scraped(tell) => drop(tell.send((self.node.cib().clone(), self.fencings))),
-            Ask::Patch(text, tell) => {
-                self.step_awaited(tell, |number| Input::Patch { number, text });
-            }
+            Ask::Patch(text, tell) => self.patch_cib(text, tell),
             Ask::Compare(new, tell) => {
                 let mut found = self.node.compare(&new, clock().moment);
                 found.extend(self.protection_consequences(&new));
                 let _ = tell.send(found);
             }
-            Ask::Push(new, force, tell) => {
-                self.step_awaited(tell, |number| Input::Push { number, new, force });
-            }
+            Ask::Push(new, force, tell) => self.push_cib(new, force, tell),
             Ask::Status(changes, tell) => {
                 self.step_awaited(tell, |number| Input::Status { number, changes });
             }
@@ -113,6 +110,22 @@ impl Task {
     fn step_awaited(&mut self, ack: Ack, input: impl FnOnce(u64) -> Input) {
         let number = self.awaited(Some(ack));
         self.node.step(clock(), input(number));
+    }
+
+    fn patch_cib(&mut self, text: String, reply: Ack) {
+        if let Err(refusal) = self.check_patch(&text) {
+            return drop(reply.send(Err(refusal.into())));
+        }
+        let number = self.awaited(Some(reply));
+        self.node.step(clock(), Input::Patch { number, text });
+    }
+
+    fn push_cib(&mut self, new: Box<Document>, force: bool, reply: Ack) {
+        if let Err(refusal) = self.check_push(&new) {
+            return drop(reply.send(Err(refusal.into())));
+        }
+        let number = self.awaited(Some(reply));
+        self.node.step(clock(), Input::Push { number, new, force });
     }
 
     pub(super) fn state(&self) -> State {

@@ -1,8 +1,9 @@
 //! Checks the resources of the CIB against this node's file and its observations (C5).
 
+use tierce_cib::patch::apply;
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
-use tierce_coordinator::Consequence;
+use tierce_coordinator::{Consequence, Refused};
 use tierce_executor::ResourceSpec;
 use tierce_executor::containment::Containment;
 use tierce_executor::protection::Assessment;
@@ -29,9 +30,23 @@ impl Task {
     pub(super) fn protection_consequences(&self, new: &Document) -> Vec<Consequence> {
         let mut found = Vec::new();
         for (old, new) in self.assess(self.node.cib()).iter().zip(self.assess(new)) {
+            found.extend(new.regression_from(old).map(Consequence::Uncontained));
             found.extend(new.slow_stops().filter(|_| new != *old).map(Consequence::SlowStops));
         }
         found
+    }
+
+    /// Refuses a configuration that leaves another resource unprotected.
+    pub(super) fn check_push(&self, new: &Document) -> Result<(), Refused> {
+        let mut found = self.protection_consequences(new);
+        found.retain(Consequence::refuses_force);
+        if found.is_empty() { Ok(()) } else { Err(Refused::Consequences(found)) }
+    }
+
+    /// The same for a patch. The coordinator refuses one that does not apply.
+    pub(super) fn check_patch(&self, text: &str) -> Result<(), Refused> {
+        let new = Document::parse(text).ok().and_then(|patch| apply(self.node.cib(), &patch).ok());
+        new.map_or(Ok(()), |new| self.check_push(&new))
     }
 
     /// The node attributes that tell the acting agent what only this node knows.

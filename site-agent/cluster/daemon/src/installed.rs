@@ -16,9 +16,10 @@ use crate::limits::{DESCRIBE, MAX_DESCRIPTION_BYTES};
 use crate::settings::File;
 
 /// Where systemd has units, and init scripts are.
-const UNITS: [&str; 4] = [
+const UNITS: [&str; 5] = [
     "/etc/systemd/system",
     "/run/systemd/system",
+    "/run/systemd/generator",
     "/usr/lib/systemd/system",
     "/lib/systemd/system",
 ];

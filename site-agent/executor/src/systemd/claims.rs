@@ -160,7 +160,7 @@ impl Systemd {
             files.retain(|file| file.root == root && !configured.contains_key(&file.unit));
             match blocking(move || drop_in::release(&files)).await {
                 Ok(()) => {
-                    tracing::info!(unit = root, "the unit is given back, stopped and disabled")
+                    tracing::info!(unit = root, "the unit is given back, stopped and disabled");
                 }
                 Err(error) => drop(state.discovery_faults.insert(root, error.into())),
             }
@@ -209,7 +209,7 @@ impl Systemd {
         hints.extend(
             ["socket", "timer", "path"].map(|kind| format!("{}.{kind}", split_name(root).0)),
         );
-        hints.retain(|name| !name.contains("@.") && split_name(name).1 != "slice");
+        hints.retain(|name| !name.contains("@."));
         let mut reserved = self.claims().reserved(root);
         reserved.extend(claimed_by_others(&state.claims, root));
         let group = self

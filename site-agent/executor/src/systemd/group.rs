@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::manager::Manager;
 use super::permit;
-use super::unit::{Unit, split_name};
+use super::unit::{Unit, is_system_name, split_name};
 
 /// The reason why a unit is in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,7 +186,7 @@ impl Discovery<'_> {
     ) -> zbus::Result<Vec<Unit>> {
         let (mut units, own_permit) = (Vec::new(), permit::path(self.root));
         for name in names {
-            if group.contains(name) || self.reserved.contains(name) {
+            if group.contains(name) || self.reserved.contains(name) || is_system_name(name) {
                 continue;
             }
             let unit = self.manager.load(name).await?;

@@ -9,7 +9,7 @@
 //! | `drop_in`, `claims` | bind the units to permit and slice, repair that, and give them back |
 //! | `escape` | looks for effects outside the cgroup (C2) |
 //!
-//! A unit without a ticket is only ordered before the agent, so that the agent stops it at shutdown.
+//! A unit without a ticket is only ordered before the agent, which stops it at shutdown.
 
 mod actions;
 mod claims;
@@ -227,7 +227,13 @@ impl Systemd {
         {
             tracing::warn!(unit, %error, "a shutdown may stop this unit out of order");
         }
-        let group = self.group(&manager, settings, unit, root).await?;
+        // Tierce acts on another manager's units only when their lease has ended.
+        let has_ticket = !context.tickets.is_empty()
+            || permit::required_by(&root).is_some()
+            || settings.runtime_unit_dir.is_none();
+        // A unit without a ticket stands alone, because its socket may be a resource too.
+        let group =
+            if has_ticket { self.group(&manager, unit, root).await? } else { Group::alone(root) };
         match action {
             Action::Start => actions::start(&manager, &group).await,
             Action::Stop => actions::stop(&manager, &group, containment).await,
@@ -242,18 +248,7 @@ impl Systemd {
         }
     }
 
-    /// A unit without a ticket stands alone, because its socket may be a resource too.
-    async fn group(
-        &self,
-        manager: &Manager,
-        settings: &Settings,
-        root: &str,
-        unit: Unit,
-    ) -> zbus::Result<Group> {
-        // Tierce acts on another manager's units only when their lease has ended.
-        if permit::required_by(&unit).is_none() && settings.runtime_unit_dir.is_some() {
-            return Ok(Group::alone(unit));
-        }
+    async fn group(&self, manager: &Manager, root: &str, unit: Unit) -> zbus::Result<Group> {
         let reserved = self.claims().reserved(root);
         Discovery { manager, root, reserved, hints: BTreeSet::new() }.run(unit).await
     }
@@ -324,7 +319,7 @@ impl Systemd {
     ) -> Result<UnitObservation, UnitError> {
         let manager = self.connect().await?;
         let unit = manager.load(root).await?;
-        let group = Box::pin(self.group(&manager, settings, root, unit)).await?;
+        let group = Box::pin(self.group(&manager, root, unit)).await?;
         let mut escape = escape::from_settings(&group);
         let mut cgroups = Vec::new();
         for unit in group.units().filter(|unit| !unit.exec.control_group.is_empty()) {

@@ -31,6 +31,12 @@ pub(super) fn split_name(name: &str) -> (&str, &str) {
     name.rsplit_once('.').unwrap_or((name, ""))
 }
 
+/// Whether the name alone shows that the machine itself needs the unit.
+pub(super) fn is_system_name(name: &str) -> bool {
+    matches!(split_name(name).1, "device" | "slice" | "scope" | "swap")
+        || ["systemd-", "sysinit.", "dbus", "tierce-"].iter().any(|prefix| name.starts_with(prefix))
+}
+
 /// Encodes a name without collisions, so that a unit file or a slice's name can contain it.
 pub(super) fn encode_name(name: &str) -> String {
     let encode = |c: char| match c {
@@ -187,11 +193,7 @@ impl Unit {
 
     /// Whether the machine itself needs it.
     pub(super) fn is_system_unit(&self) -> bool {
-        let has_prefix = |prefix: &&str| self.name.starts_with(prefix);
-        !self.properties.default_dependencies
-            || self.is_special()
-            || matches!(self.kind(), "device" | "slice" | "scope" | "swap")
-            || ["systemd-", "dbus", "tierce-"].iter().any(has_prefix)
+        !self.properties.default_dependencies || self.is_special() || is_system_name(&self.name)
     }
 
     /// Whether systemd defines its meaning, as it does for multi-user.target.

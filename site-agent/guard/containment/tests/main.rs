@@ -13,7 +13,7 @@ use tierce_containment::{Cgroup, Error, Lease, Member, Publisher, Registry, Repa
 use tierce_sys::clock::boottime;
 use tierce_tests::skip;
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 /// It covers the first retries of a connection whose packets were dropped.
 const SILENCE: Duration = Duration::from_millis(1_500);
 

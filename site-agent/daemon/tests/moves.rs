@@ -114,12 +114,11 @@ fn a_handover_whose_stop_fails_is_forced_only_if_the_guard_resets_the_machine() 
     }
     // The service has ended, but its stop fails, so nothing proves that.
     let prelude = "[ -e fault ] && { rm -f paris.state; exit 1; }";
-    // This guard writes its request for a reset to an ordinary file.
-    let resetting = serve_at_paris(prelude, |text| {
-        std::fs::write(format!("{}/paris.record", dir_in(&text)), "").unwrap();
-        monitor_often(&text).replace("record:", "sysrq:")
+    let resetting = serve_at_paris(prelude, |text| monitor_often(&text));
+    // This site has only accepted the risk.
+    let unprotected = serve_at_paris(prelude, |text| {
+        monitor_often(&text).replace(&format!("record:{}/paris.record", dir_in(&text)), "kill")
     });
-    let unprotected = serve_at_paris(prelude, |text| monitor_often(&text));
     for cluster in [&unprotected, &resetting] {
         std::fs::write(cluster.path("fault"), "").unwrap();
     }

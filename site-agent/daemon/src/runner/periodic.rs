@@ -6,7 +6,6 @@ use std::time::Duration;
 use tierce_api::control::{ResourceState, ResourceView};
 use tierce_cluster::control::Held;
 use tierce_executor::tag;
-use tierce_guard::LastResortSpec::{Sysrq, Watchdog};
 use tierce_guard_client::GuardMode;
 use tierce_ticket::ids::Term;
 use tierce_ticket::message::{Readiness, TicketReadiness};
@@ -337,7 +336,7 @@ impl Service {
 
     fn ends_with_lease(&self, index: usize) -> bool {
         let full = &self.full[index];
-        let resets = matches!(self.guard.resort(), GuardMode::On(Watchdog(_) | Sysrq(_)));
+        let resets = self.guard.resort().resets_machine();
         let ends = |(part, work): (&Part, &Work)| match work {
             _ if part.shown() == ResourceState::Stopped => true,
             Work::Resource(spec) => resets || self.executor.containment(spec).is_contained(),

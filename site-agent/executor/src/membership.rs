@@ -100,10 +100,10 @@ impl<'a> Membership<'a> {
         self,
         tickets: &[String],
         cgroup: Option<Cgroup>,
-        observation: &Observation,
+        observation: Observation,
     ) -> Member {
         let ResourceSpec { id, agent, contained: declared, .. } = self.spec;
-        let contained = cgroup.is_some() && classify(agent, *declared, observation).is_contained();
+        let contained = cgroup.is_some() && classify(agent, *declared, &observation).is_contained();
         // The sockets of a mount or of DRBD inherit the cgroup, and a late stop needs them. So an
         // uncontained resource gets the egress rule only if it looks like a daemon.
         let is_daemon = *declared != Some(false)
@@ -128,7 +128,7 @@ impl<'a> Membership<'a> {
         match self.member() {
             Some(old) => self.enroll(&Member { tickets: tickets.to_vec(), ..old }, observation),
             None if tickets.is_empty() => Ok(()),
-            None => self.enroll(&self.describe(tickets, None, &observation), observation),
+            None => self.enroll(&self.describe(tickets, None, observation), observation),
         }
     }
 
@@ -147,13 +147,18 @@ impl<'a> Membership<'a> {
 
     /// Ends the membership after the proof of a stop.
     pub(crate) fn withdraw(self, was_killed: bool) -> Result<(), Error> {
+        // These follow from the unit's file, so they hold for a stopped unit too.
+        let escape = self
+            .observation()
+            .escape
+            .filter(|escape| matches!(escape, Escape::NotAService | Escape::NoMainProcess));
         // Another process must find the member or this proof.
         if was_killed {
             self.store(State::Killed(boottime()));
         }
         self.registry.withdraw(&self.spec.id)?;
         if !self.was_just_killed() {
-            self.forget();
+            self.remember(Observation { escape, ..self.blank_observation() });
         }
         Ok(())
     }

@@ -115,7 +115,7 @@ impl Executor {
             }
             let observation =
                 Observation { obstacle: Some(Reason::NoCgroups), ..membership.observation() };
-            let member = membership.describe(&member.tickets, member.cgroup, &observation);
+            let member = membership.describe(&member.tickets, member.cgroup, observation);
             membership.enroll(&member, observation)?;
         }
         Ok(Admission::default())
@@ -133,7 +133,7 @@ impl Executor {
             if has_run { membership.observation() } else { membership.blank_observation() };
         if !is_self_protected(&spec.agent) {
             let enrolled = self.parent_cgroup(spec, tickets).await.and_then(|cgroup| {
-                let mut member = membership.describe(tickets, Some(cgroup), &observation);
+                let mut member = membership.describe(tickets, Some(cgroup), observation);
                 // Tierce assumes nothing of a unit that it has not observed yet.
                 member.contained &= spec.contained.is_some();
                 Ok(membership.enroll(&member, observation)?)
@@ -145,7 +145,7 @@ impl Executor {
         }
         observation.obstacle = Some(Reason::NoCgroups);
         let earlier = membership.member().and_then(|member| member.cgroup);
-        membership.enroll(&membership.describe(tickets, earlier, &observation), observation)
+        membership.enroll(&membership.describe(tickets, earlier, observation), observation)
     }
 
     async fn parent_cgroup(
@@ -211,7 +211,8 @@ impl Executor {
                 }
             }
             (Action::Monitor, status) if membership.member().is_none() => {
-                if status.is_running() || context.probe && !self.is_unusable(spec, outcome) {
+                let is_unknown = context.probe && !self.is_unusable(spec, outcome);
+                if status.is_running() || is_unknown {
                     membership.forget();
                     membership.set_tickets(&context.tickets)?;
                 }
@@ -252,13 +253,12 @@ impl Executor {
                     || runs_without_process && escape.is_some()
             }
         };
-        let describe = |observation: &Observation| {
-            membership.describe(&old.tickets, Some(cgroup.clone()), observation)
-        };
-        if is_outside && describe(&observation).contained {
+        let describe =
+            |observation| membership.describe(&old.tickets, Some(cgroup.clone()), observation);
+        if is_outside && describe(observation).contained {
             observation.obstacle = Some(Reason::Adopted);
         }
-        let mut member = describe(&observation);
+        let mut member = describe(observation);
         // The connections of a daemon that has crashed still need their rule.
         member.confined |= old.confined && !is_running;
         membership.remember(observation);

@@ -1,6 +1,7 @@
 //! The command line of `tierce-agent`.
 
 use std::fmt::Display;
+use std::io::IsTerminal as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -247,6 +248,7 @@ fn begin_anew() -> ExitCode {
     let program = std::env::current_exe().unwrap_or_default();
     // Replaced by an upgrade meanwhile, the new one has the name.
     let program = program.to_string_lossy().trim_end_matches(" (deleted)").to_owned();
+    tierce_trace::flush_log();
     let error = Command::new(&program).args(std::env::args_os().skip(1)).exec();
     let effect = "this node's agent has ended, and another node acts for the site";
     refuse(
@@ -277,7 +279,10 @@ fn stop_ticket(ticket: &str, stop: impl Future<Output = Result<(), impl Display>
     };
     match runtime.block_on(stop) {
         Ok(()) => {
-            eprintln!("{ticket} is stopped, it took {} ms", begun.elapsed().as_millis());
+            // The guard waits for the exit, which a write to a log on a frozen disk would block.
+            if std::io::stderr().is_terminal() {
+                eprintln!("{ticket} is stopped, it took {} ms", begun.elapsed().as_millis());
+            }
             ExitCode::SUCCESS
         }
         Err(e) => fail(&e.to_string(), "something of it may still run", Tierce::Status),
@@ -354,6 +359,7 @@ fn refuse(
     inspect: impl Into<Remedy>,
     safer: impl Into<Remedy>,
 ) -> ExitCode {
+    tierce_trace::flush_log();
     eprintln!("error: {error}");
     eprintln!("effect: {effect}");
     eprintln!("inspect: {}", inspect.into());

@@ -40,3 +40,7 @@ pub const WALL_REUSE: Duration = Duration::from_micros(500);
 /// Attempts to get the ring's lock from a panic, where the holder may be
 /// the very thread that failed.
 pub const URGENT_LOCK_ATTEMPTS: u32 = 10_000;
+/// The bytes that may wait for a blocked log: about 20,000 lines.
+pub const LOG_QUEUE_BYTES: usize = 4 << 20;
+/// How long the end of a process waits for its log.
+pub const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -20,6 +20,7 @@ use crate::clock::Clock;
 use crate::entry::utc;
 use crate::layer::RecorderLayer;
 use crate::limits::DEFAULT_RECORDER_BYTES;
+use crate::log_queue::{QueuedStderr, flush_log};
 use crate::place::default_recorder_dir;
 use crate::recorder::{Recorder, RecorderOptions};
 use crate::violation::install_panic_hook;
@@ -97,6 +98,7 @@ impl Drop for Guard {
         if let Some(recorder) = self.recorder {
             recorder.record("stop", &[]);
         }
+        flush_log();
     }
 }
 
@@ -151,7 +153,7 @@ where
     S: Subscriber + for<'s> LookupSpan<'s> + Send + Sync,
 {
     let base = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(|| QueuedStderr)
         .with_span_events(FmtSpan::NONE);
     if json {
         return base.fmt_fields(JsonFields::new()).event_format(JsonLine { process }).boxed();

@@ -63,6 +63,10 @@ pub async fn contain_task<T>(task: impl Future<Output = T>) -> Result<T, Panic> 
 pub(crate) fn install_panic_hook() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
+        // Other tenants share the thread of a contained panic.
+        if !CONTAINED.get() {
+            crate::flush_log();
+        }
         if let Some(recorder) = recorder() {
             record_panic(recorder, info);
         }

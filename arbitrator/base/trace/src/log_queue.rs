@@ -1,0 +1,67 @@
+//! Passes the log's lines to a thread, because a frozen disk or a stalled journal blocks a write.
+
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{OnceLock, mpsc};
+
+use crate::limits::{LOG_FLUSH_TIMEOUT, LOG_QUEUE_BYTES};
+
+/// `None` if the thread could not start.
+static QUEUE: OnceLock<Option<mpsc::Sender<Message>>> = OnceLock::new();
+static QUEUED_BYTES: AtomicUsize = AtomicUsize::new(0);
+static DROPPED_LINES: AtomicUsize = AtomicUsize::new(0);
+
+enum Message {
+    Line(Vec<u8>),
+    Flush(mpsc::Sender<()>),
+}
+
+/// Standard error behind the queue. Each write is one line, and a full queue drops it.
+pub(crate) struct QueuedStderr;
+
+impl Write for QueuedStderr {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let Some(queue) = QUEUE.get_or_init(spawn_writer) else { return io::stderr().write(line) };
+        if QUEUED_BYTES.load(Relaxed) < LOG_QUEUE_BYTES {
+            QUEUED_BYTES.fetch_add(line.len(), Relaxed);
+            let _ = queue.send(Message::Line(line.to_vec()));
+        } else {
+            DROPPED_LINES.fetch_add(1, Relaxed);
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn spawn_writer() -> Option<mpsc::Sender<Message>> {
+    let (sender, messages) = mpsc::channel();
+    let write = move || {
+        for message in messages {
+            match message {
+                Message::Line(line) => write_line(&line),
+                Message::Flush(done) => drop(done),
+            }
+        }
+    };
+    std::thread::Builder::new().name("log".to_owned()).spawn(write).ok().map(|_| sender)
+}
+
+fn write_line(line: &[u8]) {
+    let _ = io::stderr().write_all(line);
+    let is_drained = QUEUED_BYTES.fetch_sub(line.len(), Relaxed) == line.len();
+    if is_drained && let lines @ 1.. = DROPPED_LINES.swap(0, Relaxed) {
+        tracing::warn!(lines, "the log was blocked, and has dropped lines");
+    }
+}
+
+/// Waits until the log is written, for one second at most. Call it before an `exec`.
+pub fn flush_log() {
+    if let Some(Some(queue)) = QUEUE.get() {
+        let (done, flushed) = mpsc::channel();
+        let _ = queue.send(Message::Flush(done));
+        let _ = flushed.recv_timeout(LOG_FLUSH_TIMEOUT);
+    }
+}

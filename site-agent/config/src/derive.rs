@@ -258,6 +258,16 @@ impl Config {
         self.control.clone().unwrap_or_else(|| self.data.join("control.sock"))
     }
 
+    /// The directory for all that a stop reads or writes. It is in `/run`, so that no stop waits
+    /// for a disk. Without root, it is in the data directory.
+    pub fn runtime_dir(&self) -> PathBuf {
+        if nix::unistd::geteuid().is_root() {
+            format!("/run/tierce/{}-{}", self.tenant, self.site).into()
+        } else {
+            self.data.join("resource-agents")
+        }
+    }
+
     /// The guard's socket.
     pub fn guard_socket(&self) -> PathBuf {
         self.guard.socket.clone().unwrap_or_else(|| self.data.join("guard.sock"))

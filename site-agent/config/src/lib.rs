@@ -153,7 +153,7 @@ impl Config {
     /// Service addresses in the settings that were in use before ([`Self::keep`]),
     /// and not in these.
     pub fn addresses_before(&self) -> Vec<IpAddr> {
-        let Ok(before) = Self::load(&self.data.join(IN_USE)) else { return Vec::new() };
+        let Ok(before) = Self::load(&self.runtime_dir().join(IN_USE)) else { return Vec::new() };
         let all = |config: &Self| {
             let addresses = config.tickets.iter().filter_map(|ticket| ticket.address.as_ref());
             addresses.map(|address| address.ip).collect::<Vec<_>>()
@@ -162,19 +162,23 @@ impl Config {
         all(&before).into_iter().filter(|address| !now.contains(address)).collect()
     }
 
-    /// Writes the settings in use to the data directory, and returns the path. The program that
+    /// Writes the settings in use to the runtime directory, and returns the path. The program that
     /// stops services when the agent cannot needs them, and the original may be broken by then.
     pub fn keep(&self) -> std::io::Result<PathBuf> {
         let mut kept = self.clone();
         kept.resolve_paths(&std::env::current_dir()?.join("agent.toml"));
         let text = toml::to_string(&kept).map_err(std::io::Error::other)?;
-        let path = kept.data.join(IN_USE);
-        AtomicWrite::durable().write(&path, text.as_bytes())?;
+        let path = kept.runtime_dir().join(IN_USE);
+        AtomicWrite::volatile().write(&path, &text)?;
+        // The keeper of a root ticket falls back on this copy if the original is broken.
+        if kept.root_ticket().is_some() {
+            AtomicWrite::durable().write(&kept.data.join(IN_USE), &text)?;
+        }
         Ok(path)
     }
 }
 
-/// Settings in use, beside the data.
+/// The name of the file with the settings in use.
 pub const IN_USE: &str = "in-use.toml";
 
 /// The text of a file, within [`MAX_FILE_BYTES`].

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
 
 use tierce_config::Config;
 use tierce_executor::Settings;
@@ -40,18 +39,14 @@ impl Owner {
     }
 }
 
-/// The executor's settings for this site, shared by the agent and `stop-ticket`. Resource agents
-/// keep their state under `/run`, in one folder per site, so two sites on one machine do not share
-/// it. Without the rights for that, the state goes into the data directory.
+/// The executor's settings for this site, shared by the agent and `stop-ticket`.
 pub fn executor_settings(config: &Config) -> Settings {
     let mut settings = Settings::new(&config.site);
     settings.owner = config.data.display().to_string();
     if let Some(root) = &config.ocf_root {
         settings.ocf_root.clone_from(root);
     }
-    let run = PathBuf::from("/run/tierce").join(format!("{}-{}", config.tenant, config.site));
-    settings.rsctmp =
-        if nix::unistd::geteuid().is_root() { run } else { config.data.join("resource-agents") };
+    settings.rsctmp = config.runtime_dir();
     // A killed stop must be over before the last resort is due.
     settings.term_grace = settings.term_grace.min(config.timing().watchdog / 3);
     settings

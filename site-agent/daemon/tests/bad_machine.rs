@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::agent::asking::{SOON, grant, holder, move_to, must, quorate, text, ticket, until};
 use crate::agent::cluster::{Cluster, SITES, may_run};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tierce_tests::skip::{INSTALL_PACKAGES, require};
 use tierce_tests::wait::Wait;
@@ -301,4 +302,50 @@ fn a_grant_to_a_site_whose_interface_is_down_fails_and_the_ticket_goes_on() {
     until(&cluster, "paris", "the other site serves", |s| {
         holder(s) == Some("paris") && cluster.runs_at("paris")
     });
+}
+
+/// Freezes the disk with the holder's data and log, until the other site has taken over.
+fn freeze_holders_disk(agent_is_frozen: bool) {
+    if !may_run() || !tierce_rig::may_run(&["/sbin/mkfs.ext4"]) {
+        return;
+    }
+    own_namespaces();
+    let [paris, rome] = SITES;
+    let mut cluster = Cluster::new(|_, text| unhurried(&text));
+    let [data, original] = [paris, "original"].map(|name| cluster.path(name));
+    fs::rename(&data, &original).expect("renamed");
+    let disk = tierce_rig::Disk::new(&data).expect("a disk");
+    Command::new("cp").arg("-aT").args([&original, &data]).status().expect("cp runs");
+    std::os::unix::fs::symlink(data.join("log"), cluster.path("paris.log")).expect("a link");
+    for site in SITES {
+        cluster.start(site);
+    }
+    until(&cluster, rome, "the cluster", quorate);
+    must(&cluster, rome, &grant(paris, 20_000), "done");
+
+    if agent_is_frozen {
+        cluster.signal(paris, Signal::SIGSTOP);
+    }
+    disk.hang().expect("frozen");
+    Wait::new("the takeover", Duration::from_mins(1)).diagnostics(|| cluster.logs()).until(|| {
+        cluster.never_both();
+        cluster.runs_at(rome)
+    });
+    assert!(!cluster.runs_at(paris));
+    assert_eq!(cluster.last_resort_of(paris), None);
+    if !agent_is_frozen {
+        assert!(status(&cluster, paris)["tickets"].is_array(), "the agent still answers");
+    }
+    disk.go_on();
+    drop(cluster);
+}
+
+#[test]
+fn the_agent_stops_its_service_while_its_disk_is_frozen() {
+    freeze_holders_disk(false);
+}
+
+#[test]
+fn the_guard_stops_the_service_while_agent_and_disk_are_frozen() {
+    freeze_holders_disk(true);
 }

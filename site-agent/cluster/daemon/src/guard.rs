@@ -8,7 +8,9 @@
 //! `ticket_resources` describes how the two take turns.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::DirBuilder;
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,7 +28,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::limits::{GUARD_ARMS, GUARD_REQUESTS, SBD_START, SEARCH_DELAY, SEARCHES};
-use crate::settings::{File, GuardSettings};
+use crate::settings::{FILE_NAME, File, GuardSettings};
 use crate::ticket_resources;
 
 /// Why nothing may start under a ticket.
@@ -87,9 +89,12 @@ impl Guard {
     pub(crate) fn new(
         settings: GuardSettings,
         file: &File,
-        path: &Path,
         executor: tierce_executor::Settings,
     ) -> io::Result<Self> {
+        DirBuilder::new().recursive(true).mode(0o700).create(file.runtime_dir())?;
+        // A reload changes none of the settings that the stop command uses.
+        let path = file.runtime_dir().join(FILE_NAME);
+        file.write(&path)?;
         let (requests, receiver) = mpsc::channel(GUARD_REQUESTS);
         let program = std::env::current_exe()?;
         let agent = program.with_file_name("tierce-agent").display().to_string();
@@ -129,7 +134,7 @@ impl Guard {
                 Err(error) => tracing::error!(%error, "no guard: nothing starts under a ticket"),
             }
         })?;
-        let used = ticket_resources::tickets(&file.folder);
+        let used = ticket_resources::tickets(&file.runtime_dir());
         Ok(Self {
             requests,
             has_unreadable_record: used.is_none(),

@@ -207,7 +207,7 @@ impl Server {
     }
 
     async fn look(&self, name: &Name) -> Standing {
-        let needed = ticket_resources::needed(&self.file.folder, &name.to_string());
+        let needed = ticket_resources::needed(&self.file.runtime_dir(), &name.to_string());
         let lent = self.lend().await.filter(|(ring, _)| Some(*ring) == self.viewed.get());
         let Facts { tickets, token } = &*self.facts.borrow();
         let needed = needed.unwrap_or_else(|_| tickets.keys().cloned().collect());

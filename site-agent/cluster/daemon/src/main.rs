@@ -123,7 +123,7 @@ fn run(path: &Path) -> Result<(), Failure> {
             }
             None => None,
         };
-        let site = Site::start(&file, path).await?;
+        let site = Site::start(&file).await?;
         if let Some(listener) = scraped {
             tokio::spawn(metrics::serve(listener, site.clone(), file.clone()));
         }

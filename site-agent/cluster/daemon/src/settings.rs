@@ -332,6 +332,12 @@ impl File {
         }
     }
 
+    /// The directory for all that a stop reads or writes. It lies beside the control socket, in
+    /// `/run`, so that no stop waits for a disk.
+    pub fn runtime_dir(&self) -> PathBuf {
+        self.control.with_extension("d")
+    }
+
     /// This node's number.
     pub fn id(&self) -> Result<NodeId, SettingsError> {
         let own = self.nodes.iter().find(|node| node.name == self.node);

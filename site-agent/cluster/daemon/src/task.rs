@@ -3,6 +3,7 @@
 mod acting;
 mod adopt;
 mod asks;
+mod cib_writer;
 mod done;
 mod dump;
 mod fencing;
@@ -43,9 +44,9 @@ use crate::journal::Disk;
 use crate::limits::{AGENT_NEWS, HEALTH, IDLE};
 use crate::locks::Lender;
 use crate::settings::File;
-use crate::store::{Rule, Store};
 use crate::view::{Fencings, MembershipView};
 use adopt::Running;
+use cib_writer::CibWriter;
 use done::Done;
 use dump::Dumps;
 use health::Health;
@@ -78,7 +79,7 @@ struct Task {
     belief: Duration,
     membership: Arc<Membership>,
     lender: Lender,
-    store: Store,
+    cib_writer: CibWriter,
     agents: Agents,
     /// The fencer with its devices and levels. It is rebuilt when these change.
     fencer: Option<(Fencer, Devices)>,
@@ -171,6 +172,7 @@ impl Task {
                     None => return self.membership.leave().await,
                 },
                 Some(write) = writes.recv() => self.written(&write),
+                Some(result) = self.cib_writer.completion() => self.cib_written(result).await,
                 verdict = self.arbitrator.next() => drop(self.membership.tell(verdict).await),
                 _ = news.tick(), if self.node.acts() => self.prolong().await,
                 _ = quorum.tick(), if self.file.guard.sbd.is_some() => self.tell_quorum().await,
@@ -189,6 +191,7 @@ impl Task {
                     guard.left().await;
                 }
                 self.membership.leave().await;
+                self.flush_cib().await;
                 return self.alerts.hooks.finish().await;
             }
         }
@@ -257,44 +260,53 @@ impl Task {
 
     async fn carry_out(&mut self) {
         while let Some(effect) = self.node.poll_effect() {
-            match effect {
-                Effect::Submit { tag, payload, guarantee } => {
-                    let message = Message { group: None, payload, guarantee };
-                    if let Ok(number) = self.membership.submit(message).await {
-                        self.tags.insert(number, tag);
-                    }
-                }
-                Effect::Card(card) => {
-                    let _ = self.membership.tell(tierce_ring::Input::Card(card)).await;
-                }
-                Effect::Order { call, order } => self.order(call, order),
-                Effect::Fence { call, node, action, why } => self.fence(call, node, &action, why),
-                Effect::Store => self.keep(),
-                Effect::Answer { number, result } => {
-                    if let Some(tell) = self.changes.remove(&number) {
-                        let _ = tell.send(result.map_err(Into::into));
-                    }
-                }
-                Effect::Tell(told) => tracing::info!(?told, "controller"),
-                Effect::Act(journal) => self.begin_agent(journal),
-                Effect::Rest(why) => self.end_agent(&why),
-                Effect::Keep(head, write) => {
-                    if let Err(why) = self.disk.write(head, write) {
-                        self.journal_fails(&why);
-                    }
-                }
-                Effect::Written { write, last } => {
-                    self.disk.owe((write, last));
-                    self.tell_written();
-                }
-                Effect::Reset => self.reset(),
-                Effect::Role(role) => tracing::info!(?role, "this node's part"),
-                Effect::Alarm(what) => self.alarm(what),
+            if let Some(effect) = self.cib_writer.admit(effect) {
+                self.apply(effect).await;
+            }
+            if self.cib_writer.is_full() {
+                self.flush_cib().await;
             }
         }
         self.lender.tell(self.node.held(), self.file.timing().token);
         self.tell_guard();
         self.alerts.look_at_attributes(self.node.cib());
+    }
+
+    async fn apply(&mut self, effect: Effect) {
+        match effect {
+            Effect::Submit { tag, payload, guarantee } => {
+                let message = Message { group: None, payload, guarantee };
+                if let Ok(number) = self.membership.submit(message).await {
+                    self.tags.insert(number, tag);
+                }
+            }
+            Effect::Card(card) => {
+                let _ = self.membership.tell(tierce_ring::Input::Card(card)).await;
+            }
+            Effect::Order { call, order } => self.order(call, order),
+            Effect::Fence { call, node, action, why } => self.fence(call, node, &action, why),
+            Effect::Store => self.keep(),
+            Effect::Answer { number, result } => {
+                if let Some(tell) = self.changes.remove(&number) {
+                    let _ = tell.send(result.map_err(Into::into));
+                }
+            }
+            Effect::Tell(told) => tracing::info!(?told, "controller"),
+            Effect::Act(journal) => self.begin_agent(journal),
+            Effect::Rest(why) => self.end_agent(&why),
+            Effect::Keep(head, write) => {
+                if let Err(why) = self.disk.write(head, write) {
+                    self.journal_fails(&why);
+                }
+            }
+            Effect::Written { write, last } => {
+                self.disk.owe((write, last));
+                self.tell_written();
+            }
+            Effect::Reset => self.reset(),
+            Effect::Role(role) => tracing::info!(?role, "this node's part"),
+            Effect::Alarm(what) => self.alarm(what),
+        }
     }
 
     fn alarm(&mut self, what: String) {
@@ -306,19 +318,13 @@ impl Task {
         self.alarms.drain(..old);
     }
 
-    /// kept-first: answers come after this effect.
     fn keep(&mut self) {
         self.end_needless_fencings();
         self.alerts.stored(self.node.cib());
         self.devices_due = true;
         self.running.needs = None;
         self.strays.search_soon();
-        let written = self.store.write(self.node.cib(), Rule::Any);
-        let before = std::mem::replace(&mut self.unkept, written.is_err());
-        match written {
-            Err(e) if !before => self.alarm(format!("the CIB is not kept on this node: {e}")),
-            _ => {}
-        }
+        self.write_cib();
     }
 
     fn reset(&mut self) {

@@ -1,6 +1,6 @@
 //! Records what runs under tickets on this node, so that another process can stop it.
 //!
-//! A resource is noted on disk before it starts. When a ticket's time is over, the node's process
+//! A resource is noted in /run before it starts. When a ticket's time is over, the node's process
 //! stops the resource, and the guard's `stop-ticket` checks that. It waits a while for the action
 //! under way, and then stops whatever is left.
 //!
@@ -104,8 +104,8 @@ fn read(path: &Path) -> Result<Option<(SystemTime, ResourceRecord)>, UnreadableR
     record::read(path, |text| Ok((fs::metadata(path)?.modified()?, serde_json::from_str(text)?)))
 }
 
-/// Removes the unreadable notes of a resource that a probe has found stopped. A power loss can
-/// leave such notes, and no stop would follow to remove them.
+/// Removes the unreadable notes of a resource that a probe has found stopped. No stop would
+/// follow to remove them.
 pub(crate) fn discard_unreadable(folder: &Path, rsc: &str) {
     for path in [true, false].map(|promoted| path(folder, rsc, promoted)) {
         if read(&path).is_err() {
@@ -183,7 +183,7 @@ async fn until_gone(folder: &Path, agents: &Agents, operation: &Operation) -> En
 /// node that is under way gets `patience` to finish. The error says what may still run.
 pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), SiteError> {
     let agents = Agents::resume(file, patience)?;
-    let (notes, unreadable) = dated(&file.folder);
+    let (notes, unreadable) = dated(&file.runtime_dir());
     let started_by = StartedBy::Node { probe_budget: patience / 4 };
     let env = (*agents.env).clone();
     let mut stop = EmergencyStop::new(&agents.executor, started_by, env, unreadable);
@@ -191,12 +191,12 @@ pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Resul
     let until = tokio::time::Instant::now() + patience;
     for (_, note) in notes.iter().filter(|(_, note)| note.tickets.iter().any(|t| t == ticket)) {
         let patience = until.saturating_duration_since(tokio::time::Instant::now());
-        let _turn = alone(&file.folder, &note.id, patience).await;
-        if !may_exist(&path(&file.folder, &note.id, note.promoted)) {
+        let _turn = alone(&file.runtime_dir(), &note.id, patience).await;
+        if !may_exist(&path(&file.runtime_dir(), &note.id, note.promoted)) {
             continue; // the node's process has done it
         }
         if stop.stop_recorded(note).await {
-            ended(&file.folder, &note.id, Task::Stop);
+            ended(&file.runtime_dir(), &note.id, Task::Stop);
             stopped.push(note.id.clone());
         }
     }

@@ -92,7 +92,7 @@ impl Service {
         term: Term,
     ) {
         if matches!(action, Action::Start | Action::Stop) {
-            super::trial::end(&self.data);
+            super::trial::end(&self.options.config);
         }
         if action == Action::Start {
             self.ready_names(index);

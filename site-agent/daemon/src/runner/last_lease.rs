@@ -25,8 +25,8 @@ pub(crate) struct Memory {
 
 impl Memory {
     /// Opens it and says what the agent before had: the deadline of its last lease in this boot.
-    pub(crate) fn open(data: &Path) -> (Self, Option<HolderTime>) {
-        let path = data.join("runner.lease");
+    pub(crate) fn open(runtime_dir: &Path) -> (Self, Option<HolderTime>) {
+        let path = runtime_dir.join("runner.lease");
         let boot = tierce_sys::boot_id().unwrap_or_default();
         let before = std::fs::read_to_string(&path).ok().and_then(|text| {
             let (of, at) = text.trim().split_once(' ')?;

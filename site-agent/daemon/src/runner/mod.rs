@@ -337,14 +337,6 @@ pub enum RunnerError {
     /// The executor cannot be set up.
     #[error("{0}; this site can run nothing; correct it and start the agent again")]
     Executor(#[from] tierce_executor::Error),
-    /// The data directory cannot be used.
-    #[error("{}: {source}; this site can run nothing; check the directory", path.display())]
-    Data {
-        /// What was to be made.
-        path: PathBuf,
-        /// What the system said.
-        source: std::io::Error,
-    },
 }
 
 /// The runner itself is a task; this is how it begins.
@@ -358,9 +350,6 @@ impl Runner {
     pub fn start(
         options: RunnerOptions,
     ) -> Result<(RunnerHandle, mpsc::Receiver<RunnerEvent>), RunnerError> {
-        let locks = options.config.data.join("locks");
-        std::fs::create_dir_all(&locks)
-            .map_err(|source| RunnerError::Data { path: locks, source })?;
         let executor = tierce_executor::Executor::resume(options.executor.clone(), Duration::MAX)?;
         let (events, receiver) = mpsc::channel(limits::EVENT_CHANNEL);
         let handle = RunnerHandle { mailbox: Arc::default(), backend: options.backend.clone() };

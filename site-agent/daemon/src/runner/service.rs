@@ -146,7 +146,6 @@ enum Woken {
 pub(super) struct Service {
     pub(super) timing: Timing,
     pub(super) site: String,
-    pub(super) data: PathBuf,
     pub(super) options: RunnerOptions,
     /// The settings for the guard's stop command ([`tierce_config::Config::keep`]).
     pub(super) stop_config: PathBuf,
@@ -193,7 +192,7 @@ impl Service {
         events: mpsc::Sender<RunnerEvent>,
     ) -> Self {
         let (config, timing) = (&options.config, options.timing);
-        let (memory, before) = Memory::open(&config.data);
+        let (memory, before) = Memory::open(&config.runtime_dir());
         let now = clock::now();
         let backend = options.backend.clone();
         let grace = grace(backend.agent_role(), &timing, now, before);
@@ -204,7 +203,6 @@ impl Service {
             protection: ProtectionInputs::default(),
             timing,
             site: config.site.clone(),
-            data: config.data.clone(),
             stop_config: options.config_path.clone(),
             guard: guard::link(config, &timing),
             kernel: KernelLeases::new(&executor.settings().owner),

@@ -81,7 +81,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     let local = Setting { routes: Vec::new(), dns: None, ..setting.clone() };
     endpoints.prepare(&local);
     let shut = endpoints.shut(&local);
-    super::trial::end(&config.data);
+    super::trial::end(config);
     let _turn = turn(&lock_path(executor.settings(), name), LOCK_WAIT).await;
 
     let has_tagged_resources = tag::is_needed(executor.settings(), name);

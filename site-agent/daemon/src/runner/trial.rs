@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -35,9 +36,9 @@ const NEEDS: [(&str, &[&str]); 3] = [
     ("a daemon of the machine", &["docker", "docker-compose", "podman", "lxc", "VirtualDomain"]),
 ];
 
-/// The file that the first process of a trial locks. `data` is the agent's directory.
-fn lock_path(data: &Path) -> PathBuf {
-    data.join("locks/trial")
+/// The file that the first process of a trial locks.
+fn lock_path(config: &Config) -> PathBuf {
+    config.runtime_dir().join("trial.lock")
 }
 
 fn whole_file() -> libc::flock {
@@ -47,16 +48,16 @@ fn whole_file() -> libc::flock {
 
 /// Registers this process as the trial until the file is closed. It must obey SIGTERM at once.
 pub fn register(config: &Config) -> io::Result<File> {
-    let file = File::options().create(true).append(true).open(lock_path(&config.data))?;
+    let file = File::options().create(true).append(true).mode(0o600).open(lock_path(config))?;
     fcntl(&file, FcntlArg::F_SETLK(&whole_file()))?;
     Ok(file)
 }
 
 /// Ends the trial, if one runs, and does not wait. A resource agent could take the trial's
 /// processes for its own, and the trial uses memory and disks that a real start needs.
-pub(super) fn end(data: &Path) {
+pub(super) fn end(config: &Config) {
     let mut lock = whole_file();
-    let Ok(file) = File::open(lock_path(data)) else { return };
+    let Ok(file) = File::open(lock_path(config)) else { return };
     // The kernel names the holder of the lock, so the number cannot be stale.
     if fcntl(&file, FcntlArg::F_GETLK(&mut lock)).is_ok() && lock.l_pid > 0 {
         let _ = kill(Pid::from_raw(lock.l_pid), Signal::SIGTERM); // it may have ended by itself

@@ -113,7 +113,7 @@ fn machine(config: &Config, seen: &Seen) -> Result<String, Obstacle> {
         Err(Obstacle::RemoteAgent { site: site.clone(), agent: agent.clone() })
     } else if config.cluster.is_some() {
         Err(Obstacle::Clustered)
-    } else if !nix::unistd::geteuid().is_root() || !is_roots(config.data.join("locks")) {
+    } else if !nix::unistd::geteuid().is_root() || !is_roots(config.runtime_dir()) {
         Err(Obstacle::NotRoot)
     } else {
         Ok(format!("the trial runs on this machine, at {site}"))

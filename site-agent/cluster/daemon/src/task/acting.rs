@@ -99,7 +99,11 @@ impl Task {
 
     /// What a full disk did not take is written when it has room again.
     pub(super) fn mend_disk(&mut self) {
-        if !(self.disk.is_broken() || self.unkept) || clock().since < self.mend_at {
+        // The whole journal would repeat the records that wait for the CIB.
+        if self.cib_writer.is_writing()
+            || !(self.disk.is_broken() || self.unkept)
+            || clock().since < self.mend_at
+        {
             return;
         }
         self.mend_at = clock().since + MEND_AGAIN;

@@ -151,7 +151,7 @@ impl Task {
 
     /// Writes unreadable notes again from memory, and returns the path of one that is left.
     pub(super) fn repair_notes(&mut self) -> Option<PathBuf> {
-        let (guard, folder) = (self.guard.as_mut()?, &self.file.folder);
+        let (guard, folder) = (self.guard.as_mut()?, &self.file.runtime_dir());
         let (_, mut unreadable) = ticket_resources::dated(folder);
         if unreadable.is_empty() && !guard.has_unreadable_record() {
             return None;
@@ -172,7 +172,7 @@ impl Task {
 
     fn adopt(&mut self) -> Result<(), AdoptError> {
         let Some(guard) = &mut self.guard else { return Ok(()) };
-        let (now, folder, mut held) = (clock(), &self.file.folder, self.node.held());
+        let (now, folder, mut held) = (clock(), &self.file.runtime_dir(), self.node.held());
         let Running { all, needs, again } = &mut self.running;
         held.retain(|held| now.since < held.until);
         if held.is_empty() || now.since < *again || self.node.role() == Role::Joining {

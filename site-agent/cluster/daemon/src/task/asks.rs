@@ -109,7 +109,11 @@ impl Task {
     /// Gives the core a numbered input, whose answer goes to `ack`.
     fn step_awaited(&mut self, ack: Ack, input: impl FnOnce(u64) -> Input) {
         let number = self.awaited(Some(ack));
-        self.node.step(clock(), input(number));
+        let input = input(number);
+        if matches!(input, Input::Patch { .. } | Input::Push { .. } | Input::Forget { .. }) {
+            self.cib_writer.durable_requests.insert(number);
+        }
+        self.node.step(clock(), input);
     }
 
     fn patch_cib(&mut self, text: String, reply: Ack) {

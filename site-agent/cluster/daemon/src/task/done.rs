@@ -76,7 +76,7 @@ impl Task {
                 if (record.task, ending.rc) == (OperationTask::Monitor, 7)
                     && !self.running.resources().contains(&record.rsc)
                 {
-                    ticket_resources::discard_unreadable(&self.file.folder, &record.rsc);
+                    ticket_resources::discard_unreadable(&self.file.runtime_dir(), &record.rsc);
                 }
                 return self.done(Done::Ended { call, ending });
             }
@@ -106,8 +106,8 @@ impl Task {
                     }
                 }
                 if let Some((rsc, task)) = ended.filter(|_| ending.rc == 0) {
-                    ticket_resources::ended(&self.file.folder, &rsc, task);
-                    self.guard.iter_mut().for_each(|guard| guard.look(&self.file.folder));
+                    ticket_resources::ended(&self.file.runtime_dir(), &rsc, task);
+                    self.guard.iter_mut().for_each(|guard| guard.look(&self.file.runtime_dir()));
                 }
                 Input::Ended { call, ending }
             }
@@ -136,6 +136,7 @@ impl Task {
                     return drop(tell.send(Err(why)));
                 }
                 let number = self.awaited(Some(tell));
+                self.cib_writer.durable_requests.insert(number);
                 let changes = vec![word.change(None), Change::Fenced { node: word.node }];
                 Input::Status { number, changes }
             }

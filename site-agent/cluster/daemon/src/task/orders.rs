@@ -67,7 +67,7 @@ impl Task {
         self.running.ordered(&operation, !held.is_empty());
         let until = held.iter().map(|h| h.until).min();
         let (agents, guarded) = (self.agents.under(&held), self.guarded(&operation, held));
-        let folder = self.file.folder.clone();
+        let folder = self.file.runtime_dir();
         self.work.spawn(async move {
             let not_begun = |why: String| actions::ending(1, None, why, Duration::ZERO);
             let is_over = || until.is_some_and(|until| until <= clock().since);
@@ -113,7 +113,7 @@ impl Task {
     /// The cluster forgets that these resources ran here, and probes them. That is no failure.
     pub(super) fn stopped_by_guard(&mut self, mut resources: Vec<String>) {
         // What is noted has been started again since.
-        resources.retain(|rsc| !ticket_resources::noted(&self.file.folder, rsc));
+        resources.retain(|rsc| !ticket_resources::noted(&self.file.runtime_dir(), rsc));
         let mut changes = Vec::new();
         for rsc in resources {
             self.alarm(format!("the guard has stopped {rsc}: its lease ran out"));
@@ -125,7 +125,7 @@ impl Task {
                 rsc,
             });
         }
-        self.guard.iter_mut().for_each(|guard| guard.look(&self.file.folder));
+        self.guard.iter_mut().for_each(|guard| guard.look(&self.file.runtime_dir()));
         self.submit_status(changes);
     }
 
@@ -135,9 +135,9 @@ impl Task {
         if held.is_empty() {
             return Vec::new();
         }
-        if let Err(e) = ticket_resources::note(&self.file.folder, operation) {
+        if let Err(e) = ticket_resources::note(&self.file.runtime_dir(), operation) {
             let (tell, told) = oneshot::channel();
-            let _ = tell.send(Err(Unguarded::NotNoted(self.file.folder.clone(), e)));
+            let _ = tell.send(Err(Unguarded::NotNoted(self.file.runtime_dir(), e)));
             return vec![told];
         }
         held.into_iter().map(|held| guard.begin(held)).collect()

@@ -1,7 +1,6 @@
 //! Opens what a node needs, and starts its task.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use tierce_transport::Membership;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{Dumps, Health, Running, Strays, Task, Underway};
+use super::{CibWriter, Dumps, Health, Running, Strays, Task, Underway};
 use crate::actions::Agents;
 use crate::agent;
 use crate::alerts::Alerts;
@@ -30,8 +29,8 @@ use crate::view::Fencings;
 
 impl Site {
     /// Joins the site. Needs a tokio runtime. A node without a CIB begins with an empty one, and
-    /// takes that of the others. `path`: where the file is, for the node's guard.
-    pub async fn start(file: &File, path: &Path) -> Result<Self, SiteError> {
+    /// takes that of the others.
+    pub async fn start(file: &File) -> Result<Self, SiteError> {
         let store = Store::open(&file.folder)?;
         let doc = match store.read()? {
             Some(doc) => doc,
@@ -42,7 +41,7 @@ impl Site {
         let mut guard = match &file.guard {
             settings if settings.last_resort == GuardMode::Off => None,
             settings => Some(
-                Guard::new(settings.clone(), file, path, agents.executor.settings().clone())
+                Guard::new(settings.clone(), file, agents.executor.settings().clone())
                     .map_err(SiteError::Guard)?,
             ),
         };
@@ -76,7 +75,7 @@ impl Site {
             belief,
             membership,
             lender: lender.map_err(SiteError::Locks)?,
-            store,
+            cib_writer: CibWriter::new(store),
             agents,
             fencer: None,
             devices_due: true,
@@ -84,7 +83,7 @@ impl Site {
             work: JoinSet::new(),
             recurring: BTreeMap::new(),
             underway: Underway::default(),
-            running: Running::read(&file.folder),
+            running: Running::read(&file.runtime_dir()),
             strays: Strays::default(),
             tags: BTreeMap::new(),
             changes: BTreeMap::new(),

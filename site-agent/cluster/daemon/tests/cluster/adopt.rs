@@ -41,7 +41,9 @@ fn the_guard_of_a_frozen_node_stops_what_was_tied_or_found_and_not_what_was_unti
     let file = |n: usize, path: &str| sites.node(n).machine().file(path).unwrap();
     let mark = |n, id: &str| file(n, &format!("/run/resource-agents/Dummy-{id}.state"));
     let runs = |id: &str| machines(0).find(|n| mark(*n, id).exists());
-    let noted = |n, id| std::fs::exists(sites.file(n, &format!("under-tickets/{id}"))).unwrap();
+    let noted = |n, id| {
+        std::fs::exists(file(n, &format!("/run/tierce/site.d/under-tickets/{id}"))).unwrap()
+    };
     let tied = wait(&sites, "it runs without a ticket", || runs("tied"));
     let untied = wait(&sites, "it runs under the ticket", || runs("untied"));
     assert!(noted(untied, "untied") && !noted(tied, "tied"));

@@ -1,8 +1,8 @@
 //! Leases, which make an endpoint close by itself unless somebody extends them.
 //!
 //! Under a plain cluster manager, no daemon renews the kernel's timeouts. So the recurring monitor
-//! does it: it runs only while the manager is alive and wants the resource. This is the only change
-//! that a monitor makes (docs/decisions/0010-a-monitor-may-extend-a-lease.md). A probe never
+//! does it: it runs only while the manager is alive and wants the resource. The reasons are in
+//! docs/decisions/0010-a-monitor-may-extend-a-lease.md. A probe never
 //! extends a lease, and a monitor never reopens a closed endpoint.
 
 use std::time::Duration;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tierce_sys::clock::{boottime, monotonic};
 
 /// An instant of `CLOCK_BOOTTIME` on this node, in nanoseconds: the end of a lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Deadline(pub u64);
 
 impl Deadline {

@@ -1,6 +1,9 @@
 //! The gate: which service addresses are guarded, and until when each is open.
 
+pub(crate) mod repair;
+
 use crate::clock::{Deadline, JumpDetector};
+use crate::intent::Intents;
 use crate::limits::{MAX_ADDRESSES, MAX_ELEMENTS, MAX_OPEN, MIN_OPEN, UNTIL_SHUT};
 use crate::nl::{Family, Socket};
 use crate::ruleset::{
@@ -154,13 +157,26 @@ pub struct Gate {
     /// The guarded addresses. True if an element was added and has not been removed.
     addresses: BTreeMap<IpAddr, bool>,
     clocks: JumpDetector,
+    intents: Option<Intents>,
 }
 
 impl Gate {
     /// Creates the table, or adopts one that an earlier process left. Its guarded addresses stay
     /// guarded, and its open ones stay open until they expire.
     pub fn open(options: Options) -> Result<Self, GateError> {
-        let mut gate = Self::connect(options.scope)?;
+        Self::set_up(Self::connect(options.scope, None)?, options.renewal)
+    }
+
+    /// The same with default options. Each change is recorded in `intents`, so that any process can
+    /// repair the gate. A change that finds the tables missing repairs them first.
+    pub fn open_recorded(intents: Intents) -> Result<Self, GateError> {
+        let mut gate = Self::connect(Scope::default(), Some(intents))?;
+        // The set-up reports a lasting error, or replaces the table that has caused it.
+        let _ = gate.repair();
+        Self::set_up(gate, Renewal::Auto)
+    }
+
+    fn set_up(mut gate: Self, renewal: Renewal) -> Result<Self, GateError> {
         gate.lay_out(Table::Inet)?;
         gate.arp = match gate.lay_out(Table::Arp) {
             Ok(()) => true,
@@ -174,7 +190,7 @@ impl Gate {
         if !found.rules {
             return Err(GateError::TableGone);
         }
-        gate.update = match options.renewal {
+        gate.update = match renewal {
             Renewal::Auto => found.update_in_place,
             Renewal::Update => true,
             Renewal::Replace => false,
@@ -185,7 +201,7 @@ impl Gate {
     /// Reads the gate's state from the kernel. It changes nothing and runs no self-test. Returns
     /// `None` if no gate was ever set up.
     pub fn look() -> Result<Option<Standing>, GateError> {
-        let mut gate = Self::connect(Scope::default())?;
+        let mut gate = Self::connect(Scope::default(), None)?;
         let sets = gate.sets(Table::Inet)?;
         let laid_out = |scope: &Scope| sets.iter().any(|name| name == marker(Table::Inet, *scope));
         let scope = [Scope::Everything, Scope::HostOnly].into_iter().find(laid_out);
@@ -197,7 +213,7 @@ impl Gate {
         Ok(Some(Standing { rules: gate.rules_stand()?, addresses: gate.state()? }))
     }
 
-    fn connect(scope: Scope) -> Result<Self, GateError> {
+    fn connect(scope: Scope, intents: Option<Intents>) -> Result<Self, GateError> {
         Ok(Self {
             socket: Socket::open(Family::Netfilter).map_err(at("socket"))?,
             scope,
@@ -205,24 +221,29 @@ impl Gate {
             update: false,
             addresses: BTreeMap::new(),
             clocks: JumpDetector::new(),
+            intents,
         })
     }
 
     /// Puts an address under guard: shut until renewed.
     pub fn protect(&mut self, address: IpAddr) -> Result<(), GateError> {
-        if self.addresses.contains_key(&address) {
-            return Ok(());
+        if !self.addresses.contains_key(&address) {
+            if self.addresses.len() >= MAX_ADDRESSES {
+                return Err(GateError::TooMany(address));
+            }
+            self.with_repair(|gate| gate.add_guarded(address))?;
+            self.addresses.insert(address, false);
         }
-        if self.addresses.len() >= MAX_ADDRESSES {
-            return Err(GateError::TooMany(address));
-        }
+        self.record(&[address], |_| {});
+        Ok(())
+    }
+
+    fn add_guarded(&mut self, address: IpAddr) -> Result<(), GateError> {
         self.everywhere("protect", |batch, table| {
             if belongs(table, address) {
                 batch.add(table, set_name(false, address.is_ipv6()), &[address], None);
             }
-        })?;
-        self.addresses.insert(address, false);
-        Ok(())
+        })
     }
 
     /// Sets what clients get while the address is shut. The default, also in a new table, is no
@@ -232,15 +253,15 @@ impl Gate {
             return Err(GateError::NotGuarded(address));
         }
         let set = refused_set(address.is_ipv6());
-        let done = self.transaction(|batch| match what {
-            WhenShut::Reject => batch.add(Table::Inet, set, &[address], None),
-            WhenShut::Drop => batch.delete(Table::Inet, set, &[address]),
-        });
-        match done {
-            // It was not there.
-            Err(Errno::ENOENT) if what == WhenShut::Drop => Ok(()),
-            done => done.map_err(|errno| gone_or("refuse", errno)),
+        if what == WhenShut::Reject {
+            self.with_repair(|gate| {
+                gate.one("refuse", |batch| batch.add(Table::Inet, set, &[address], None))
+            })?;
+            self.record(&[address], |intent| intent.rejects = true);
+            return Ok(());
         }
+        let has_changed = self.record(&[address], |intent| intent.rejects = false);
+        self.delete_from(Table::Inet, set, address, has_changed)
     }
 
     /// Stops guarding the address. Its traffic then passes, whoever holds the ticket.
@@ -250,11 +271,10 @@ impl Gate {
         }
         self.shut(address)?;
         self.when_shut(address, WhenShut::Drop)?;
-        self.everywhere("unprotect", |batch, table| {
-            if belongs(table, address) {
-                batch.delete(table, set_name(false, address.is_ipv6()), &[address]);
-            }
-        })?;
+        if let Some(intents) = &self.intents {
+            intents.remove(address);
+        }
+        self.delete_element(set_name(false, address.is_ipv6()), address, self.intents.is_some())?;
         self.addresses.remove(&address);
         Ok(())
     }
@@ -274,7 +294,6 @@ impl Gate {
             self.shut_all()?; // jump-shuts: first shut, then ask
             return Err(GateError::ClockJumped(jump));
         }
-        // never-longer: read last, rounded down.
         let left = deadline.remaining();
         if left < MIN_OPEN {
             return Err(GateError::TooLate(left));
@@ -282,37 +301,49 @@ impl Gate {
         if left > MAX_OPEN {
             return Err(GateError::TooLong(left));
         }
-        self.renew_all(addresses, left)
+        self.renew_all(addresses, deadline)
     }
 
     /// Opens addresses until they are shut explicitly; the kernel does not shut them. This is for
     /// holders without a lease, which somebody else stops when the ticket goes.
     pub fn open_until_shut(&mut self, addresses: &[IpAddr]) -> Result<(), GateError> {
-        self.renew_all(addresses, UNTIL_SHUT)
+        self.renew_all(addresses, Deadline::after(UNTIL_SHUT))
     }
 
-    fn renew_all(&mut self, addresses: &[IpAddr], left: Duration) -> Result<(), GateError> {
+    fn renew_all(&mut self, addresses: &[IpAddr], deadline: Deadline) -> Result<(), GateError> {
         let missing = addresses.iter().find(|address| !self.addresses.contains_key(address));
         if let Some(missing) = missing {
             return Err(GateError::NotGuarded(*missing));
         }
+        // An intent never allows more than the kernel is known to allow.
+        self.record(addresses, |intent| intent.open_until = intent.open_until.min(deadline));
         for chunk in addresses.chunks(MAX_ELEMENTS) {
-            self.renew_chunk(chunk, left)?;
+            match self.renew_chunk(chunk, deadline) {
+                Err(GateError::TableGone) => {
+                    self.repair()?;
+                    self.renew_chunk(chunk, deadline)?;
+                    // The repair has missed an address whose intent could not be written.
+                    chunk.iter().try_for_each(|address| self.add_guarded(*address))?;
+                }
+                result => result?,
+            }
         }
+        self.record(addresses, |intent| intent.open_until = deadline);
         Ok(())
     }
 
-    fn renew_chunk(&mut self, addresses: &[IpAddr], left: Duration) -> Result<(), GateError> {
+    fn renew_chunk(&mut self, addresses: &[IpAddr], deadline: Deadline) -> Result<(), GateError> {
         let known = |address: &IpAddr| self.addresses.get(address) == Some(&true);
         let replace = !self.update && addresses.iter().any(known);
-        let result = self.add_open(addresses, left, replace);
+        let result = self.add_open(addresses, deadline, replace);
         let result = match result {
             // An element that we wanted to replace has expired, so there is nothing to delete.
             Err(GateError::TableGone) if replace => {
                 for address in addresses {
-                    self.shut(*address)?;
+                    self.delete_element(set_name(true, address.is_ipv6()), *address, false)?;
+                    self.addresses.insert(*address, false);
                 }
-                self.add_open(addresses, left, false)
+                self.add_open(addresses, deadline, false)
             }
             other => other,
         };
@@ -326,9 +357,14 @@ impl Gate {
     fn add_open(
         &mut self,
         addresses: &[IpAddr],
-        left: Duration,
+        deadline: Deadline,
         replace: bool,
     ) -> Result<(), GateError> {
+        // never-longer: read last, rounded down.
+        let left = deadline.remaining();
+        if left < MIN_OPEN {
+            return Err(GateError::TooLate(left));
+        }
         let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = addresses.iter().partition(|a| a.is_ipv4());
         let held = |list: &[IpAddr]| -> Vec<IpAddr> {
             let held = |a: &&IpAddr| replace && self.addresses.get(a) == Some(&true);
@@ -354,19 +390,39 @@ impl Gate {
         if !self.addresses.contains_key(&address) {
             return Err(GateError::NotGuarded(address));
         }
-        // One batch per table: an element that has expired in one must not keep the other open.
-        for table in self.tables() {
-            if !belongs(table, address) {
-                continue;
-            }
-            let set = set_name(true, address.is_ipv6());
-            match self.transaction(|batch| batch.delete(table, set, &[address])) {
-                Ok(()) | Err(Errno::ENOENT) => {}
-                Err(errno) => return Err(at("shut")(errno)),
-            }
-        }
+        let has_changed = self.record(&[address], |intent| intent.open_until = Deadline(0));
+        self.delete_element(set_name(true, address.is_ipv6()), address, has_changed)?;
         self.addresses.insert(address, false);
         Ok(())
+    }
+
+    /// One batch per table: an element that has expired in one must not keep the other open.
+    fn delete_element(
+        &mut self,
+        set: &str,
+        address: IpAddr,
+        was_intended: bool,
+    ) -> Result<(), GateError> {
+        let mut tables = self.tables().into_iter().filter(|table| belongs(*table, address));
+        tables.try_for_each(|table| self.delete_from(table, set, address, was_intended))
+    }
+
+    /// `was_intended`: a repair that has read the old intent may be about to add the element.
+    fn delete_from(
+        &mut self,
+        table: Table,
+        set: &str,
+        address: IpAddr,
+        was_intended: bool,
+    ) -> Result<(), GateError> {
+        match self.transaction(|batch| batch.delete(table, set, &[address])) {
+            Err(Errno::ENOENT) if was_intended => {
+                self.advance_generation()?;
+                self.delete_from(table, set, address, false)
+            }
+            Ok(()) | Err(Errno::ENOENT) => Ok(()),
+            Err(errno) => Err(at("shut")(errno)),
+        }
     }
 
     /// Shuts every guarded address now; tries all, and returns the first failure.
@@ -519,20 +575,16 @@ impl Gate {
     }
 
     fn rules_stand(&mut self) -> Result<bool, GateError> {
-        let mut rules = self.count_rules(Table::Inet)? == rule_count(Table::Inet, self.scope);
-        if self.arp {
-            rules &= self.count_rules(Table::Arp)? == rule_count(Table::Arp, self.scope);
-        }
-        Ok(rules)
+        Ok(self.has_rules(Table::Inet)? && (!self.arp || self.has_rules(Table::Arp)?))
     }
 
-    fn count_rules(&mut self, table: Table) -> Result<usize, GateError> {
+    fn has_rules(&mut self, table: Table) -> Result<bool, GateError> {
         let mut count = 0;
         let seq = self.socket.next_seq();
         ask(&mut self.socket.out, seq, Op::GetRule, table, None);
         let result = self.socket.dump(seq, |_| count += 1);
         result.map_err(|errno| gone_or("read the rules", errno))?;
-        Ok(count)
+        Ok(count == rule_count(table, self.scope))
     }
 }
 

@@ -19,8 +19,8 @@
 //! - `jump-shuts`: if `CLOCK_BOOTTIME` has jumped against `CLOCK_MONOTONIC`, the machine was
 //!   suspended, and so were the kernel's timeouts. Everything is then shut before any renewal.
 //!
-//! The gate cannot keep another tool from deleting the table (`nft flush ruleset`). The next
-//! renewal then fails with [`GateError::TableGone`], within one renewal period.
+//! The gate cannot keep another tool from deleting the table (`nft flush ruleset`). A
+//! [`Repairer`] restores it from the [`Intents`] that [`Gate::open_recorded`] keeps.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
@@ -31,6 +31,8 @@ mod flows;
 pub mod fuse;
 #[forbid(unsafe_code)]
 mod gate;
+#[forbid(unsafe_code)]
+mod intent;
 pub mod limits;
 #[forbid(unsafe_code)]
 pub mod nl;
@@ -40,7 +42,8 @@ pub mod vip;
 
 pub use clock::Deadline;
 pub use flows::forget_flows;
-pub use gate::try_out;
 pub use gate::{
     Gate, GateError, Guarded, Options, Renewal, Scope, SelfTest, Standing, Trial, WhenShut,
 };
+pub use gate::{repair::Repairer, try_out};
+pub use intent::Intents;

@@ -22,3 +22,5 @@ pub const CLOCK_JUMP: Duration = Duration::from_millis(50);
 pub const RECEIVE: usize = 32 * 1024;
 /// The most packets in one answer. A dump of [`MAX_ADDRESSES`] needs far fewer.
 pub const MAX_PIECES: usize = 256;
+/// How often a repair begins anew because the ruleset has changed meanwhile.
+pub const REPAIR_ATTEMPTS: usize = 8;

@@ -39,11 +39,13 @@ pub(crate) enum Op {
     NewChain = 3,
     NewRule = 6,
     GetRule = 7,
+    DelRule = 8,
     NewSet = 9,
     GetSet = 10,
     NewElements = 12,
     GetElements = 13,
     DelElements = 14,
+    GetGeneration = 16,
 }
 
 /// Which table.
@@ -101,6 +103,11 @@ impl<'a> Batch<'a> {
         Self { out, outer: seq, last: seq }
     }
 
+    /// Makes the batch fail with `ERESTART` in any other generation. It precedes the operations.
+    pub(crate) fn require_generation(&mut self, generation: u32) {
+        self.out.be32(1, generation);
+    }
+
     /// Ends the batch; returns the sequence numbers of envelope, first and last operation.
     pub(crate) fn end(self) -> (u32, u32, u32) {
         let end = self.last.wrapping_add(1);
@@ -119,10 +126,11 @@ impl<'a> Batch<'a> {
         self.out.text(1, TABLE);
     }
 
-    /// Creates everything in one table. Existing parts are left alone, but rules would be
-    /// duplicated. So use it only if the table does not exist, or is deleted in the same batch.
+    /// Creates everything in one table. It replaces existing rules, and keeps existing elements.
     pub(crate) fn create(&mut self, table: Table, scope: Scope) {
         self.op(Op::NewTable, CREATE, table);
+        self.out.text(1, TABLE);
+        self.op(Op::DelRule, 0, table);
         self.out.text(1, TABLE);
         let families: &[bool] = if table == Table::Inet { &[false, true] } else { &[false] };
         let mut id = 0;
@@ -241,6 +249,14 @@ impl<'a> Batch<'a> {
                 });
             }
         });
+    }
+}
+
+/// Changes the ruleset's generation and nothing else, also while the gate's tables are missing.
+pub(crate) fn touch(batch: &mut Batch<'_>) {
+    for (op, flags) in [(Op::NewTable, CREATE), (Op::DelTable, 0)] {
+        batch.op(op, flags, Table::Inet);
+        batch.out.text(1, "tierce-touch");
     }
 }
 
@@ -411,6 +427,17 @@ pub(crate) fn ask(out: &mut Messages, seq: u32, op: Op, table: Table, set: Optio
     if let Some(set) = set {
         out.text(2, set);
     }
+}
+
+/// Writes a request for the ruleset's generation, which each transaction advances.
+pub(crate) fn ask_generation(out: &mut Messages, seq: u32) {
+    out.clear();
+    out.begin(SUBSYSTEM | Op::GetGeneration as u16, REQUEST | ACK, seq, &[0; 4]);
+}
+
+/// The number in an answer to [`Op::GetGeneration`].
+pub(crate) fn generation_in(body: &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(attr(body.get(4..)?, 1)?.try_into().ok()?))
 }
 
 /// The name in an answer to [`Op::GetSet`].

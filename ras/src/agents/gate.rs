@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tierce_gate::{Deadline, Gate, GateError, Options, Standing, WhenShut, forget_flows};
+use tierce_gate::{Deadline, Gate, GateError, Intents, Repairer, Standing, WhenShut, forget_flows};
 
 use super::Agent;
 use crate::about::{About, LEASE, Parameter, TICKET, action, monitor};
@@ -99,6 +99,10 @@ impl Agent for GateAgent {
     }
 
     async fn monitor(&self, call: &Call) -> Result<Health> {
+        // A reload of the firewall is no reason to restart the service. A probe changes nothing.
+        if call.interval.is_some() {
+            Repairer::new(Intents::new(&call.dir)).repair()?;
+        }
         let standing = Gate::look()?;
         let Some(standing) = standing else {
             return match call.interval {
@@ -166,7 +170,7 @@ impl GateAgent {
         let lock = files::lock(&path, call.deadline).await?;
         let busy = || Failure::error("another process works on the gate; nothing was done; repeat");
         let _lock = lock.ok_or_else(busy)?;
-        let mut gate = Gate::open(Options::default())?;
+        let mut gate = Gate::open_recorded(Intents::new(&call.dir))?;
         for address in &self.addresses {
             gate.protect(*address)?;
             gate.when_shut(*address, self.when_shut)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
 use tierce_gate::vip::Vip;
-use tierce_gate::{Deadline, Gate, Options};
+use tierce_gate::{Deadline, Gate, Intents};
 use tierce_lock::wire::{self, HELPER, Name, Standing};
 use tokio::time::{Instant, sleep};
 
@@ -95,7 +95,7 @@ impl Instance {
         let path = call.dir.join("tierce-gate.lock");
         let lock = files::lock(&path, Instant::now() + ONE_QUESTION).await?;
         let _lock = lock.ok_or_else(|| Failure::error("another process works on the gate"))?;
-        Ok(Gate::open(Options::default())?)
+        Ok(Gate::open_recorded(Intents::new(&call.dir))?)
     }
 
     /// Puts new public addresses under the gate and into `pool`, and notes them for the stop.

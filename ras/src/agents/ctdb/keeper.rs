@@ -188,11 +188,6 @@ impl Keeper<'_> {
                     pool.iter().try_for_each(|address| gate.shut(*address))?;
                 }
                 Ok(()) | Err(GateError::TooLate(_)) => {}
-                // A reload of the firewall has removed the table.
-                Err(GateError::TableGone) => {
-                    *gate = self.it.gate(call).await?;
-                    pool.iter().try_for_each(|address| gate.protect(*address))?;
-                }
                 Err(error) => return Err(error.into()),
             }
             open = until;

@@ -17,7 +17,7 @@ use tierce_config::GateMode;
 use tierce_config::{AddressConfig, Config, DnsConfig, RouteConfig};
 use tierce_dns::Prepared;
 use tierce_gate::vip::{ANNOUNCE_AT, Link, Vip, VipError};
-use tierce_gate::{Deadline, Gate, GateError, Options, forget_flows};
+use tierce_gate::{Deadline, Gate, GateError, Intents, forget_flows};
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
@@ -67,6 +67,7 @@ enum Kernel<T> {
 pub(crate) struct Endpoints {
     site: String,
     gate: Kernel<Gate>,
+    intents: Intents,
     vip: Kernel<Vip>,
     routes: Routes,
     /// What went wrong with the gate last, if it did: it is said in every status line.
@@ -74,9 +75,10 @@ pub(crate) struct Endpoints {
 }
 
 impl Endpoints {
-    pub(crate) fn new(site: &str) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         Self {
-            site: site.to_owned(),
+            site: config.site.clone(),
+            intents: Intents::new(&config.runtime_dir()),
             gate: Kernel::Unused,
             vip: Kernel::Unused,
             routes: Routes::default(),
@@ -118,7 +120,7 @@ impl Endpoints {
 
     fn protect(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
         if matches!(self.gate, Kernel::Unused) {
-            self.gate = match Gate::open(Options::default()) {
+            self.gate = match Gate::open_recorded(self.intents.clone()) {
                 Ok(gate) => Kernel::Ready(gate),
                 Err(error) => Kernel::Missing(error.to_string()),
             };
@@ -137,9 +139,10 @@ impl Endpoints {
 
     /// Removes an address from the gate, which would otherwise drop its packets for ever.
     pub(crate) fn unguard(&mut self, address: IpAddr) {
+        self.intents.remove(address);
         if matches!(self.gate, Kernel::Unused)
             && let Ok(Some(_)) = Gate::look()
-            && let Ok(gate) = Gate::open(Options::default())
+            && let Ok(gate) = Gate::open_recorded(self.intents.clone())
         {
             self.gate = Kernel::Ready(gate);
         }
@@ -187,18 +190,7 @@ impl Endpoints {
             // If the gate is required, `prepare` has already forbidden the start.
             return if required { Err(EndpointError::NoGate) } else { Ok(()) };
         };
-        let opened = match gate.renew(address.ip, Deadline(until.as_nanos())) {
-            // Somebody has flushed the rules. Recreate them, once.
-            Err(GateError::TableGone) => {
-                self.gate = Kernel::Unused;
-                self.protect(address)?;
-                match &mut self.gate {
-                    Kernel::Ready(gate) => gate.renew(address.ip, Deadline(until.as_nanos())),
-                    _ => Err(GateError::TableGone),
-                }
-            }
-            other => other,
-        };
+        let opened = gate.renew(address.ip, Deadline(until.as_nanos()));
         self.trouble = None;
         opened.map_err(EndpointError::from)
     }
@@ -307,21 +299,7 @@ impl Endpoints {
     fn renew_gate(&mut self, addresses: &[&AddressConfig], until: Deadline) {
         let Kernel::Ready(gate) = &mut self.gate else { return };
         let ips: Vec<IpAddr> = addresses.iter().map(|address| address.ip).collect();
-        let result = match gate.renew_many(&ips, until) {
-            Err(GateError::TableGone) => {
-                tracing::error!("the gate's rules were removed by somebody: laid out anew");
-                self.gate = Kernel::Unused;
-                let ready = addresses.iter().try_for_each(|address| self.protect(address));
-                match (&mut self.gate, ready) {
-                    (Kernel::Ready(gate), Ok(())) => {
-                        gate.renew_many(&ips, until).map_err(EndpointError::from)
-                    }
-                    (_, Err(why)) => Err(why),
-                    _ => Err(EndpointError::NoGate),
-                }
-            }
-            other => other.map_err(EndpointError::from),
-        };
+        let result = gate.renew_many(&ips, until);
         if let Err(why) = &result {
             tracing::error!(%why, "the gate was not renewed");
         }
@@ -378,7 +356,7 @@ impl Endpoints {
 /// Puts the addresses of all tickets behind the gate, as a starting agent does. An address that an
 /// agent holds open stays open.
 pub(crate) fn shut(config: &Config) -> Result<Vec<IpAddr>, EndpointError> {
-    let (mut endpoints, timing) = (Endpoints::new(&config.site), config.timing());
+    let (mut endpoints, timing) = (Endpoints::new(config), config.timing());
     let mut shut = Vec::new();
     for ticket in &config.tickets {
         let setting = Setting::new(ticket, &timing, true, &crate::backend::Standalone);

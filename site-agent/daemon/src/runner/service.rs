@@ -206,7 +206,7 @@ impl Service {
             stop_config: options.config_path.clone(),
             guard: guard::link(config, &timing),
             kernel: KernelLeases::new(&executor.settings().owner),
-            endpoints: Endpoints::new(&config.site),
+            endpoints: Endpoints::new(config),
             executor,
             mailbox,
             events,

@@ -76,7 +76,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
         why,
     };
 
-    let mut endpoints = Endpoints::new(&config.site);
+    let mut endpoints = Endpoints::new(config);
     // Shut only the node's own data plane. The agent's sessions and sockets are not ours.
     let local = Setting { routes: Vec::new(), dns: None, ..setting.clone() };
     endpoints.prepare(&local);

@@ -57,6 +57,8 @@ enum Source {
     Entry(Event),
     /// This member missed the entry, and found the change in a snapshot.
     Snapshot(Change),
+    /// The reconciler has repaired something here. No entry and no other member has this row.
+    Repair(String),
 }
 
 impl Row {
@@ -64,6 +66,7 @@ impl Row {
         let (what, holder) = match &self.source {
             Source::Entry(event) => (words(event, |_| String::new())?.1, holder_change(event)),
             Source::Snapshot(change) => remembered(change),
+            Source::Repair(what) => (what.clone(), HolderChange::Unchanged),
         };
         Some(DecisionView { index, at: utc(self.wall_ms), ticket: self.ticket, what, holder })
     }
@@ -71,6 +74,7 @@ impl Row {
 
 enum Job {
     Rows { index: u64, rows: Vec<Row> },
+    Append(Row),
     Close,
 }
 
@@ -121,6 +125,18 @@ impl History {
     pub(crate) fn decided(&self, index: LogIndex, rows: Vec<Row>) {
         self.mark.fetch_max(index.0, Ordering::Relaxed);
         if self.jobs.try_send(Job::Rows { index: index.0, rows }).is_err() {
+            self.lost.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Notes a repair at this site, after the newest entry.
+    pub(crate) fn repaired(&self, site: &str, repair: &tierce_reconciler::Repair) {
+        let row = Row {
+            wall_ms: tierce_sys::clock::unix_time().as_millis() as u64,
+            ticket: repair.tickets.first().cloned(),
+            source: Source::Repair(format!("at {site}, {repair}")),
+        };
+        if self.jobs.try_send(Job::Append(row)).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -209,6 +225,12 @@ fn work(index: &Index, queue: &mpsc::Receiver<Job>) {
                     tracing::warn!("a row of history is lost: {e}");
                 }
             }
+            Ok(Job::Append(row)) => {
+                dirty = true;
+                if let Err(e) = append(index, &row) {
+                    tracing::warn!("a row of history is lost: {e}");
+                }
+            }
             Err(mpsc::RecvTimeoutError::Timeout) => {}
             Ok(Job::Close) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
         }
@@ -219,6 +241,10 @@ fn work(index: &Index, queue: &mpsc::Receiver<Job>) {
             }
         }
     }
+}
+
+fn append(index: &Index, row: &Row) -> Result<(), HistoryError> {
+    Ok(index.append(&serde_json::to_vec(row)?)?)
 }
 
 fn write(index: &Index, at: u64, rows: &[Row]) -> Result<(), HistoryError> {

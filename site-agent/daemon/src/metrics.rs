@@ -166,6 +166,9 @@ fn cluster(page: &mut Page, scene: &Scene, tickets: &Tickets) {
     if scene.config.guard.is_on() {
         page.flag(&list::GUARD, &[], scene.local.runner.no_guard.is_none());
     }
+    for (kind, count) in &scene.local.runner.repairs {
+        page.add(&list::REPAIRS, &[kind], *count as f64);
+    }
     page.add(&list::FENCE_VOTES, &[], facts.fence_votes as f64);
     page.add(&list::APPLIED, &[], tickets.applied as f64);
     page.add(&list::TICKETS, &[], tickets.all as f64);

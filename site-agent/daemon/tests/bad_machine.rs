@@ -349,3 +349,48 @@ fn the_agent_stops_its_service_while_its_disk_is_frozen() {
 fn the_guard_stops_the_service_while_agent_and_disk_are_frozen() {
     freeze_holders_disk(true);
 }
+
+// --- the firewall ---------------------------------------------------------------------------
+
+#[test]
+fn a_standby_restores_its_gate_and_has_a_finding_while_it_cannot() {
+    if !may_run() {
+        return;
+    }
+    own_namespaces();
+    let [paris, rome] = SITES;
+    let mut cluster = Cluster::new(|site, text| match site {
+        "rome" => {
+            format!("metrics = \"127.0.0.1:9931\"\n{text}[ticket.address]\nip = \"192.0.2.10\"\n")
+        }
+        _ => text,
+    });
+    for site in SITES {
+        cluster.start(site);
+    }
+    until(&cluster, paris, "the cluster", quorate);
+    must(&cluster, paris, &grant(paris, 20_000), "done");
+    let is_guarded = || output(&["nft", "list set inet tierce guarded4"]).contains("192.0.2.10");
+
+    output(&["nft", "flush ruleset"]);
+    Wait::new("the gate", Duration::from_secs(1)).until(is_guarded);
+    assert_eq!(open_to_the_world(), (false, false));
+    let history = json!({"ask": "history", "name": "web", "limit": 9});
+    Wait::new("history and log", SOON).diagnostics(|| cluster.logs()).until(|| {
+        let reports = [cluster.ask(rome, &history).to_string(), cluster.log(rome)];
+        reports.iter().all(|report| report.contains("the gate of 192.0.2.10 was removed"))
+    });
+    let metrics = crate::agent::cluster::http(([127, 0, 0, 1], 9931).into(), "/metrics");
+    assert!(metrics.contains("kind=\"gate\"} 1"), "{metrics}");
+
+    // A set of another type has the name that the gate needs.
+    output(&[
+        "nft",
+        "flush ruleset; add table inet tierce; add set inet tierce open4 { type mark; }",
+    ]);
+    let has_finding = |status: &Value| status.to_string().contains("a gate cannot be restored");
+    until(&cluster, paris, "the finding", has_finding);
+    output(&["nft", "delete table inet tierce"]);
+    until(&cluster, paris, "the end of the finding", |status| !has_finding(status));
+    assert!(is_guarded());
+}

@@ -106,6 +106,8 @@ pub mod agent {
         MESSAGES_OUT = Counter "tierce_messages_out_total" ["tenant", "site"] "Messages sent";
         MESSAGES_MALFORMED = Counter "tierce_messages_malformed_total" ["tenant", "site"]
             "Malformed messages received";
+        REPAIRS = Counter "tierce_repairs_total" ["tenant", "site", "kind"]
+            "Removed protections that the agent has restored, by kind: gate, drop-in or cgroup";
         HISTORY_LOST = Counter "tierce_history_rows_lost_total" ["tenant", "site"]
             "History rows dropped because there was no room for them";
     }
@@ -179,6 +181,8 @@ pub mod node {
         BUILD = Gauge "tierce_build_info" ["node", "version"]
             "Always 1; a label gives the version of the program";
         ACTS = Gauge "tierce_node_acts" ["node"] "1 if this node's agent acts for the site";
+        REPAIRS = Counter "tierce_node_repairs_total" ["node", "kind"]
+            "Removed protections that the node has restored, by kind: gate, drop-in or cgroup";
         FENCINGS = Counter "tierce_fence_actions_total" ["node", "result"]
             "Fencings that this node ordered, by result: proved, or failed if there is no proof \
              that the machine stopped";

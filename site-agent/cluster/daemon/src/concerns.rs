@@ -31,6 +31,8 @@ pub(crate) const DEVICE_FAULT: &str = "tierce-fault-device-";
 pub(crate) const DUMP_FAULT: &str = "tierce-fault-dump";
 /// The value is the path of an unreadable note of what runs under a ticket.
 pub(crate) const NOTE_FAULT: &str = "tierce-fault-note";
+/// The value is the first [`Finding`] of this node's reconciler, as JSON.
+pub(crate) const REPAIR_FAULT: &str = "tierce-fault-repair";
 /// The value is this node's worst [`Finding`] about SBD, as JSON.
 pub(crate) const SBD_FAULT: &str = "tierce-fault-sbd";
 /// Followed by the id of a resource that should be contained. The value says why not, as JSON.
@@ -70,6 +72,11 @@ pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<Finding> 
         let finding: Finding = serde_json::from_str(json).ok()?;
         Some(Finding { next: remedy!("on {node}: {}", finding.next), ..finding })
     }));
+    for [node, _, json] in reported(doc, REPAIR_FAULT) {
+        let finding = serde_json::from_str::<Finding>(json).ok();
+        look.found
+            .extend(finding.map(|f| Finding { text: format!("node {node}: {}", f.text), ..f }));
+    }
     look.links();
     look.nodes();
     look.fencing();

@@ -32,7 +32,7 @@ pub enum Ask {
     /// Who is in the ring, who is not, and why.
     Membership(oneshot::Sender<MembershipView>),
     /// For a scraper: the CIB, and the fencings of this node.
-    Scraped(oneshot::Sender<(Document, Fencings)>),
+    Scraped(oneshot::Sender<(Document, Fencings, tierce_reconciler::RepairCounts)>),
     /// Another configuration, as a v2 patchset; answered when every member has it.
     Patch(String, Ack),
     /// What speaks against another configuration.

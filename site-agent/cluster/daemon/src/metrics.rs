@@ -29,6 +29,7 @@ struct Scene {
     membership: MembershipView,
     cib: Document,
     fencings: Fencings,
+    repairs: tierce_reconciler::RepairCounts,
 }
 
 struct Served {
@@ -81,8 +82,8 @@ async fn metrics(served: &Served) -> Answer {
 async fn look(site: &Site) -> Result<Scene, SiteError> {
     let membership = site.answer(Ask::Membership).await?;
     let state = site.answer(Ask::State).await?;
-    let (cib, fencings) = site.answer(Ask::Scraped).await?;
-    Ok(Scene { state, membership, cib, fencings })
+    let (cib, fencings, repairs) = site.answer(Ask::Scraped).await?;
+    Ok(Scene { state, membership, cib, fencings, repairs })
 }
 
 fn text(file: &File, scene: Scene) -> String {
@@ -92,6 +93,9 @@ fn text(file: &File, scene: Scene) -> String {
     page.flag(&list::ACTS, &[node], scene.state.acting.as_deref() == Some(node));
     page.add(&list::FENCINGS, &[node, "proved"], scene.fencings.proved as f64);
     page.add(&list::FENCINGS, &[node, "failed"], scene.fencings.failed as f64);
+    for (kind, count) in &scene.repairs {
+        page.add(&list::REPAIRS, &[node, kind], *count as f64);
+    }
     votes(&mut page, &scene.membership);
     networks(&mut page, file, &scene.membership);
     let told = cluster(&mut page, scene.cib, scene.state.coordinator);

@@ -81,6 +81,9 @@ struct Task {
     lender: Lender,
     cib_writer: CibWriter,
     agents: Agents,
+    reconciler: tierce_reconciler::Reconciler,
+    /// The reconciler does not have the present configuration yet.
+    units_changed: bool,
     /// The fencer with its devices and levels. It is rebuilt when these change.
     fencer: Option<(Fencer, Devices)>,
     /// The configuration has changed since they were read.
@@ -173,6 +176,9 @@ impl Task {
                 },
                 Some(write) = writes.recv() => self.written(&write),
                 Some(result) = self.cib_writer.completion() => self.cib_written(result).await,
+                repairs = self.reconciler.changed() => for repair in repairs {
+                    self.keep_alarm(repair.to_string());
+                },
                 verdict = self.arbitrator.next() => drop(self.membership.tell(verdict).await),
                 _ = news.tick(), if self.node.acts() => self.prolong().await,
                 _ = quorum.tick(), if self.file.guard.sbd.is_some() => self.tell_quorum().await,
@@ -181,6 +187,7 @@ impl Task {
                     self.read_boots();
                     self.tell_health().await;
                     self.search_strays();
+                    self.update_units();
                 }
                 () = sleep(until) => self.node.step(clock(), Input::Tick),
             }
@@ -310,8 +317,12 @@ impl Task {
     }
 
     fn alarm(&mut self, what: String) {
-        const KEPT: usize = 20;
         tracing::warn!(alarm = %what, "alarm");
+        self.keep_alarm(what);
+    }
+
+    fn keep_alarm(&mut self, what: String) {
+        const KEPT: usize = 20;
         self.alarms.retain(|said| *said != what);
         self.alarms.push(what);
         let old = self.alarms.len().saturating_sub(KEPT);
@@ -323,6 +334,7 @@ impl Task {
         self.alerts.stored(self.node.cib());
         self.devices_due = true;
         self.running.needs = None;
+        self.units_changed = true;
         self.strays.search_soon();
         self.write_cib();
     }

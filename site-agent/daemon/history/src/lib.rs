@@ -307,6 +307,17 @@ impl Index {
         self.met(self.db.apply_batch(batch))
     }
 
+    /// Adds a row to those of the last applied entry. Only the caller of [`Index::apply`] may.
+    pub fn append(&self, row: &[u8]) -> Result<(), IndexError> {
+        if row.len() > limits::ROW_MAX_BYTES {
+            return Err(IndexError::TooLarge(row.len()));
+        }
+        let log_index = self.applied_mark()?;
+        let last = self.newest(None, 1)?.pop().filter(|(key, _)| key.log_index == log_index);
+        let sub = last.map_or(0, |(key, _)| key.sub.saturating_add(1));
+        self.met(self.db.insert(HistoryKey { log_index, sub }.bytes(), row)).map(drop)
+    }
+
     /// Rows of history, newest first, older than `before` (or the newest), at most `limit`.
     pub fn newest(
         &self,

@@ -196,6 +196,11 @@ impl Agent {
                 self.trouble("guard-lost", text);
             }
             RunnerEvent::GuardBack => self.shared.alarm("the node guard is back"),
+            RunnerEvent::Reconciled(repairs) => {
+                for repair in repairs {
+                    self.shared.history.repaired(self.shared.name.as_str(), &repair);
+                }
+            }
             RunnerEvent::Resource { name, resource, what } => {
                 tracing::info!(ticket = name, resource, "{what}");
             }

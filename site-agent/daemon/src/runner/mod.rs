@@ -17,6 +17,7 @@
 //! | `protection` | what ends each resource if its stop does not |
 //! | `guard` | settings and ids for the link to the node guard (L2) |
 //! | `endpoints` | kernel gate and address (L1), routes and DNS (L3, L4) |
+//! | `reconcile` | connects the reconciler, which restores gates, drop-ins and egress rules |
 //! | `site_monitor` | compares the backend's observations with what should run |
 //! | `last_lease` | keeps the lease's deadline across a restart |
 //! | `removed` | stops resources that have left the file |
@@ -38,6 +39,7 @@ mod machine;
 mod periodic;
 mod protection;
 mod readiness;
+mod reconcile;
 mod removed;
 mod root;
 mod service;
@@ -193,6 +195,8 @@ pub enum RunnerEvent {
     GuardLost(String),
     /// It is back, and knows every ticket again.
     GuardBack,
+    /// The reconciler has made these repairs, or its findings have changed.
+    Reconciled(Vec<tierce_reconciler::Repair>),
     /// A line for the history.
     Resource {
         /// Which ticket, by name.
@@ -215,6 +219,8 @@ pub struct RunnerView {
     pub no_guard: Option<String>,
     /// What is wrong in the cluster of the site's nodes.
     pub concerns: Vec<Finding>,
+    /// The reconciler's repairs since the start.
+    pub repairs: tierce_reconciler::RepairCounts,
     /// The names of that cluster's nodes and resources.
     pub names: Vec<String>,
     /// The tickets that no resource of that cluster depends on.

@@ -277,6 +277,7 @@ impl Service {
         let mut concerns = self.monitor.concerns(self.full.iter().map(|full| &full.setting));
         concerns.extend(self.removed_findings());
         self.add_missing_choices(&mut concerns);
+        concerns.extend(self.reconciler.findings().cloned());
         RunnerView {
             tickets: self.names.iter().map(|(name, i)| (name.clone(), self.view_of(*i))).collect(),
             bare: self.bare.values().filter(|b| b.up).count() as u32,
@@ -289,6 +290,7 @@ impl Service {
             names: self.monitor.names().to_vec(),
             samba: self.monitor.samba().clone(),
             concerns,
+            repairs: self.reconciler.counts(),
             unused: self.monitor.tickets(|state| !state.has_dependents),
             unmanaged: self.monitor.tickets(|seen| seen.unmanaged),
         }

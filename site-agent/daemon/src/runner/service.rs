@@ -14,6 +14,7 @@ use tierce_config::TicketConfig;
 use tierce_dns::{Prepared, Sight};
 use tierce_executor::Executor;
 use tierce_guard_client::{GuardLink, KernelLeases, News};
+use tierce_reconciler::{Reconciler, Repair};
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{SessionId, Term, TicketId};
 use tierce_ticket::message::Readiness;
@@ -137,6 +138,7 @@ enum Woken {
     /// A task; none: it was aborted.
     Done(Option<Done>),
     Guard,
+    Reconciled(Vec<Repair>),
     /// The agent takes events; false: it never will again.
     Room(bool),
     Other,
@@ -168,6 +170,9 @@ pub(super) struct Service {
     pub(super) guard: GuardLink,
     pub(super) kernel: KernelLeases,
     pub(super) endpoints: Endpoints,
+    pub(super) reconciler: Reconciler,
+    /// The reconciler does not have the settings in force yet.
+    pub(super) units_changed: bool,
     pub(super) memory: Memory,
     pub(super) lease: Option<HolderTime>,
     pub(super) session: SessionId,
@@ -198,6 +203,8 @@ impl Service {
         let grace = grace(backend.agent_role(), &timing, now, before);
         let monitor = SiteMonitor::new(config, backend.clone());
         Self {
+            reconciler: super::reconcile::start(&executor, &*backend),
+            units_changed: true,
             backend,
             monitor,
             protection: ProtectionInputs::default(),
@@ -247,6 +254,7 @@ impl Service {
             self.guard.tick(guard::at(now));
             self.tick(now);
             self.carry_out(now);
+            self.update_units();
             if let Some(answer) = left {
                 self.end().await;
                 let _ = answer.send(());
@@ -267,6 +275,7 @@ impl Service {
             }
             () = self.guard.readable() => Woken::Guard,
             room = self.events.reserve(), if !self.outbox.is_empty() => Woken::Room(room.is_ok()),
+            repairs = self.reconciler.changed() => Woken::Reconciled(repairs),
             () = tokio::time::sleep(pause) => Woken::Other,
         };
         match woken {
@@ -285,6 +294,7 @@ impl Service {
             }
             Woken::Guard => self.guard.read(guard::at(clock::now())),
             Woken::Room(listened) => self.hand_over(listened),
+            Woken::Reconciled(repairs) => self.reconciled(repairs),
             Woken::Other => {}
         }
         while let Some(news) = self.guard.poll_news() {
@@ -575,6 +585,7 @@ impl Service {
         let read = setting.clone();
         let forbidden = self.endpoints.prepare(&setting);
         setting.plan.forbidden = setting.plan.forbidden.take().or(forbidden);
+        self.units_changed = true;
         let index = self.full.len();
         let grace = self.grace.max(now);
         self.full.push(Full {
@@ -625,6 +636,7 @@ impl Service {
         full.setting = setting;
         full.machine.resume(now);
         self.classify_resources(index);
+        self.units_changed = true;
         self.note(index, None, "new settings are in force");
         self.tell_readiness();
     }

@@ -3,7 +3,6 @@
 //! A standby claims its units as soon as it knows them, so a takeover needs no reload of systemd.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -41,12 +40,6 @@ pub struct UnitRepair {
     pub unit: String,
     /// The tickets of its resource.
     pub tickets: Vec<String>,
-}
-
-impl fmt::Display for UnitRepair {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the drop-in of {} was removed or changed, and is restored", self.unit)
-    }
 }
 
 #[derive(Clone)]

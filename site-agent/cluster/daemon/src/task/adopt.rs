@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use tierce_containment::Lease;
 use tierce_coordinator::Role;
+use tierce_executor::ManagedUnit;
 use tierce_executor::record::ResourceRecord;
 use tierce_scheduler::{Needs, Operation, Prepared, Task as OperationTask};
 
@@ -146,6 +147,24 @@ impl Task {
         if let Err(why) = self.adopt() {
             self.running.again = clock().since + MEND_AGAIN;
             self.alarm(format!("the guard may not know all that runs under tickets: {why}"));
+        }
+    }
+
+    /// Tells the reconciler the configured resources. It keeps the old list if the CIB is invalid.
+    pub(super) fn update_units(&mut self) {
+        let is_member = self.view.is_some() && self.node.role() != Role::Joining;
+        if !is_member || !std::mem::take(&mut self.units_changed) {
+            return;
+        }
+        if self.running.needs.is_none() {
+            let mut doc = self.node.cib().clone();
+            self.running.needs = Prepared::read(&mut doc, clock().moment).ok().map(Prepared::needs);
+        }
+        let unit = |needs: &Needs| {
+            Some(ManagedUnit { agent: needs.agent.parse().ok()?, tickets: needs.start.clone() })
+        };
+        if let Some(all) = &self.running.needs {
+            self.reconciler.set_units(all.values().filter_map(unit).collect());
         }
     }
 

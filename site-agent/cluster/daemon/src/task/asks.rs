@@ -25,7 +25,10 @@ impl Task {
                 let _ = tell.send((!same).then(|| cib.clone()));
             }
             Ask::State(tell) => drop(tell.send(self.state())),
-            Ask::Scraped(tell) => drop(tell.send((self.node.cib().clone(), self.fencings))),
+            Ask::Scraped(tell) => {
+                let repairs = self.reconciler.counts();
+                let _ = tell.send((self.node.cib().clone(), self.fencings, repairs));
+            }
             Ask::Patch(text, tell) => self.patch_cib(text, tell),
             Ask::Compare(new, tell) => {
                 let mut found = self.node.compare(&new, clock().moment);

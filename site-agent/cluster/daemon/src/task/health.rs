@@ -14,7 +14,7 @@ use super::protection::ProtectionCache;
 use super::{Done, Task, clock};
 use crate::concerns::{
     ADDRESS_FAULT, BOOT, DEVICE_FAULT, DUMP_FAULT, FAULT, LINK_FAULT, NO_AGENT, NOTE_FAULT,
-    SBD_FAULT, addresses, attributes,
+    REPAIR_FAULT, SBD_FAULT, addresses, attributes,
 };
 use crate::limits::{AGENT_AWAY, LINK_AWAY, SBD_SETTLES};
 use crate::links;
@@ -46,6 +46,8 @@ impl Task {
         faults.extend(self.dead_addresses().await);
         let unreadable = self.repair_notes();
         faults.extend(unreadable.map(|path| (NOTE_FAULT.to_owned(), path.display().to_string())));
+        let unrepaired = self.reconciler.findings().find_map(|f| serde_json::to_string(f).ok());
+        faults.extend(unrepaired.map(|json| (REPAIR_FAULT.to_owned(), json)));
         faults.extend(self.alerts.faults());
         faults.extend(self.protection_faults());
         faults.extend(self.keep_dumps().await.map(|why| (DUMP_FAULT.to_owned(), why)));

@@ -76,6 +76,8 @@ impl Site {
             membership,
             lender: lender.map_err(SiteError::Locks)?,
             cib_writer: CibWriter::new(store),
+            reconciler: tierce_reconciler::Reconciler::new(&agents.executor),
+            units_changed: true,
             agents,
             fencer: None,
             devices_due: true,

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
 use tierce_cluster::settings::File;
-use tierce_rig::sites::node_settings;
+use tierce_rig::cluster::node_settings;
 use tierce_rig::{Disk, Programs, own_mounts};
 use tierce_tests::wait::Wait;
 
@@ -73,10 +73,8 @@ fn node_and_stop_command_stop_a_resource_while_their_disk_is_frozen() {
     own_mounts().unwrap();
     let directory = tempfile::tempdir().unwrap();
     let folder = |n: usize| directory.path().join(n.to_string());
-    // The disks are dropped first, because a process that waits for one cannot be killed.
-    let cluster;
-    let disks: Vec<_> = (0..NODES).map(|n| Disk::new(&folder(n)).unwrap()).collect();
-    cluster = Cluster::with_files(0, |n, home, key| File {
+    let mut disks: Vec<_> = (0..NODES).map(|n| Disk::new(&folder(n)).unwrap()).collect();
+    let cluster = Cluster::with_files(0, |n, home, key| File {
         folder: folder(n),
         ..node_settings(n, 0..NODES, home, key)
     });
@@ -86,8 +84,10 @@ fn node_and_stop_command_stop_a_resource_while_their_disk_is_frozen() {
     let (node, _) = runs(&cluster, |_| true);
     let (other, machine) = ((node + 1) % NODES, cluster.machines.nodes[node].machine());
 
+    // It is dropped before the machines, because a process that waits for it cannot be killed.
+    let disk = disks.remove(node);
     // The change makes the node write its CIB.
-    disks[node].hang().unwrap();
+    disk.hang().unwrap();
     cluster.change(other, |doc| {
         let options =
             doc.root().child("configuration").unwrap().child("crm_config").unwrap().node_id();
@@ -106,7 +106,7 @@ fn node_and_stop_command_stop_a_resource_while_their_disk_is_frozen() {
     stop.args(["stop-ticket", "--ticket", "t", "--node", "/run/tierce/site.d/node.toml"]);
     let mut stop = machine.start("stop", stop, &cluster.path("stop.log")).unwrap();
     let status = tierce_tests::wait::until(SOON, || stop.ended());
-    disks[node].go_on();
+    disk.go_on();
     assert!(status.is_some_and(|status| status.success()), "{status:?}");
     assert!(places(&cluster).is_empty());
 }

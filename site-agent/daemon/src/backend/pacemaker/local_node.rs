@@ -3,7 +3,7 @@
 //!
 //! Pacemaker starts no new operation while another is under way, even one of another service. A
 //! lease does not wait for that. So when half the time has passed, this node stops what is still
-//! active, using the same resource agents as Pacemaker. It writes the stop instructions to /run
+//! active, using the same resource agents as Pacemaker. It writes the stop instructions to disk
 //! before anything may start, in case Pacemaker does not answer later.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,13 +54,13 @@ impl Dependents {
 }
 
 /// What ends under a ticket here, last known.
-fn record_path(runtime_dir: &Path, ticket: &str) -> PathBuf {
-    runtime_dir.join("pacemaker").join(format!("{}.json", ticket.replace('/', "%")))
+fn record_path(data: &Path, ticket: &str) -> PathBuf {
+    data.join("pacemaker").join(format!("{}.json", ticket.replace('/', "%")))
 }
 
 /// Atomically writes the instructions for stopping a ticket's dependents on this node.
-pub(super) fn write_record(runtime_dir: &Path, ticket: &str, ends: &[End]) -> std::io::Result<()> {
-    let place = record_path(runtime_dir, ticket);
+pub(super) fn write_record(data: &Path, ticket: &str, ends: &[End]) -> std::io::Result<()> {
+    let place = record_path(data, ticket);
     let text = serde_json::to_vec(&Dependents::new(ticket, ends))?;
     if fs::read(&place).is_ok_and(|old| old == text) {
         return Ok(());
@@ -71,23 +71,24 @@ pub(super) fn write_record(runtime_dir: &Path, ticket: &str, ends: &[End]) -> st
 
 /// The file that exists if this node has stopped a ticket's dependents without Pacemaker.
 fn ended(runtime_dir: &Path, ticket: &str) -> PathBuf {
-    record_path(runtime_dir, ticket).with_extension("ended")
+    runtime_dir.join(format!("tierce-{}.ended", ticket.replace('/', "%")))
 }
 
 /// A missing record proves nothing here: Pacemaker may have run resources before Tierce came.
-fn read_record(runtime_dir: &Path, ticket: &str) -> Result<Dependents, BackendError> {
+fn read_record(data: &Path, ticket: &str) -> Result<Dependents, BackendError> {
     let parse = |text: &str| Ok(serde_json::from_str(text)?);
-    record::read(&record_path(runtime_dir, ticket), parse)?.ok_or(BackendError::NoRecord)
+    record::read(&record_path(data, ticket), parse)?.ok_or(BackendError::NoRecord)
 }
 
 /// Lets dependents of a ticket run on this node.
 pub(super) async fn allow(
+    data: &Path,
     runtime_dir: &Path,
     ticket: &str,
     until: Instant,
 ) -> Result<(), BackendError> {
     let ends = ends(ticket, until).await?;
-    let (directory, name) = (runtime_dir.to_owned(), ticket.to_owned());
+    let (directory, name) = (data.to_owned(), ticket.to_owned());
     let write = move || write_record(&directory, &name, &ends).map(|()| ends);
     let ends = spawn_blocking(write).await?.map_err(BackendError::RecordNotWritten)?;
     // The failures that Pacemaker has recorded since then would keep the service off this node.
@@ -123,6 +124,7 @@ pub(super) struct StopDeadlines {
 
 /// Ends it here. Of the time between `by` and `until` Pacemaker gets half.
 pub(super) async fn end(
+    data: &Path,
     runtime_dir: &Path,
     ticket: &str,
     ocf_root: Option<&Path>,
@@ -131,7 +133,7 @@ pub(super) async fn end(
     let closed = call("attrd_updater", &["--name", &attribute(ticket), "--delete"], until).await;
     let force = by < until;
     let gently = if force { by + (until - by) / 2 } else { until };
-    let mut left = read_record(runtime_dir, ticket);
+    let mut left = read_record(data, ticket);
     loop {
         match ends(ticket, gently).await {
             Ok(ends) if !ends.iter().any(|end| end.active) => return closed.map(drop),
@@ -225,20 +227,20 @@ mod tests {
     #[tokio::test]
     async fn an_empty_record_leaves_nothing_to_stop_but_a_missing_one_proves_nothing() {
         let data = tempfile::tempdir().unwrap();
-        assert!(matches!(read_record(runtime_dir.path(), "web"), Err(BackendError::NoRecord)));
-        write_record(runtime_dir.path(), "web", &[]).unwrap();
-        stop(&read_record(runtime_dir.path(), "web").unwrap(), None, Instant::now()).await.unwrap();
+        assert!(matches!(read_record(data.path(), "web"), Err(BackendError::NoRecord)));
+        write_record(data.path(), "web", &[]).unwrap();
+        stop(&read_record(data.path(), "web").unwrap(), None, Instant::now()).await.unwrap();
     }
 
     #[tokio::test]
     async fn an_unreadable_note_is_no_proof_of_a_stop_while_pacemaker_is_silent() {
         let data = tempfile::tempdir().unwrap();
-        let (runtime_dir, ticket) = (runtime_dir.path(), "unreadable-note");
-        write_record(runtime_dir, ticket, &[]).unwrap();
-        fs::write(record_path(runtime_dir, ticket), "[{").unwrap();
+        let (data, ticket) = (data.path(), "unreadable-note");
+        write_record(data, ticket, &[]).unwrap();
+        fs::write(record_path(data, ticket), "[{").unwrap();
         let until = Instant::now();
         let deadlines = StopDeadlines { by: until - CLUSTER_LOOK, until };
-        let error = end(runtime_dir, ticket, None, deadlines).await.unwrap_err().to_string();
+        let error = end(data, data, ticket, None, deadlines).await.unwrap_err().to_string();
         assert!(error.contains("unreadable-note.json"), "{error}");
     }
 }

@@ -49,6 +49,7 @@ use crate::clock;
 /// The backend of one node of a Pacemaker cluster.
 #[derive(Debug)]
 pub(super) struct Pacemaker {
+    data: PathBuf,
     runtime_dir: PathBuf,
     ocf_root: Option<PathBuf>,
     /// `None` if this node is a follower itself.
@@ -79,7 +80,7 @@ impl SiteBackend for Pacemaker {
         let until = Instant::now() + timeout;
         match &self.followers {
             Some(followers) => self.grant(lease, followers, until).await,
-            None => local_node::allow(&self.runtime_dir, &lease.ticket, until).await,
+            None => local_node::allow(&self.data, &self.runtime_dir, &lease.ticket, until).await,
         }
     }
 
@@ -116,7 +117,7 @@ impl SiteBackend for Pacemaker {
         let deadlines = StopDeadlines { by: Instant::now(), until };
         let ocf_root = self.ocf_root.as_deref();
         let mut local_stop =
-            Box::pin(local_node::end(&self.runtime_dir, name, ocf_root, deadlines));
+            Box::pin(local_node::end(&self.data, &self.runtime_dir, name, ocf_root, deadlines));
         tokio::select! {
             () = &mut revocation => local_stop.await,
             result = &mut local_stop => {
@@ -145,8 +146,7 @@ impl SiteBackend for Pacemaker {
         tickets: &[String],
         previous: SiteObservation,
     ) -> Result<SiteObservation, BackendError> {
-        let observation =
-            observe(&self.runtime_dir, tickets, self.acts_for_site(), previous).await?;
+        let observation = observe(&self.data, tickets, self.acts_for_site(), previous).await?;
         self.node_name.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&observation.node);
         Ok(observation)
     }
@@ -206,6 +206,7 @@ impl SiteBackend for Pacemaker {
 impl Pacemaker {
     pub(super) fn new(config: &Config, follows: bool) -> Self {
         Self {
+            data: config.data.clone(),
             runtime_dir: config.runtime_dir(),
             ocf_root: config.ocf_root.clone(),
             followers: (!follows).then(Followers::default),
@@ -222,7 +223,14 @@ impl Pacemaker {
         let now = Duration::from_nanos(clock::now().as_nanos());
         let deadlines =
             StopDeadlines { by: Instant::now() + held.until.saturating_sub(now), until };
-        local_node::end(&self.runtime_dir, &held.ticket, self.ocf_root.as_deref(), deadlines).await
+        local_node::end(
+            &self.data,
+            &self.runtime_dir,
+            &held.ticket,
+            self.ocf_root.as_deref(),
+            deadlines,
+        )
+        .await
     }
 
     /// Returns when all that depends on the ticket runs, or cannot.
@@ -234,7 +242,7 @@ impl Pacemaker {
     ) -> Result<(), BackendError> {
         let name = held.ticket.as_str();
         repair(&[name.to_owned()], until).await?;
-        local_node::allow(&self.runtime_dir, name, until).await?;
+        local_node::allow(&self.data, &self.runtime_dir, name, until).await?;
         // Otherwise the service would start here, and move at once to the node that it prefers.
         let joined = Instant::now() + NODES_JOIN;
         while Instant::now() < joined {
@@ -396,7 +404,7 @@ async fn repair_once(tickets: &[String], until: Instant) -> Result<(), BackendEr
 
 /// Looks whether the cluster is as it should be for these tickets, and mends the constraints.
 async fn observe(
-    runtime_dir: &Path,
+    data: &Path,
     tickets: &[String],
     acts: bool,
     last: SiteObservation,
@@ -410,13 +418,13 @@ async fn observe(
         repair(tickets, until).await?;
     }
     let node = node(until).await?;
-    let (runtime_dir, tickets) = (runtime_dir.to_owned(), tickets.to_vec());
+    let (data, tickets) = (data.to_owned(), tickets.to_vec());
     with_cib(until, move |doc| {
         let online = online(doc);
         let concerns = concerns::of(doc, Manager::Pacemaker, &tickets);
         let mut states = BTreeMap::new();
         for (ticket, (state, ends)) in cib::look(doc, &tickets, &node, moment()?)? {
-            local_node::write_record(&runtime_dir, &ticket, &ends)
+            local_node::write_record(&data, &ticket, &ends)
                 .map_err(BackendError::RecordNotWritten)?;
             states.insert(ticket, state);
         }

@@ -14,6 +14,7 @@ mod pacemaker;
 mod pair;
 mod planned;
 mod redis;
+mod repairs;
 mod sbd;
 mod service;
 mod sites;

@@ -183,7 +183,8 @@ async fn until_gone(folder: &Path, agents: &Agents, operation: &Operation) -> En
 /// node that is under way gets `patience` to finish. The error says what may still run.
 pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), SiteError> {
     let agents = Agents::resume(file, patience)?;
-    let (notes, unreadable) = dated(&file.runtime_dir());
+    let folder = file.runtime_dir();
+    let (notes, unreadable) = dated(&folder);
     let started_by = StartedBy::Node { probe_budget: patience / 4 };
     let env = (*agents.env).clone();
     let mut stop = EmergencyStop::new(&agents.executor, started_by, env, unreadable);
@@ -191,12 +192,12 @@ pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Resul
     let until = tokio::time::Instant::now() + patience;
     for (_, note) in notes.iter().filter(|(_, note)| note.tickets.iter().any(|t| t == ticket)) {
         let patience = until.saturating_duration_since(tokio::time::Instant::now());
-        let _turn = alone(&file.runtime_dir(), &note.id, patience).await;
-        if !may_exist(&path(&file.runtime_dir(), &note.id, note.promoted)) {
+        let _turn = alone(&folder, &note.id, patience).await;
+        if !may_exist(&path(&folder, &note.id, note.promoted)) {
             continue; // the node's process has done it
         }
         if stop.stop_recorded(note).await {
-            ended(&file.runtime_dir(), &note.id, Task::Stop);
+            ended(&folder, &note.id, Task::Stop);
             stopped.push(note.id.clone());
         }
     }

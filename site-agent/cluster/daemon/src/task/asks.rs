@@ -100,7 +100,9 @@ impl Task {
             }
             Ask::Down(said, tell) => self.is_down(said, tell),
             Ask::Forget(tell) => {
-                self.step_awaited(tell, |number| Input::Forget { number });
+                let number = self.awaited(Some(tell));
+                self.cib_writer.durable_requests.insert(number);
+                self.node.step(clock(), Input::Forget { number });
             }
             Ask::Leave(tell) => self.begin_leaving(tell),
             Ask::PowerOn(node, tell) => self.switch(&node, Power::On, tell),
@@ -112,11 +114,7 @@ impl Task {
     /// Gives the core a numbered input, whose answer goes to `ack`.
     fn step_awaited(&mut self, ack: Ack, input: impl FnOnce(u64) -> Input) {
         let number = self.awaited(Some(ack));
-        let input = input(number);
-        if matches!(input, Input::Patch { .. } | Input::Push { .. } | Input::Forget { .. }) {
-            self.cib_writer.durable_requests.insert(number);
-        }
-        self.node.step(clock(), input);
+        self.node.step(clock(), input(number));
     }
 
     fn patch_cib(&mut self, text: String, reply: Ack) {
@@ -124,6 +122,7 @@ impl Task {
             return drop(reply.send(Err(refusal.into())));
         }
         let number = self.awaited(Some(reply));
+        self.cib_writer.durable_requests.insert(number);
         self.node.step(clock(), Input::Patch { number, text });
     }
 
@@ -132,6 +131,7 @@ impl Task {
             return drop(reply.send(Err(refusal.into())));
         }
         let number = self.awaited(Some(reply));
+        self.cib_writer.durable_requests.insert(number);
         self.node.step(clock(), Input::Push { number, new, force });
     }
 

@@ -114,7 +114,7 @@ fn refused(path: &Path, e: &ConfigError) -> Failure {
         what,
         "no agent starts or reloads with this file; one that runs keeps what it has",
         Tierce::ConfigCheckFile(&path.display()),
-        remedy!("correct the file, check it again, then reload"),
+        remedy!("correct the file, then: systemctl reload-or-restart tierce-agent"),
     )
 }
 

@@ -70,8 +70,10 @@ impl Failure {
         let error = error.join(" ");
         let error = error.strip_prefix("error: ").unwrap_or(&error);
         let usage = lines().find_map(|l| l.strip_prefix("Usage: ")).unwrap_or(&usage);
-        // The operator may have meant another effect, so no tip leads to a confirmation.
-        let is_safe = |tip: &&str| !["'--yes'", "'--force'"].iter().any(|flag| tip.contains(flag));
+        // The operator may have meant another effect, so no tip leads to a confirmation, or turns
+        // an unknown option into a value.
+        let is_safe =
+            |tip: &&str| !["'--yes'", "'--force'", "'-- --"].iter().any(|flag| tip.contains(flag));
         let tips = lines().filter_map(|l| l.strip_prefix("tip: ")).filter(is_safe);
         let mut tips: Vec<String> = tips.map(str::to_owned).collect();
         if e.kind() == clap::error::ErrorKind::UnknownArgument

@@ -88,7 +88,9 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
             local::foreign_gates(&config).map(|(what, next)| Check::weak("gate", what, next)),
         );
         all.push(disk(&look::disk(&config.data), &config.data, config.timing().renew_every));
-        all.push(ways(&look::ways(&config)));
+        if config.members.len() > 1 {
+            all.push(ways(&look::ways(&config)));
+        }
         all.extend(look::devices(&config)?.into_iter().map(device));
         all.extend(nodes::watchdog(&config));
         all.extend(nodes::sbd(&config));

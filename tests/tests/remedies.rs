@@ -78,7 +78,7 @@ fn the_scan_tells_advice_from_comments_and_help() {
     for advice in [
         r#"f('"', "see http://host/ or \"tierce status\"")"#,
         r#"f(r"\", "next:\ntierce --help")"#,
-        r##"r#"type "tierce doctor""#"##,
+        "r#\"type \"tierce doctor\"\"#",
         "\"then: tierce \\\n    config reload\"",
     ] {
         assert_eq!(untyped_commands(advice).len(), 1, "{advice}");

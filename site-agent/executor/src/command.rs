@@ -37,6 +37,7 @@ pub(crate) fn build(
     };
     command.envs(&context.env);
     let tag = context.env.get("TIERCE_TICKET").map(|ticket| settings.tag(ticket));
+    let tag = tag.filter(|_| cgroup.is_none() || spec.contained != Some(true));
     separate(&mut command, settings, cgroup, tag).map_err(|e| Box::new(no_netns(settings, &e)))?;
     if !is_self_protected(&spec.agent) {
         reset_attributes(&mut command, action);
@@ -143,7 +144,7 @@ fn reset_attributes(command: &mut Command, action: Action) {
     }
 }
 
-/// Gives the action its cgroup or else its tag, its network namespace and a session of its own.
+/// Gives the action its cgroup, its tag, its network namespace and a session of its own.
 /// The session lets one signal reach all its processes.
 fn separate(
     command: &mut Command,
@@ -160,10 +161,8 @@ fn separate(
                 setns(netns, CloneFlags::CLONE_NEWNET)?;
             }
             setsid()?;
-            match &cgroup {
-                Some(cgroup) => cgroup.enter()?,
-                None => tag.into_iter().for_each(Tag::set),
-            }
+            cgroup.iter().try_for_each(Entrance::enter)?;
+            tag.into_iter().for_each(Tag::set);
             Ok(())
         });
     }

@@ -180,9 +180,10 @@ impl Executor {
         }
     }
 
-    /// Kills the processes in all cgroups of a ticket, and does not wait for their end.
-    pub fn kill_cgroups(&self, ticket: &str) {
-        Registry::new(&self.0.settings.owner).ticket(ticket).kill_all();
+    /// Whether the guard, too, counts this running resource as contained. A unit that is still
+    /// starting is not.
+    pub fn is_contained(&self, resource: &str) -> bool {
+        Registry::new(&self.0.settings.owner).is_contained(resource)
     }
 
     /// Ends whatever runs or waits for this resource; the outcomes say so.

@@ -157,7 +157,7 @@ impl<'a> Membership<'a> {
             self.store(State::Killed(boottime()));
         }
         self.registry.withdraw(&self.spec.id)?;
-        if !self.was_just_killed() {
+        if !self.has_kill_proof() {
             self.remember(Observation { escape, ..self.blank_observation() });
         }
         Ok(())
@@ -165,7 +165,7 @@ impl<'a> Membership<'a> {
 
     /// At the end of a lease, both the manager and the guard's stop command stop each resource.
     /// The second one no longer finds the cgroup, and must not wait for the same slow action.
-    pub(crate) fn was_just_killed(self) -> bool {
+    pub(crate) fn has_kill_proof(self) -> bool {
         let is_recent = |at| (at..at + KILL_PROOF_LIFETIME).contains(&boottime());
         matches!(self.state(), Some(State::Killed(at)) if is_recent(at))
     }

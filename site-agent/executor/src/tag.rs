@@ -1,8 +1,8 @@
-//! Finds those processes of a ticket that have no cgroup: stores, Tierce's own agents, and all
-//! resources on a machine without cgroup v2.
+//! Finds those processes of a ticket that no cgroup is known to hold: those of stores, of Tierce's
+//! own agents, and of uncontained scripts, whose daemon may leave its cgroup through `su`.
 //!
 //! The environment does not show them all: nginx, Redis and PostgreSQL overwrite it with their
-//! process title. So an action outside a cgroup carries a number in its soft `RLIMIT_LOCKS`.
+//! process title. So their actions carry a number in its soft `RLIMIT_LOCKS`.
 //! Children inherit that limit, and Linux has ignored it since 2.4.25.
 //!
 //! The tag does not reach what another process starts for an action, such as a systemd unit. It is
@@ -17,21 +17,21 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tierce_containment::Registry;
 
 use crate::limits::MAX_PROCESSES;
-use crate::membership::Membership;
 use crate::ran::Ran;
 use crate::settings::Settings;
 
 /// Whether a resource of this ticket may have processes that only a search finds.
 pub fn is_needed(settings: &Settings, ticket: &str) -> bool {
     let (started, unreadable) = Ran::all(settings);
-    let Ok(members) = Registry::new(&settings.owner).members() else { return true };
+    let registry = Registry::new(&settings.owner);
+    let Ok(members) = registry.members() else { return true };
     let mut programs = started.iter().filter(|one| {
         one.ticket.as_deref() == Some(ticket) && settings.unit(&one.spec.agent).is_none()
     });
     !Registry::is_available()
         || !unreadable.is_empty()
         || members.iter().any(|m| m.cgroup.is_none() && m.tickets.iter().any(|t| t == ticket))
-        || programs.any(|one| Membership::new(settings, &one.spec).observation().obstacle.is_some())
+        || programs.any(|one| !registry.is_contained(&one.spec.id))
 }
 
 /// The number that the processes of one ticket carry. [`crate::Settings::tag`] makes it.

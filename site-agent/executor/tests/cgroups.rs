@@ -84,7 +84,7 @@ impl Drop for Holder {
 #[tokio::test]
 async fn a_daemon_has_a_cgroup_and_no_tag_and_does_not_outlive_a_successful_stop() {
     let Some(holder) = Holder::new() else { return };
-    let spec = holder.daemon("db", None, "");
+    let spec = holder.daemon("db", Some(true), "");
     let pid = holder.start(&spec).await;
     assert!(fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap().contains("/tierce-db_"));
     assert!(Tag::of(pid).is_none() && !tag::is_needed(holder.node.executor.settings(), "web"));
@@ -103,6 +103,8 @@ async fn only_a_contained_resource_is_stopped_after_a_failed_stop() {
             let mut spec = holder.daemon("db", contained, cases);
             spec.timeouts.stop = Duration::from_millis(200);
             let pid = holder.start(&spec).await;
+            let is_searched = tag::is_needed(holder.node.executor.settings(), "web");
+            assert_eq!([is_searched, Tag::of(pid).is_some()], [contained.is_none(); 2]);
             let outcome = holder.run(&spec, Action::Stop).await;
             let results = [outcome.is_ok(), outcome.killed, !alive(pid), holder.guard_has_proof()];
             assert_eq!(results, [contained.is_some(); 4], "{outcome}");

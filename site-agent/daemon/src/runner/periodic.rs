@@ -341,7 +341,7 @@ impl Service {
         let resets = self.guard.resort().resets_machine();
         let ends = |(part, work): (&Part, &Work)| match work {
             _ if part.shown() == ResourceState::Stopped => true,
-            Work::Resource(spec) => resets || self.executor.containment(spec).is_contained(),
+            Work::Resource(spec) => resets || self.executor.is_contained(&spec.id),
             // This agent does not know the last resorts of the other nodes.
             Work::Cluster(_) => false,
             _ => resets,

@@ -114,7 +114,6 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
         (spec.timeouts.stop, spec.timeouts.monitor) = (timing.stop_budget, timing.stop_budget);
         stop.stop(spec).await;
     }
-    executor.kill_cgroups(name);
     // A store may have writes only in its memory (D7). A promotion that was under way may have
     // overtaken the demotion, so the store is demoted once more.
     let data = config.ticket(name).and_then(|ticket| ticket.data.as_ref());

@@ -205,7 +205,7 @@ impl Executor {
                 }
                 if let Some((_, escape)) = self.observe_unit(spec, SYSTEMD_ANSWER).await
                     && membership.member().is_none()
-                    && !membership.was_just_killed()
+                    && !membership.has_kill_proof()
                 {
                     membership.remember(Observation { escape, ..membership.blank_observation() });
                 }
@@ -236,10 +236,12 @@ impl Executor {
         let Some(cgroup) = membership.member().and_then(|member| member.cgroup) else {
             return Ok(());
         };
+        let name = self.settings().unit(&spec.agent);
+        let has_seen_start = name.is_some_and(|name| self.0.systemd.has_baseline(&name));
         let unit = self.observe_unit(spec, patience).await;
         let mut observation = membership.observation();
         // Another process may have stopped the resource meanwhile.
-        let Some(old) = membership.member().filter(|_| !membership.was_just_killed()) else {
+        let Some(old) = membership.member().filter(|_| !membership.has_kill_proof()) else {
             return Ok(());
         };
         let runs_without_process = is_running && !cgroup.is_populated().unwrap_or(false);
@@ -248,8 +250,11 @@ impl Executor {
             None => runs_without_process,
             Some((own, escape)) => {
                 observation.escape = observation.escape.or(escape);
+                // Only the process that has started the unit can see what its start has added.
+                let is_unverified = !old.contained && !has_seen_start && spec.contained.is_none();
                 // A socket or a timer may wait without a process.
-                own.is_some_and(|own| !own.path().starts_with(cgroup.path()))
+                is_unverified
+                    || own.is_some_and(|own| !own.path().starts_with(cgroup.path()))
                     || runs_without_process && escape.is_some()
             }
         };

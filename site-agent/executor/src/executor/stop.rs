@@ -49,7 +49,7 @@ impl Leases<'_> {
     }
 
     /// Waits until the stop actions' part of the budget is over, and kills all that is contained.
-    async fn expire(self) {
+    async fn kill_contained_when_due(self) {
         loop {
             match self.time_until(Lease::kill_at) {
                 Duration::ZERO => break,
@@ -73,10 +73,10 @@ impl Executor {
     ) -> Outcome {
         let (began, membership) = (Instant::now(), Membership::new(self.settings(), spec));
         // A unit may have reached a container manager since its last monitor.
-        let is_current = self.reclassify(spec, false, OBSERVATION_BEFORE_STOP).await.is_ok();
-        let is_contained = is_current && membership.registry.is_contained(&spec.id);
+        let is_recorded = self.reclassify(spec, false, OBSERVATION_BEFORE_STOP).await.is_ok();
+        let is_contained = is_recorded && membership.registry.is_contained(&spec.id);
         let Some(member) = membership.member() else {
-            if membership.was_just_killed() {
+            if membership.has_kill_proof() {
                 return killed("another stop");
             }
             return self.run_agent(spec, Action::Stop, context, interrupted).await;
@@ -112,8 +112,11 @@ impl Executor {
     /// Keeps killing a unit that would be contained if Tierce had started it. That proves nothing,
     /// but ends its work. Other units may need their stop commands, so they are spared.
     pub(crate) async fn kill_unit(&self, spec: &ResourceSpec) -> Infallible {
+        let earlier = Membership::new(self.settings(), spec).observation().escape;
         match self.observe_unit(spec, SYSTEMD_ANSWER).await {
-            Some((Some(cgroup), escape)) if spec.contained.unwrap_or(escape.is_none()) => {
+            Some((Some(cgroup), escape))
+                if spec.contained.unwrap_or(escape.or(earlier).is_none()) =>
+            {
                 keep_killing(&cgroup).await
             }
             _ => pending().await,
@@ -140,7 +143,7 @@ impl Stop<'_> {
     ) -> Result<Outcome, NoProof> {
         let attempt = tokio::select! {
             biased;
-            () = self.kill_is_due() => None,
+            () = self.enforce_lease() => None,
             outcome = self.run_action(interrupted.as_mut()) => Some(outcome),
         };
         let Some(cgroup) = &self.member.cgroup else {
@@ -153,7 +156,7 @@ impl Stop<'_> {
                     biased;
                     result = terminate(cgroup) => result?,
                     () = interrupted => return Ok(Outcome::cancelled()),
-                    () = self.leases.expire() => {}
+                    () = self.leases.kill_contained_when_due() => {}
                     () = sleep(limit.saturating_sub(self.began.elapsed())) => {}
                 }
                 outcome
@@ -175,13 +178,14 @@ impl Stop<'_> {
         Ok(outcome)
     }
 
-    /// Never completes for a resource that only its stop action can end, such as a mount.
-    async fn kill_is_due(&self) {
+    /// Completes when the action must give way to the kill. That is never for a resource that only
+    /// its stop action can end, such as a mount.
+    async fn enforce_lease(&self) {
         let has_processes = |cgroup: &Cgroup| cgroup.is_populated().unwrap_or(false);
         // A unit's stop commands run in its cgroup, so they would die too.
         let is_daemon_of_script = self.executor.settings().unit(&self.spec.agent).is_none()
             && self.member.cgroup.as_ref().is_some_and(has_processes);
-        self.leases.expire().await;
+        self.leases.kill_contained_when_due().await;
         if !self.is_contained && !is_daemon_of_script {
             // This kill can spoil the only proof, so it comes as late as possible.
             while self.leases.time_until(|lease| lease.cut_at) > 2 * LEASE_POLL {

@@ -338,6 +338,11 @@ impl Systemd {
         Ok(UnitObservation { cgroup: cgroup.map(PathBuf::from), escape })
     }
 
+    /// Whether this process can still compare the machine with its state before the unit's start.
+    pub(crate) fn has_baseline(&self, root: &str) -> bool {
+        self.baselines().get(root).is_some_and(|(since, _)| since.elapsed() < UNIT_STARTUP.end)
+    }
+
     async fn escape_since_start(&self, settings: &Settings, root: &str) -> Option<Escape> {
         let (since, baseline) = self.baselines().get(root).cloned()?;
         if since.elapsed() >= UNIT_STARTUP.start {

@@ -17,7 +17,7 @@ use tierce_sys::fs::AtomicWrite;
 use crate::containment::{Containment, Escape, Observation, Reason, classify, is_self_protected};
 use crate::limits::KILL_PROOF_LIFETIME;
 use crate::settings::Settings;
-use crate::spec::ResourceSpec;
+use crate::spec::{Class, ResourceSpec};
 
 /// Beneath the folder for the agents' state.
 const FOLDER: &str = "tierce-observed";
@@ -111,7 +111,14 @@ impl<'a> Membership<'a> {
             && observation.escape != Some(Escape::Mount)
             && cgroup.as_ref().is_some_and(|cgroup| cgroup.is_populated().unwrap_or(false));
         let (resource, confined) = (id.clone(), contained || is_daemon);
-        Member { resource, tickets: tickets.to_vec(), cgroup, confined, contained }
+        // systemd never repeats a killed stop command, such as `docker stop`.
+        let needs_stop_commands = match observation.escape {
+            // The cgroup of an init script has its daemon.
+            None | Some(Escape::NoMainProcess) if agent.class != Class::Systemd => false,
+            escape => escape.is_some(),
+        };
+        let spared = observation.is_unit && declared.map_or(needs_stop_commands, |is| !is);
+        Member { resource, tickets: tickets.to_vec(), cgroup, confined, contained, spared }
     }
 
     pub(crate) fn enroll(self, member: &Member, observation: Observation) -> Result<(), Error> {
@@ -141,7 +148,14 @@ impl<'a> Membership<'a> {
         if tickets.is_empty() {
             return self.registry.withdraw(&resource);
         }
-        let member = Member { resource, tickets, cgroup: None, confined: false, contained: false };
+        let member = Member {
+            resource,
+            tickets,
+            cgroup: None,
+            confined: false,
+            contained: false,
+            spared: false,
+        };
         self.registry.enroll(&member).map(drop)
     }
 

@@ -42,7 +42,7 @@ impl Holder {
     /// The stops are due after `left`.
     fn renew(&mut self, left: Duration) {
         let stop_at = boottime() + left;
-        let lease = Lease { term: 1, stop_at, cut_at: stop_at + BUDGET, covers_more: false };
+        let lease = Lease { term: 1, stop_at, cut_at: stop_at + BUDGET, has_non_members: false };
         self.publisher.publish(lease).unwrap();
     }
 

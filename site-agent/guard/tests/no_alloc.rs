@@ -110,7 +110,14 @@ fn a_hanging_stop_resets_the_machine_only_for_an_uncontained_resource() {
         client.set_directory(Ticket(id), Some(registry.ticket(&resource))).unwrap();
         let cgroup = registry.cgroup(&resource).unwrap();
         let (procs, tickets) = (cgroup.path().join("cgroup.procs"), vec![resource.clone()]);
-        let member = Member { resource, tickets, cgroup: Some(cgroup), confined: true, contained };
+        let member = Member {
+            resource,
+            tickets,
+            cgroup: Some(cgroup),
+            confined: true,
+            contained,
+            spared: false,
+        };
         registry.enroll(&member).unwrap();
         let service = Command::new("sleep").arg("100").spawn().unwrap();
         std::fs::write(procs, service.id().to_string()).unwrap();

@@ -267,9 +267,9 @@ fn margin(settings: &GuardSettings, held: &Held) -> Duration {
 }
 
 /// The same instants as the guard's, for the kernel.
-pub(crate) fn kernel_lease(settings: &GuardSettings, held: &Held) -> Lease {
+pub(crate) fn kernel_lease(settings: &GuardSettings, held: &Held, has_non_members: bool) -> Lease {
     let cut_at = held.until.saturating_add(held.rest.saturating_sub(margin(settings, held)));
-    Lease { term: held.term, stop_at: held.until, cut_at, covers_more: false }
+    Lease { term: held.term, stop_at: held.until, cut_at, has_non_members }
 }
 
 impl Thread {

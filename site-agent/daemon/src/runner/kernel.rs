@@ -37,8 +37,8 @@ impl Service {
         } else if let Some(cut_at) = self.endpoint_deadline(index) {
             let [stop_at, cut_at] =
                 [self.stop_at(index), cut_at].map(|at| Duration::from_nanos(at.as_nanos()));
-            let covers_more = !setting.specs.iter().all(is_member);
-            self.kernel.publish(&setting.name, Lease { term, stop_at, cut_at, covers_more });
+            let has_non_members = !setting.specs.iter().all(is_member);
+            self.kernel.publish(&setting.name, Lease { term, stop_at, cut_at, has_non_members });
         }
     }
 }

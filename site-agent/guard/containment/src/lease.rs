@@ -20,14 +20,14 @@ pub struct Lease {
     pub cut_at: Duration,
     /// The ticket also covers something that is no member, such as a store or the root file
     /// system. Empty cgroups then do not prove its stop.
-    pub covers_more: bool,
+    pub has_non_members: bool,
 }
 
 impl Lease {
     /// A lease without end, for resources that must outlast the loss of their ticket.
     pub fn endless(term: u64) -> Self {
         let never = Duration::from_nanos(u64::MAX);
-        Self { term, stop_at: never, cut_at: never, covers_more: true }
+        Self { term, stop_at: never, cut_at: never, has_non_members: true }
     }
 
     /// The middle of the stop budget. The cgroups are killed then, and other stops get the rest.
@@ -50,9 +50,9 @@ pub(crate) struct LeaseFile {
 
 impl LeaseFile {
     fn encode(&self) -> [[u8; 8]; 6] {
-        let Lease { term, stop_at, cut_at, covers_more } = self.lease;
+        let Lease { term, stop_at, cut_at, has_non_members } = self.lease;
         let (stop_at, cut_at) = (nanoseconds(stop_at), nanoseconds(cut_at));
-        let mut words = [0, term, stop_at, cut_at, covers_more.into(), self.map_id.into()]
+        let mut words = [0, term, stop_at, cut_at, has_non_members.into(), self.map_id.into()]
             .map(u64::to_le_bytes);
         words[0] = hash(0, words.as_flattened()).to_le_bytes();
         words
@@ -63,9 +63,9 @@ impl LeaseFile {
         (0..16).find_map(|_| {
             let mut words = [[0; 8]; 6];
             file.read_exact_at(words.as_flattened_mut(), 0).ok()?;
-            let [_, term, stop_at, cut_at, covers_more, map_id] = words.map(u64::from_le_bytes);
+            let [_, term, stop_at, cut_at, has_non_members, map_id] = words.map(u64::from_le_bytes);
             let [stop_at, cut_at] = [stop_at, cut_at].map(Duration::from_nanos);
-            let lease = Lease { term, stop_at, cut_at, covers_more: covers_more != 0 };
+            let lease = Lease { term, stop_at, cut_at, has_non_members: has_non_members != 0 };
             Some(Self { lease, map_id: map_id as u32 }).filter(|file| file.encode() == words)
         })
     }

@@ -40,6 +40,8 @@ pub struct Member {
     pub confined: bool,
     /// Ending the cgroup ends all its effects (C2). This counts only while it has the rule.
     pub contained: bool,
+    /// The cgroup runs stop commands that must finish, so even the last resort does not kill it.
+    pub spared: bool,
 }
 
 /// The result of [`Registry::enroll`].
@@ -81,12 +83,13 @@ struct Record {
 /// The beginning of a [`Record`], which the guard reads without allocating.
 pub(crate) struct Summary<'a> {
     pub(crate) is_contained: bool,
+    pub(crate) is_spared: bool,
     pub(crate) cgroup: Option<&'a Path>,
 }
 
-const FLAGS: [&str; 3] = ["confined", "attached", "contained"];
+const FLAGS: [&str; 4] = ["confined", "has-rule", "contained", "spared"];
 
-fn parse_flags(line: &[u8]) -> [bool; 3] {
+fn parse_flags(line: &[u8]) -> [bool; 4] {
     FLAGS.map(|flag| line.split(|byte| *byte == b' ').any(|word| word == flag.as_bytes()))
 }
 
@@ -96,7 +99,8 @@ impl<'a> Summary<'a> {
         // The third line shows that the path is complete.
         let (flags, path, _) = (lines.next()?, lines.next()?, lines.next()?);
         let cgroup = (!path.is_empty()).then(|| Path::new(OsStr::from_bytes(path)));
-        Some(Self { is_contained: parse_flags(flags) == [true; 3], cgroup })
+        let [_, has_rule, contained, is_spared] = parse_flags(flags);
+        Some(Self { is_contained: has_rule && contained, is_spared, cgroup })
     }
 }
 
@@ -108,15 +112,18 @@ impl Record {
 
     fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
-        let [confined, has_rule, contained] = parse_flags(lines.next()?.as_bytes());
+        let [confined, has_rule, contained, spared] = parse_flags(lines.next()?.as_bytes());
         let cgroup = Some(lines.next()?).filter(|path| !path.is_empty()).map(Cgroup::at);
         let (resource, tickets) = (lines.next()?.to_owned(), lines.map(str::to_owned).collect());
-        Some(Self { member: Member { resource, tickets, cgroup, confined, contained }, has_rule })
+        Some(Self {
+            member: Member { resource, tickets, cgroup, confined, contained, spared },
+            has_rule,
+        })
     }
 
     fn encode(&self) -> String {
-        let Member { resource, tickets, cgroup, confined, contained } = &self.member;
-        let flags = FLAGS.into_iter().zip([*confined, self.has_rule, *contained]);
+        let Member { resource, tickets, cgroup, confined, contained, spared } = &self.member;
+        let flags = FLAGS.into_iter().zip([*confined, self.has_rule, *contained, *spared]);
         let flags: Vec<_> = flags.filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
         let path = cgroup.as_ref().map_or(Path::new(""), Cgroup::path).display();
         format!("{}\n{path}\n{resource}\n{}", flags.join(" "), tickets.join("\n"))

@@ -28,9 +28,9 @@ impl TicketDirectory {
         self.lease_file().map(|file| file.lease)
     }
 
-    /// Kills the cgroups of all members. Returns how many had a process.
+    /// Kills the cgroups of all members that are not spared. Returns how many had a process.
     pub fn kill_all(self) -> usize {
-        self.kill(|_| true)
+        self.kill(|member| !member.is_spared)
     }
 
     /// Kills the cgroups of the contained members. Returns how many had a process.
@@ -42,7 +42,7 @@ impl TicketDirectory {
     /// anything is unreadable, or if the lease has another term.
     pub fn proves_stop(self, term: u64) -> bool {
         let is_empty = |path: &Path| matches!(cgroup::is_populated(path), Ok(false));
-        self.lease().is_some_and(|lease| lease.term == term && !lease.covers_more)
+        self.lease().is_some_and(|lease| lease.term == term && !lease.has_non_members)
             && self.all_members(|member| member.is_contained && member.cgroup.is_some_and(is_empty))
     }
 

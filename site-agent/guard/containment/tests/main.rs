@@ -27,7 +27,7 @@ struct Service {
 
 fn lease(term: u64, left: Duration) -> Lease {
     let end = boottime() + left;
-    Lease { term, stop_at: end, cut_at: end, covers_more: false }
+    Lease { term, stop_at: end, cut_at: end, has_non_members: false }
 }
 
 impl Service {
@@ -44,6 +44,7 @@ impl Service {
             cgroup: Some(cgroup.clone()),
             confined: true,
             contained: true,
+            spared: false,
         };
         let enrollment = registry.enroll(&member).unwrap();
         assert!(enrollment.unconfined.is_none() && enrollment.repairs.is_empty(), "{enrollment:?}");
@@ -219,8 +220,19 @@ fn only_empty_cgroups_of_contained_members_prove_a_stop() {
     assert!(!ticket.proves_stop(1));
     registry.withdraw("mount").unwrap();
     assert!(ticket.proves_stop(1) && !ticket.proves_stop(2));
-    service.publisher.publish(Lease { covers_more: true, ..lease(1, LONG) }).unwrap();
+    service.publisher.publish(Lease { has_non_members: true, ..lease(1, LONG) }).unwrap();
     assert!(!ticket.proves_stop(1));
+}
+
+#[test]
+fn the_last_resort_spares_the_stop_commands_that_must_finish() {
+    let Some(service) = Service::enroll() else { return };
+    service.spawn("setsid -f sleep 600").wait().unwrap();
+    for (spared, killed) in [(true, 0), (false, 1)] {
+        let member = Member { contained: false, spared, ..service.member.clone() };
+        service.registry.enroll(&member).unwrap();
+        assert_eq!(service.registry.ticket("web").kill_all(), killed);
+    }
 }
 
 #[test]

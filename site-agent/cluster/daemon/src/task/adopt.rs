@@ -14,7 +14,7 @@ use tierce_executor::record::ResourceRecord;
 use tierce_scheduler::{Needs, Operation, Prepared, Task as OperationTask};
 
 use super::{Task, clock};
-use crate::guard::kernel_lease;
+use crate::guard::{Guard, kernel_lease};
 use crate::limits::MEND_AGAIN;
 use crate::ticket_resources::{self, resource_record};
 
@@ -27,6 +27,8 @@ pub(super) struct Running {
     pub(super) needs: Option<BTreeMap<String, Needs>>,
     /// The earliest time for another attempt after a failure.
     again: Duration,
+    /// The last attempt has failed, so the registry may lack a resource.
+    has_failed: bool,
 }
 
 struct One {
@@ -129,7 +131,11 @@ impl Task {
     /// Tells the kernel the site's leases. The stops of a revoked ticket have its last lease.
     pub(super) fn publish_leases(&mut self) {
         let held = self.node.held();
-        let timed = held.iter().map(|held| (&*held.ticket, kernel_lease(&self.file.guard, held)));
+        let has_non_members = self.running.has_failed
+            || self.guard.as_ref().is_some_and(Guard::has_unreadable_record);
+        let timed = held
+            .iter()
+            .map(|held| (&*held.ticket, kernel_lease(&self.file.guard, held, has_non_members)));
         let untimed = self.node.untimed_tickets().map(|ticket| (ticket, Lease::endless(0)));
         let leases: BTreeMap<_, _> = timed.chain(untimed).collect();
         self.kernel.retain(|ticket| leases.contains_key(ticket));
@@ -145,6 +151,8 @@ impl Task {
             guard.prolong(self.node.held());
         }
         if let Err(why) = self.adopt() {
+            self.running.has_failed = true;
+            self.publish_leases();
             self.running.again = clock().since + MEND_AGAIN;
             self.alarm(format!("the guard may not know all that runs under tickets: {why}"));
         }
@@ -190,13 +198,13 @@ impl Task {
     }
 
     fn adopt(&mut self) -> Result<(), AdoptError> {
-        let Some(guard) = &mut self.guard else { return Ok(()) };
         let (now, folder, mut held) = (clock(), &self.file.runtime_dir(), self.node.held());
-        let Running { all, needs, again } = &mut self.running;
+        let Running { all, needs, again, has_failed } = &mut self.running;
         held.retain(|held| now.since < held.until);
         if held.is_empty() || now.since < *again || self.node.role() == Role::Joining {
             return Ok(());
         }
+        let is_retry = std::mem::take(has_failed);
         let (mut changed, mut tickets, mut result) = (false, BTreeSet::new(), Ok(()));
         for ((rsc, promoted), one) in all {
             if needs.is_none() {
@@ -209,13 +217,17 @@ impl Task {
             let wanted = if *promoted { &needs.promote } else { &needs.start };
             let new = to_guard(&one.note.tickets, wanted, |t| held.iter().any(|h| h.ticket == *t));
             // An action whose note disappears believes that the guard has stopped its resource.
-            if new == one.note.tickets || new.is_empty() && self.underway.changes(rsc) {
+            if new == one.note.tickets && !is_retry || new.is_empty() && self.underway.changes(rsc)
+            {
                 continue;
             }
             // Resources that were found count as started in the order of the configuration.
             let found = SystemTime::UNIX_EPOCH + Duration::from_secs(needs.position);
             let note = ResourceRecord { tickets: new, ..one.note.clone() };
-            if let Err(e) = ticket_resources::note_since(folder, &note, one.since.unwrap_or(found))
+            if self.guard.is_some()
+                && note.tickets != one.note.tickets
+                && let Err(e) =
+                    ticket_resources::note_since(folder, &note, one.since.unwrap_or(found))
             {
                 result = Err(AdoptError::Record(folder.clone(), e));
                 continue;
@@ -227,6 +239,7 @@ impl Task {
             tickets.extend(note.tickets.iter().cloned());
             (one.note, changed) = (note, true);
         }
+        let Some(guard) = &mut self.guard else { return result };
         for held in held.into_iter().filter(|held| tickets.contains(&held.ticket)) {
             // Nothing waits for the answer. Each renewal tries again to reach a silent guard.
             drop(guard.begin(held));

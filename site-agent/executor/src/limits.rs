@@ -29,6 +29,8 @@ pub const BUS_CONNECT: Duration = Duration::from_secs(5);
 pub const UNIT_REDISCOVERY: Duration = Duration::from_secs(10);
 /// The same while a unit waits to be claimed or given back.
 pub const UNIT_RETRY: Duration = Duration::from_secs(1);
+/// How long a start waits for the drop-ins to follow a change of the configuration.
+pub const UNIT_CLAIM_WAIT: Duration = Duration::from_secs(2);
 /// The time for each command that gives a unit back. It exceeds systemd's default for a stop.
 pub const UNIT_RELEASE: Duration = Duration::from_secs(100);
 /// New mounts and addresses count as a unit's until its first monitor this long after its start.

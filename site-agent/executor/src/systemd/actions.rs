@@ -1,15 +1,15 @@
 //! Starts, stops and monitors a group of units.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use nix::libc::{CLD_EXITED, CLD_KILLED, SIGKILL};
 use tokio::time::sleep;
 
-use super::group::Group;
+use super::group::{Group, Member, Role};
 use super::manager::{Manager, is_transient};
-use super::permit;
 use super::unit::{ExecCommand, Unit};
+use super::{escape, permit};
 use crate::containment::{Containment, Escape, Reason};
 use crate::limits::UNIT_POLL;
 use crate::outcome::{Outcome, Status};
@@ -184,29 +184,72 @@ async fn remains(
 fn lacks_clean_stop(unit: &Unit, containment: Containment) -> bool {
     let exec = &unit.exec;
     let has_failed = |c: &ExecCommand| c.status != 0 && !(c.may_fail && c.code == CLD_EXITED);
-    match containment {
-        Containment::Declared => false,
-        _ if exec.remain_after_exit => unit.stop_commands().any(has_failed),
-        Containment::Uncontained(Reason::Unit(Escape::ManagerClient | Escape::LoginSession)) => {
+    // A killed process cannot clean up, or pass the signal on.
+    let was_killed = (exec.exec_main_code, exec.exec_main_status) == (CLD_KILLED, SIGKILL)
+        && unit.stop_commands().all(|command| command.code != CLD_EXITED);
+    let reason = match containment {
+        Containment::Declared => return false,
+        _ if exec.remain_after_exit => {
+            return unit.stop_commands().any(has_failed) || is_half_started(unit);
+        }
+        Containment::Assumed | Containment::SelfProtected => return false,
+        // Any other reason would hide what the unit's settings show.
+        Containment::Uncontained(reason) => escape::from_unit(unit).map_or(reason, Reason::Unit),
+    };
+    match reason {
+        Reason::Unit(Escape::ManagerClient | Escape::LoginSession) => {
             // A client exits when its container has crashed, and `docker stop` then fails.
             let is_needless = |c: &ExecCommand| {
                 (exec.exec_main_code, c.code) == (CLD_EXITED, CLD_EXITED)
                     && exec.exec_main_exit_timestamp_monotonic <= c.start_monotonic
             };
-            // A client cannot pass SIGKILL on.
-            let was_killed = (exec.exec_main_code, exec.exec_main_status) == (CLD_KILLED, SIGKILL);
-            unit.stop_commands().any(|command| has_failed(command) && !is_needless(command))
-                || was_killed && unit.stop_commands().all(|command| command.code != CLD_EXITED)
+            was_killed || unit.stop_commands().any(|c| has_failed(c) && !is_needless(c))
         }
-        Containment::Uncontained(Reason::Unit(_) | Reason::Declared) => {
-            unit.stop_commands().any(has_failed)
+        Reason::Unit(Escape::Mount | Escape::Address) | Reason::Declared => {
+            was_killed || unit.stop_commands().any(has_failed)
         }
-        // Tierce kills such a unit at the end of its lease, which must not pass for its stop.
-        Containment::Uncontained(Reason::Adopted | Reason::Foreign) => {
-            unit.stop_commands().any(|c| (c.code, c.status) == (CLD_KILLED, SIGKILL))
+        // The unit shows no other effects, so it may crash. But Tierce's own kill at the end of a
+        // lease must not pass for its stop.
+        _ => {
+            let stop_began = unit.properties.active_exit_timestamp_monotonic;
+            let was_stopping = (1..exec.exec_main_exit_timestamp_monotonic).contains(&stop_began);
+            was_killed && was_stopping && exec.result == "signal"
+                || unit.stop_commands().any(|c| (c.code, c.status) == (CLD_KILLED, SIGKILL))
         }
-        _ => false,
     }
+}
+
+/// systemd skips `ExecStop` after a failed start, also if a step has succeeded or was interrupted.
+fn is_half_started(Unit { exec, .. }: &Unit) -> bool {
+    let had_effect =
+        |c: &ExecCommand| c.code == CLD_KILLED || (c.code, c.status) == (CLD_EXITED, 0);
+    exec.service_type == "oneshot"
+        && exec.exec_stop.first().is_some_and(|command| command.code == 0)
+        && exec.exec_start.iter().any(had_effect)
+}
+
+/// Applies the members' own `Restart=`, and returns whether it has queued a start. systemd cannot
+/// do that, because its automatic restarts test no condition.
+pub(super) async fn restart_members(
+    manager: &Manager,
+    group: &Group,
+    policies: &BTreeMap<String, String>,
+) -> zbus::Result<bool> {
+    let mut has_queued = false;
+    for Member { unit, role } in &group.members {
+        let is_due = match (role, unit.state(), policies.get(&unit.name).map(String::as_str)) {
+            (Role::Essential | Role::Auxiliary, "inactive", Some("always" | "on-success")) => {
+                unit.exec.exec_main_code != 0
+            }
+            (Role::Auxiliary, "failed", Some(policy)) => !matches!(policy, "no" | "on-success"),
+            _ => false,
+        };
+        if is_due && !unit.has_job() {
+            tolerate_refusal(&unit.name, manager.queue_start(&unit.name).await)?;
+            has_queued = true;
+        }
+    }
+    Ok(has_queued)
 }
 
 /// A member may refuse manual jobs, so only its state counts.
@@ -244,11 +287,40 @@ mod tests {
             (failure, killed, true),
         ] {
             let (mut unit, mut command) = (Unit::default(), ExecCommand::default());
+            unit.name = "web.service".to_owned();
             (unit.exec.exec_main_code, unit.exec.exec_main_status) = main;
             (command.code, command.status) = stop;
             unit.exec.exec_stop.push(command);
             assert_eq!(lacks_clean_stop(&unit, client), may_run, "{main:?} {stop:?}");
             assert!(!lacks_clean_stop(&unit, Containment::Assumed));
+            unit.properties.requires = vec!["docker.service".to_owned()];
+            assert_eq!(lacks_clean_stop(&unit, Containment::Uncontained(Reason::NoRule)), may_run);
+        }
+    }
+
+    #[test]
+    fn a_plain_unit_may_crash_but_a_kill_during_its_stop_proves_nothing() {
+        let mut unit = Unit { name: "web.service".to_owned(), ..Unit::default() };
+        (unit.exec.exec_main_code, unit.exec.exec_main_status) = (CLD_KILLED, SIGKILL);
+        (unit.exec.result, unit.exec.exec_main_exit_timestamp_monotonic) = ("signal".into(), 5);
+        for (stop_began, reason, may_run) in [
+            (4, Reason::Adopted, true),
+            (6, Reason::Adopted, false),
+            (6, Reason::Unit(Escape::Address), true),
+        ] {
+            unit.properties.active_exit_timestamp_monotonic = stop_began;
+            assert_eq!(lacks_clean_stop(&unit, Containment::Uncontained(reason)), may_run);
+        }
+    }
+
+    #[test]
+    fn an_interrupted_start_needs_the_stop_command_that_systemd_has_skipped() {
+        for (code, status, expected) in [(CLD_KILLED, 15, true), (CLD_EXITED, 1, false)] {
+            let (mut unit, mut start) = (Unit::default(), ExecCommand::default());
+            (start.code, start.status, unit.exec.service_type) = (code, status, "oneshot".into());
+            unit.exec.exec_start.push(start);
+            unit.exec.exec_stop.push(ExecCommand::default());
+            assert_eq!(is_half_started(&unit), expected);
         }
     }
 }

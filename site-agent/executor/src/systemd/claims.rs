@@ -10,7 +10,7 @@ use super::drop_in::{self, DropIns, Installed};
 use super::group::Discovery;
 use super::unit::split_name;
 use super::{Systemd, UnitError, blocking, permit};
-use crate::limits::{UNIT_REDISCOVERY, UNIT_RETRY};
+use crate::limits::{UNIT_CLAIM_WAIT, UNIT_POLL, UNIT_REDISCOVERY, UNIT_RETRY};
 use crate::ran::Ran;
 use crate::settings::Settings;
 use crate::spec::AgentName;
@@ -76,6 +76,8 @@ pub(super) struct Reconciler {
     claims: BTreeMap<String, Claim>,
     /// The text of each unit's drop-in, as it was last seen in /etc.
     verified: BTreeMap<String, String>,
+    /// The roots that have left the configuration, and have stopped.
+    retired: BTreeSet<String>,
     next_discovery: Option<Instant>,
     discovery_faults: BTreeMap<String, Arc<UnitError>>,
     needs_reload: bool,
@@ -117,6 +119,7 @@ impl Systemd {
         tickets: &[String],
     ) -> Result<String, UnitError> {
         let slice = || self.claims().loaded.get(root).map(|claim| claim.drop_ins.slice.clone());
+        self.await_claim(root, true).await;
         if let Some(slice) = slice() {
             return Ok(slice);
         }
@@ -141,6 +144,7 @@ impl Systemd {
 
         let mut removed: BTreeSet<_> = installed.iter().map(|file| file.root.clone()).collect();
         removed.retain(|root| !configured.contains_key(root));
+        state.retired.clear();
         for root in removed {
             // Its manager stops it first, in the right order.
             if may_run(settings, &root) {
@@ -149,14 +153,7 @@ impl Systemd {
             }
             state.claims.remove(&root);
             self.claims().loaded.remove(&root);
-            let mut files = installed.clone();
-            files.retain(|file| file.root == root && !configured.contains_key(&file.unit));
-            match blocking(move || drop_in::release(&files)).await {
-                Ok(()) => {
-                    tracing::info!(unit = root, "the unit is given back, stopped and disabled");
-                }
-                Err(error) => drop(state.discovery_faults.insert(root, error.into())),
-            }
+            state.retired.insert(root);
         }
 
         for (root, tickets) in &configured {
@@ -183,7 +180,36 @@ impl Systemd {
                 }
             }
         }
+        self.release_retired(state, &installed).await;
         is_complete
+    }
+
+    /// Gives the units of removed resources back, unless they belong to another resource now.
+    async fn release_retired(&self, state: &mut Reconciler, installed: &[Installed]) {
+        for root in std::mem::take(&mut state.retired) {
+            // A start may wait for a new claim, and a release takes seconds.
+            self.install(state).await;
+            let mut in_use = self.claims().reserved(&root);
+            in_use.extend(claimed_by_others(&state.claims, &root));
+            let mut files = installed.to_vec();
+            files.retain(|file| file.root == root && !in_use.contains(&file.unit));
+            match blocking(move || drop_in::release(&files)).await {
+                Ok(()) => tracing::info!(root, "its unused units are stopped and disabled"),
+                Err(error) => drop(state.discovery_faults.insert(root, error.into())),
+            }
+        }
+    }
+
+    /// Waits briefly for the reconciler, because a start can overtake a change of the resources.
+    pub(super) async fn await_claim(&self, root: &str, is_wanted: bool) {
+        let deadline = Instant::now() + UNIT_CLAIM_WAIT;
+        let is_settled = || {
+            let claims = self.claims();
+            claims.configured.is_empty() || claims.loaded.contains_key(root) == is_wanted
+        };
+        while !is_settled() && Instant::now() < deadline {
+            tokio::time::sleep(UNIT_POLL).await;
+        }
     }
 
     /// Computes the claim of one resource, which has the drop-ins `installed` so far.
@@ -205,10 +231,11 @@ impl Systemd {
         hints.retain(|name| !name.contains("@."));
         let mut reserved = self.claims().reserved(root);
         reserved.extend(claimed_by_others(&state.claims, root));
+        let retired = state.retired.clone();
         let group = self
             .with_manager(|manager| async move {
                 let unit = manager.load(root).await?;
-                Discovery { manager: &manager, root, reserved, hints }.run(unit).await
+                Discovery { manager: &manager, root, reserved, retired, hints }.run(unit).await
             })
             .await?;
 
@@ -224,8 +251,8 @@ impl Systemd {
         if needs_permit {
             permit::grant(root, &settings.owner, tickets)?;
         }
-        let (owner, name) = (settings.owner.clone(), root.to_owned());
-        let drop_ins = blocking(move || DropIns::new(&owner, &name, &group)).await;
+        let (owner, name, list) = (settings.owner.clone(), root.to_owned(), tickets.join(" "));
+        let drop_ins = blocking(move || DropIns::new(&owner, &name, &list, &group)).await;
         state.claims.insert(root.to_owned(), Claim { tickets: tickets.to_vec(), drop_ins });
         Ok(())
     }

@@ -31,11 +31,14 @@ pub(super) struct DropIns {
     pub(super) slice: String,
     /// The text for each unit.
     pub(super) texts: BTreeMap<String, String>,
+    /// The values of `Restart=` that the texts override, by unit.
+    pub(super) restart_policies: BTreeMap<String, String>,
 }
 
 impl DropIns {
     /// The resource's slice nests in the slice of its service, whose limits therefore still apply.
-    pub(super) fn new(owner: &str, root: &str, group: &Group) -> Self {
+    /// Spaces separate the names in `tickets`.
+    pub(super) fn new(owner: &str, root: &str, tickets: &str, group: &Group) -> Self {
         let workers: Vec<_> = group.units().filter(|unit| unit.is_worker()).collect();
         let leaf = slice_leaf(root);
         let parent = parent_slice(&workers, &leaf);
@@ -49,7 +52,7 @@ impl DropIns {
         let header = format!(
             "# Tierce manages this unit, and restores this file. To get the unit back, remove its\n\
              # resource, or stop the agent and run: tierce-agent release-units\n\
-             [Unit]\nX-TierceOwner={owner}\nX-TierceRoot={root}\n"
+             [Unit]\nX-TierceOwner={owner}\nX-TierceRoot={root}\nX-TierceTickets={tickets}\n"
         );
         let shares = workers.first().map(|unit| shares(unit)).unwrap_or_default();
         let mut texts = BTreeMap::from([(slice.clone(), format!("{header}[Slice]\n{shares}"))]);
@@ -62,7 +65,8 @@ impl DropIns {
             let settings = settings(root, group, member, joins.then_some(&slice));
             texts.insert(name, format!("{header}{settings}"));
         }
-        Self { slice, texts }
+        let policy = |unit: &Unit| Some((unit.name.clone(), configured_value(unit, "Restart")?));
+        Self { slice, texts, restart_policies: group.units().filter_map(policy).collect() }
     }
 }
 
@@ -74,15 +78,9 @@ pub(super) fn slice_leaf(root: &str) -> String {
 fn settings(root: &str, group: &Group, member: &Member, slice: Option<&str>) -> String {
     let Member { unit, role } = member;
     let slice = slice.map(|slice| format!("Slice={slice}\n")).unwrap_or_default();
-    let restart = match (role, unit.exec.restart.as_str()) {
-        // The monitor does not notice a single worker that exits without an error.
-        (Role::Essential, "always" | "on-success") => "Restart=on-success\n",
-        (Role::Root | Role::Essential, _) => "Restart=no\nRestartForceExitStatus=\n",
-        (Role::Connection | Role::Auxiliary, _) => "",
-    };
     // A mount stays outside the slice, because it may need the network to unmount.
     let section = match unit.kind() {
-        "service" => format!("[Service]\n{slice}{restart}"),
+        "service" => format!("[Service]\n{slice}Restart=no\nRestartForceExitStatus=\n"),
         "socket" => format!("[Socket]\n{slice}"),
         _ => String::new(),
     };
@@ -119,11 +117,15 @@ fn parent_slice(workers: &[&Unit], leaf: &str) -> String {
     configured.or_else(common_template).unwrap_or_else(|| DEFAULT_SLICE.to_owned())
 }
 
-/// Reads `Slice=` from the unit's files, because Tierce's drop-in hides it from the property.
-fn configured_slice(unit: &Unit, leaf: &str) -> Option<String> {
+/// Reads a setting from the unit's files, because Tierce's drop-in hides it from the property.
+fn configured_value(unit: &Unit, key: &str) -> Option<String> {
     let paths = [&unit.properties.fragment_path].into_iter().chain(&unit.properties.drop_in_paths);
     let mut paths = paths.rev().filter(|path| !path.ends_with(FILE_NAME));
-    let slice = paths.find_map(|path| last_value(&fs::read_to_string(path).ok()?, "Slice"))?;
+    paths.find_map(|path| last_value(&fs::read_to_string(path).ok()?, key))
+}
+
+fn configured_slice(unit: &Unit, leaf: &str) -> Option<String> {
+    let slice = configured_value(unit, "Slice")?;
     if slice.contains('%') {
         // Only systemd can expand specifiers.
         return Some(unit.exec.slice.replace(&format!("-{leaf}"), ".slice"));
@@ -178,6 +180,7 @@ pub(super) struct Installed {
     pub(super) unit: String,
     pub(super) owner: String,
     pub(super) root: String,
+    pub(super) tickets: Vec<String>,
     disable: bool,
 }
 
@@ -193,6 +196,10 @@ impl Installed {
                 unit,
                 owner: last_value(&text, "X-TierceOwner")?,
                 root: last_value(&text, "X-TierceRoot")?,
+                tickets: last_value(&text, "X-TierceTickets")?
+                    .split(' ')
+                    .map(String::from)
+                    .collect(),
                 disable: last_value(&text, "X-TierceDisable").is_some_and(|value| value == "true"),
             })
         };

@@ -46,7 +46,7 @@ pub(super) fn from_settings(group: &Group) -> Option<Escape> {
     group.units().find_map(from_unit).or(lacks_process.then_some(Escape::NoMainProcess))
 }
 
-fn from_unit(unit: &Unit) -> Option<Escape> {
+pub(super) fn from_unit(unit: &Unit) -> Option<Escape> {
     match unit.kind() {
         "service" | "socket" | "timer" | "path" | "target" => {}
         _ => return Some(Escape::NotAService),
@@ -58,7 +58,12 @@ fn from_unit(unit: &Unit) -> Option<Escape> {
     if !unit.exec.pam_name.is_empty() {
         return Some(Escape::LoginSession);
     }
-    let lacks_process = unit.is_worker() && unit.exec.remain_after_exit && unit.exec.main_pid == 0;
+    let has_main_process = match unit.exec.service_type.as_str() {
+        "oneshot" => false,
+        _ if unit.is_active() => unit.exec.main_pid != 0,
+        kind => kind != "forking" || !unit.exec.pid_file.is_empty(),
+    };
+    let lacks_process = unit.is_worker() && unit.exec.remain_after_exit && !has_main_process;
     let escape = unit.commands().find_map(|command| from_command_line(&command.argv.join(" ")));
     escape.or(lacks_process.then_some(Escape::NoMainProcess))
 }

@@ -56,6 +56,8 @@ pub(super) struct Discovery<'a> {
     pub(super) root: &'a str,
     /// The units of other resources.
     pub(super) reserved: BTreeSet<String>,
+    /// The roots of removed resources. Their units are free, although they still have drop-ins.
+    pub(super) retired: BTreeSet<String>,
     /// Possible members. systemd lists no relation to a unit that it has not loaded.
     pub(super) hints: BTreeSet<String>,
 }
@@ -184,13 +186,16 @@ impl Discovery<'_> {
         group: &Group,
         names: &BTreeSet<String>,
     ) -> zbus::Result<Vec<Unit>> {
-        let (mut units, own_permit) = (Vec::new(), permit::path(self.root));
+        let mut own_permits = BTreeSet::from([permit::path(self.root)]);
+        own_permits.extend(self.retired.iter().map(|root| permit::path(root)));
+        let mut units = Vec::new();
         for name in names {
             if group.contains(name) || self.reserved.contains(name) || is_system_name(name) {
                 continue;
             }
             let unit = self.manager.load(name).await?;
-            let is_foreign = permit::required_by(&unit).is_some_and(|path| path != own_permit);
+            let is_foreign =
+                permit::required_by(&unit).is_some_and(|path| !own_permits.contains(path));
             let exists = unit.is_loaded() || !unit.is_down();
             if exists && !is_foreign && !unit.is_system_unit() && !group.contains(&unit.name) {
                 units.push(unit);

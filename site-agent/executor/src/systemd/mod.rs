@@ -194,12 +194,18 @@ impl Systemd {
         outcome
     }
 
-    /// Only the resource's manager grants a permit. An operator's command has no ticket or claim.
     async fn prepare_start(&self, request: UnitAction<'_>) -> Result<(), UnitError> {
         let UnitAction { settings, unit, context: Context { tickets, .. }, .. } = request;
-        let is_claimed = self.claims().loaded.contains_key(unit);
-        if settings.drop_in_dir().is_none() || tickets.is_empty() && !is_claimed {
+        if settings.drop_in_dir().is_none() {
             return Ok(());
+        }
+        if tickets.is_empty() {
+            // A unit that has just lost its ticket must not start under its old slice's rule.
+            self.await_claim(unit, false).await;
+            // An operator's command names no tickets, but needs their leases too.
+            let installed = blocking(drop_in::Installed::list).await;
+            let own = installed.iter().find(|file| file.root == unit);
+            return own.map_or(Ok(()), |file| permit::grant(unit, &file.owner, &file.tickets));
         }
         if let Err(error) = self.ensure_claim(settings, unit, tickets).await {
             tracing::warn!(unit, %error, "this unit may be able to start without its ticket");
@@ -232,7 +238,7 @@ impl Systemd {
             || permit::required_by(&root).is_some()
             || settings.runtime_unit_dir.is_none();
         // A unit without a ticket stands alone, because its socket may be a resource too.
-        let group =
+        let mut group =
             if has_ticket { self.group(&manager, unit, root).await? } else { Group::alone(root) };
         match action {
             Action::Start => actions::start(&manager, &group).await,
@@ -240,6 +246,12 @@ impl Systemd {
             Action::Monitor => {
                 if !context.probe && group.root().is_active() {
                     self.restore_permit(settings, unit);
+                    let claim = self.claims().loaded.get(unit).cloned();
+                    let policies = claim.map(|c| c.drop_ins.restart_policies).unwrap_or_default();
+                    if actions::restart_members(&manager, &group, &policies).await? {
+                        let root = group.root().clone();
+                        group = self.group(&manager, unit, root).await?;
+                    }
                 }
                 actions::monitor(&manager, &group, containment).await
             }
@@ -250,7 +262,9 @@ impl Systemd {
 
     async fn group(&self, manager: &Manager, root: &str, unit: Unit) -> zbus::Result<Group> {
         let reserved = self.claims().reserved(root);
-        Discovery { manager, root, reserved, hints: BTreeSet::new() }.run(unit).await
+        Discovery { manager, root, reserved, retired: BTreeSet::new(), hints: BTreeSet::new() }
+            .run(unit)
+            .await
     }
 
     /// Recurring monitors run only where the resource should run.

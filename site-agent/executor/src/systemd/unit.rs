@@ -66,6 +66,7 @@ properties!(UnitProperties {
     load_state: String,
     active_state: String,
     sub_state: String,
+    active_exit_timestamp_monotonic: u64,
     job: (u32, OwnedObjectPath),
     fragment_path: String,
     drop_in_paths: Vec<String>,
@@ -93,7 +94,6 @@ properties!(ExecProperties {
     service_type: String,
     accept: bool,
     remain_after_exit: bool,
-    restart: String,
     result: String,
     slice: String,
     control_group: String,
@@ -101,6 +101,8 @@ properties!(ExecProperties {
     main_pid: u32,
     #[serde(rename = "PAMName")]
     pam_name: String,
+    #[serde(rename = "PIDFile")]
+    pid_file: String,
     exec_main_code: i32,
     exec_main_status: i32,
     exec_main_exit_timestamp_monotonic: u64,

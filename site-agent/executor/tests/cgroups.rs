@@ -96,6 +96,16 @@ async fn a_daemon_has_a_cgroup_and_no_tag_and_does_not_outlive_a_successful_stop
 }
 
 #[tokio::test]
+async fn a_script_that_is_declared_uncontained_may_leave_a_shared_daemon() {
+    let Some(holder) = Holder::new() else { return };
+    let spec = holder.daemon("db", Some(false), "");
+    let pid = holder.start(&spec).await;
+    assert!(!holder.guard_has_proof());
+    assert!(holder.run(&spec, Action::Stop).await.is_ok() && alive(pid));
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).unwrap();
+}
+
+#[tokio::test]
 async fn only_a_contained_resource_is_stopped_after_a_failed_stop() {
     for cases in ["stop) exit 1;;", "stop) sleep 60;;"] {
         for contained in [Some(true), None] {

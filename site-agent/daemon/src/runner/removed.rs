@@ -1,7 +1,7 @@
 //! Resources that an earlier agent has started, and that are no longer in the file.
 //!
-//! The agent stops them at its start. One that does not stop becomes a part of its ticket. So the
-//! site keeps that ticket until the stop succeeds, and a standby repeats the stop.
+//! The agent stops them at its start. One that is slow or fails becomes a part of its ticket. So
+//! the site keeps that ticket until the stop succeeds, and a standby repeats the stop.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,7 @@ use tierce_api::finding::Finding;
 use tierce_executor::record::UnreadableRecord;
 use tierce_executor::{self as executor, Context, Executor, ResourceSpec, Started, Status};
 use tierce_remedy::remedy;
+use tokio::time::{Instant, timeout_at};
 
 use super::machine::{Action, Machine, PartPlan, Verdict};
 use super::service::Service;
@@ -47,6 +48,11 @@ impl Removed {
         context: &Context,
     ) -> Verdict {
         let why = match (action, self) {
+            (Action::Start, Self::Resource(spec)) if self.may_run(executor) => {
+                // This queues behind its stop, so a renamed service does not start beside itself.
+                executor.run(spec, executor::Action::Monitor, context).await;
+                return Verdict::Ok;
+            }
             (Action::Start, _) => return Verdict::Ok,
             _ if !self.may_run(executor) => return Verdict::NotRunning,
             (Action::Probe | Action::Monitor | Action::Drain, _) => return Verdict::Lingering,
@@ -65,7 +71,7 @@ impl Removed {
     fn finding(&self, executor: &Executor) -> Finding {
         let (text, record) = match self {
             Self::Resource(ResourceSpec { id, agent, .. }) => (
-                format!("{id} ({agent}) has left the file, and its stop has failed"),
+                format!("{id} ({agent}) has left the file, and has not stopped"),
                 executor.record_path(id),
             ),
             Self::Unreadable(UnreadableRecord { path, reason }) => {
@@ -94,6 +100,8 @@ impl Service {
         let configured = self.full.iter().flat_map(|full| &full.setting.specs);
         unreadable.retain(|record| !configured.clone().any(|w| record.path.ends_with(w.id())));
         let tickets: BTreeSet<_> = started.iter().filter_map(|one| one.ticket.clone()).collect();
+        // No renewal reaches the guard during this wait.
+        let deadline = Instant::now() + self.timing.stop_budget / 2;
         for ticket in tickets {
             let known = self.names.get(&ticket).map(|index| &self.full[*index].setting.specs[..]);
             for spec in resources(&started, &ticket, known.unwrap_or_default()) {
@@ -102,12 +110,18 @@ impl Service {
                     "it was started here and is not in the file any more: it is stopped"
                 );
                 let env = Owner::of(&self.options.config).marks(&ticket);
-                let timeout = Some(self.timing.stop_budget);
+                let timeout = Some(limits::STOP_TIMEOUT);
                 let context = Context { env, timeout, ..Context::default() };
-                let removed = Removed::Resource(spec);
-                let verdict = removed.act(&self.executor, Action::Stop, &context).await;
-                if let Verdict::Failed { why, .. } = verdict {
-                    tracing::error!(resource = removed.id(), "it may still run: {why}");
+                let (removed, executor) = (Removed::Resource(spec), self.executor.clone());
+                let target = removed.clone();
+                let stop = tokio::spawn(async move {
+                    let verdict = target.act(&executor, Action::Stop, &context).await;
+                    if let Verdict::Failed { why, .. } = verdict {
+                        tracing::error!(resource = target.id(), "it may still run: {why}");
+                    }
+                });
+                let _ = timeout_at(deadline, stop).await; // a slow stop goes on
+                if removed.may_run(&self.executor) {
                     self.add_removed(&ticket, removed);
                 }
             }
@@ -131,7 +145,7 @@ impl Service {
         let plan = PartPlan {
             name: removed.id().to_owned(),
             start_timeout: limits::START_TIMEOUT,
-            stop_timeout: stop_budget,
+            stop_timeout: limits::STOP_TIMEOUT,
             monitor_timeout: limits::MONITOR_TIMEOUT,
             monitor_interval: None,
             restarts: 0,

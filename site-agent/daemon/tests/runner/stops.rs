@@ -108,6 +108,23 @@ fn a_removed_resource_that_may_still_run_keeps_its_ticket() {
 }
 
 #[test]
+fn a_renamed_resource_finishes_its_slow_stop_before_it_starts_again() {
+    let mut place = draining_service("sleep 2");
+    drop(running_agent(&place));
+    let script = "case $1 in start) [ ! -e DIR/serving ];; monitor) exit 7;; esac";
+    place.script("resource.d/test/new", script);
+    let config = place.text("agent.toml").replace("job'", "new'").replace("job\"", "new\"");
+    fs::write(place.path("agent.toml"), config).unwrap();
+    runtime().block_on(async {
+        let mut site = place.start();
+        site.keep_lease();
+        site.run(7);
+        site.started(7).await;
+        assert!(site.runner.view().await.concerns.is_empty());
+    });
+}
+
+#[test]
 fn a_start_waits_for_the_stop_command_of_the_guard() {
     let ticket = dummies(&["a"]).replace("200ms", "0s");
     let mut place = RunnerPlace::new("record", &ticket);

@@ -131,7 +131,9 @@ impl Executor {
         // A start does not move what runs already.
         let mut observation =
             if has_run { membership.observation() } else { membership.blank_observation() };
-        if !is_self_protected(&spec.agent) {
+        // Such a script may start a daemon that others share, which a stop must not kill.
+        let has_opted_out = spec.contained == Some(false) && !observation.is_unit;
+        if !is_self_protected(&spec.agent) && !has_opted_out {
             let enrolled = self.parent_cgroup(spec, tickets).await.and_then(|cgroup| {
                 let mut member = membership.describe(tickets, Some(cgroup), observation);
                 // Tierce assumes nothing of a unit that it has not observed yet.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tierce_api::control::{ResourceState, ResourceView};
 use tierce_cluster::control::Held;
 use tierce_executor::tag;
-use tierce_guard_client::GuardMode;
 use tierce_ticket::ids::Term;
 use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_ticket::time::HolderTime;

@@ -3,7 +3,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use super::*;
-use crate::last_resort::LastResortSpec;
+use crate::last_resort::{LastResortSpec, Order, Outcome};
 use crate::options::LockMemory;
 
 /// What became of a watchdog that is none.

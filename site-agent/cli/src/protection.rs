@@ -21,8 +21,8 @@ pub(crate) fn check_protection(config: &Config) -> Vec<Diagnostic> {
     let mut assessments = live_cib(config)
         .map(|(cib, manager)| assess(&cib, manager, &config.protection_policies()))
         .unwrap_or_default();
-    let slow = assessments.iter().filter_map(Assessment::slow_stops);
-    let mut found: Vec<_> = slow.map(|finding| diagnostic(Level::Warning, finding)).collect();
+    let warnings = assessments.iter().filter_map(Assessment::warning);
+    let mut found: Vec<_> = warnings.map(|finding| diagnostic(Level::Warning, finding)).collect();
     assessments.extend(config.tickets.iter().map(|ticket| config.assess(ticket)));
     let missing = assessments.iter().filter_map(Assessment::missing_choice);
     found.extend(missing.map(|finding| diagnostic(Level::Error, finding)));

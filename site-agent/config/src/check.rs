@@ -499,6 +499,7 @@ mod tests {
             (zurich, "", "two voters"),
             (zurich, "", "never fails over"),
             (zurich, fourth.as_str(), "even count"),
+            ("\"ocf:heartbeat:Dummy\"", "'systemd:web'\nmonitor-interval = '0s'", "has no monitor"),
             ("contained = true", "stop-timeout = \"20s\"", "dummy may take 20s"),
             ("prefer =", "accept-uncontained = ['dumy']\nprefer =", "`dumy` is no resource"),
             ("mode = \"auto\"", "loss-policy = \"freeze\"", "go on without a ticket"),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tierce_executor::containment::{Containment, Reason};
-use tierce_executor::inventory::{Inventory, Resource, expected_containment};
+use tierce_executor::inventory::{Inventory, Resource, expected_containment, is_unit};
 use tierce_executor::protection::{ACCEPT_ALL, Assessment, ProtectionPolicy, needs_stop_action};
 
 use crate::check::Checker;
@@ -47,13 +47,22 @@ impl TicketConfig {
         let mut resources: Vec<_> = primary.chain(resources).collect();
         if self.freezes() {
             for resource in &mut resources {
-                resource.containment = Containment::Uncontained(Reason::Frozen);
+                resource.containment = Containment::Uncontained(Reason::FreezePolicy);
             }
         }
         let timeouts = resources.iter().filter(|r| needs_stop_action(r)).filter_map(|resource| {
             Some(self.resources.iter().find(|r| r.id == resource.id)?.stop_timeout?.0)
         });
-        Inventory { stop_chain: timeouts.fold(Duration::ZERO, Duration::saturating_add), resources }
+        let is_unmonitored = |r: &&ResourceConfig| {
+            r.monitor_interval == Some(Span(Duration::ZERO)) && is_unit(&r.agent)
+        };
+        let unmonitored_units =
+            self.resources.iter().filter(is_unmonitored).map(|r| r.id.clone()).collect();
+        Inventory {
+            unmonitored_units,
+            stop_chain: timeouts.fold(Duration::ZERO, Duration::saturating_add),
+            resources,
+        }
     }
 }
 
@@ -61,7 +70,7 @@ impl Checker {
     /// A missing choice is no error here, because a restarted agent must still load its file.
     pub(crate) fn protection(&mut self, config: &Config, ticket: &TicketConfig, place: &str) {
         let assessment = config.assess(ticket);
-        if let Some(finding) = assessment.slow_stops() {
+        if let Some(finding) = assessment.warning() {
             self.warn(place, finding.text, finding.next);
         }
         for name in &ticket.accept_uncontained {

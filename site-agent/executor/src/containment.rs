@@ -51,7 +51,7 @@ pub enum Reason {
     /// The ticket covers only its promotion, so its processes outlive the lease.
     Promotion,
     /// Its loss policy is freeze, so no guard ends it.
-    Frozen,
+    FreezePolicy,
     /// Its unit has effects outside the cgroup.
     Unit(Escape),
 }
@@ -128,7 +128,7 @@ impl fmt::Display for Reason {
             Self::Adopted => "it was found running outside its cgroup",
             Self::NoRule => "the kernel cannot drop its packets after the lease",
             Self::Promotion => "the ticket covers only its promotion",
-            Self::Frozen => "its loss policy is freeze",
+            Self::FreezePolicy => "its loss policy is freeze",
             Self::Unit(escape) => return escape.fmt(f),
         })
     }

@@ -17,6 +17,8 @@ pub struct Inventory {
     pub resources: Vec<Resource>,
     /// The sum of the configured stop timeouts along the longest chain of uncontained resources.
     pub stop_chain: Duration,
+    /// The ids of the systemd units that have no recurring monitor.
+    pub unmonitored_units: Vec<String>,
 }
 
 /// One resource of an [`Inventory`].
@@ -49,6 +51,11 @@ impl Resource {
             };
         }
     }
+}
+
+/// Whether systemd runs this agent on this machine.
+pub fn is_unit(agent: &str) -> bool {
+    agent.parse::<AgentName>().is_ok_and(|agent| Settings::new("").unit(&agent).is_some())
 }
 
 /// Classifies a resource before its first probe, for a machine with cgroups. It asks no daemon, and

@@ -52,7 +52,7 @@ impl Assessment {
         match resource.containment {
             Containment::Declared | Containment::Assumed => Safeguard::Cgroup,
             Containment::SelfProtected => Safeguard::Agent,
-            Containment::Uncontained(reason) if policy.resets && reason != Reason::Frozen => {
+            Containment::Uncontained(reason) if policy.resets && reason != Reason::FreezePolicy => {
                 Safeguard::Reset
             }
             _ if policy.regrant != Regrant::Lapse => Safeguard::Fencing,
@@ -125,8 +125,20 @@ impl Assessment {
         )
     }
 
+    /// The worst weakness that needs no choice.
+    pub fn warning(&self) -> Option<Finding> {
+        self.slow_stops().or_else(|| self.missing_monitor())
+    }
+
+    /// Tierce turns a unit's `Restart=` off, so only a monitor brings it back.
+    fn missing_monitor(&self) -> Option<Finding> {
+        let id = self.inventory.unmonitored_units.first()?;
+        let text = format!("{id} has no monitor, so nothing restarts its unit after a crash");
+        Some(self.finding(text, remedy!("give it a monitor with an interval")))
+    }
+
     /// Warns if the stops of the uncontained resources may take longer than the stop budget.
-    pub fn slow_stops(&self) -> Option<Finding> {
+    fn slow_stops(&self) -> Option<Finding> {
         let ProtectionPolicy { ticket, stop_budget, resets, regrant, .. } = &self.policy;
         let chain = Span(self.inventory.stop_chain);
         if chain.0 <= stop_budget.0 {
@@ -167,7 +179,7 @@ pub fn needs_stop_action(resource: &Resource) -> bool {
 }
 
 fn is_frozen(resource: &Resource) -> bool {
-    resource.containment == Containment::Uncontained(Reason::Frozen)
+    resource.containment == Containment::Uncontained(Reason::FreezePolicy)
 }
 
 fn join_ids<'a>(resources: impl Iterator<Item = &'a Resource>) -> String {
@@ -223,7 +235,7 @@ mod tests {
 
     #[test]
     fn a_reset_does_not_cover_a_frozen_resource() {
-        let mut assessment = automatic(Containment::Uncontained(Reason::Frozen));
+        let mut assessment = automatic(Containment::Uncontained(Reason::FreezePolicy));
         assessment.policy.resets = true;
         assert!(!assessment.missing_choice().unwrap().next.contains("last-resort"));
     }

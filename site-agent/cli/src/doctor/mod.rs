@@ -84,7 +84,7 @@ pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
                 certificate(seen),
                 protection::guard(seen, &config),
             ]);
-            all.extend(protection::slow_stops(seen));
+            all.extend(protection::warnings(seen));
             let sites = seen.members.iter().filter(|member| member.role == Role::Site);
             let sites: Vec<_> = sites.map(|site| site.name.as_str()).collect();
             all.extend(seen.tickets.iter().flat_map(|ticket| samba::compare(ticket, &sites)));

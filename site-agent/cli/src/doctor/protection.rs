@@ -39,9 +39,9 @@ pub(super) fn guard(status: &StatusView, config: &Config) -> Check {
     }
 }
 
-pub(super) fn slow_stops(status: &StatusView) -> impl Iterator<Item = Check> {
+pub(super) fn warnings(status: &StatusView) -> impl Iterator<Item = Check> {
     let warnings = status.tickets.iter().filter_map(|ticket| ticket.warning.clone());
-    warnings.map(|warning| Check::weak("stops", warning.text, warning.next))
+    warnings.map(|warning| Check::weak("resources", warning.text, warning.next))
 }
 
 /// `None` where Pacemaker starts the resources.

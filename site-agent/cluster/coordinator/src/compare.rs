@@ -101,8 +101,8 @@ pub enum Consequence {
         /// What.
         resources: Vec<String>,
     },
-    /// The stops of a ticket's uncontained resources may exceed its stop budget.
-    SlowStops(Finding),
+    /// A ticket's resources have a weakness, such as stops that may exceed its stop budget.
+    Warning(Finding),
     /// Nothing would protect an uncontained resource of an automatic ticket.
     Uncontained(Finding),
     /// Resource agents that are missing on the machine that checked, so their parameters are
@@ -169,7 +169,7 @@ impl Consequence {
             | Self::Unprotected { by: Protection::Recovery }
             | Self::Interrupts { .. }
             | Self::Absent { .. }
-            | Self::SlowStops(_)
+            | Self::Warning(_)
             | Self::Stops { by: By::Change, .. } => false,
             Self::Foreign { .. }
             | Self::Swapped { .. }
@@ -225,9 +225,8 @@ impl Consequence {
             },
             Self::Stops { resources, .. } => format!("{} stopped", are(resources)),
             Self::Interrupts { resources } => format!("{} interrupted", are(resources)),
-            Self::SlowStops(_) | Self::Uncontained(_) => {
-                "a resource may outlast its lease".to_owned()
-            }
+            Self::Warning(finding) => finding.text.clone(),
+            Self::Uncontained(_) => "a resource may outlast its lease".to_owned(),
             Self::Absent { .. } => "what uses them does not start on this machine".to_owned(),
             Self::Unfit { .. } => "it does not start, or runs otherwise than was meant".to_owned(),
             Self::InvalidDuration { .. } => "the default applies instead".to_owned(),
@@ -323,7 +322,7 @@ impl fmt::Display for Consequence {
             Self::Interrupts { resources } => {
                 write!(f, "{} would be restarted or moved", list(resources))
             }
-            Self::SlowStops(finding) | Self::Uncontained(finding) => finding.fmt(f),
+            Self::Warning(finding) | Self::Uncontained(finding) => finding.fmt(f),
             Self::Absent { agents } => {
                 write!(f, "{} not on this machine: nothing is said of what uses it", are(agents))
             }

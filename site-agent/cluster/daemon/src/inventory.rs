@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use tierce_cib::ids::Ids;
 use tierce_cib::nvset::Pairs;
 use tierce_cib::rules::{Agent, Situation};
-use tierce_cib::values::boolean;
+use tierce_cib::values::{boolean, duration_ms};
 use tierce_cib::views::endings::weighted_endings;
 use tierce_cib::views::resources::Resource as CibResource;
 use tierce_cib::views::ties::{CONTAINED, Hold, ties};
 use tierce_cib::xml::Document;
 use tierce_executor::ResourceSpec;
 use tierce_executor::containment::{Containment, Reason};
-use tierce_executor::inventory::{Inventory, Resource, expected_containment};
+use tierce_executor::inventory::{Inventory, Resource, expected_containment, is_unit};
 use tierce_executor::protection::{Assessment, ProtectionPolicy, needs_stop_action};
 
 use crate::concerns::{Manager, UNCONTAINED_FAULT, reported};
@@ -60,7 +60,7 @@ fn build_inventories(
         for (ticket, hold) in tied.tickets {
             let (agent, declared) = declaration(doc, &ids, id).unwrap_or_default();
             let containment = match (expected_containment(&agent, declared), hold) {
-                (_, Hold::Frozen) => Containment::Uncontained(Reason::Frozen),
+                (_, Hold::Frozen) => Containment::Uncontained(Reason::FreezePolicy),
                 (Containment::SelfProtected, _) => Containment::SelfProtected,
                 _ if manager == Manager::Pacemaker => Containment::Uncontained(Reason::Foreign),
                 (_, Hold::Promoted) => Containment::Uncontained(Reason::Promotion),
@@ -71,7 +71,11 @@ fn build_inventories(
             if let Some(reason) = observed.get(id) {
                 resource.observe(Containment::Uncontained(*reason));
             }
-            all.entry(ticket.to_owned()).or_default().resources.push(resource);
+            let inventory = all.entry(ticket.to_owned()).or_default();
+            inventory.resources.push(resource);
+            if manager == Manager::Tierce && is_unit(&agent) && !has_monitor(&ids, id) {
+                inventory.unmonitored_units.push(id.to_owned());
+            }
         }
     }
     // A default timeout says nothing about the time that a stop needs.
@@ -83,6 +87,15 @@ fn build_inventories(
         all.entry(ticket.to_owned()).or_default().stop_chain = ending.time;
     }
     all
+}
+
+fn has_monitor(ids: &Ids<'_>, id: &str) -> bool {
+    let resource = ids.named("primitive", id).and_then(|element| CibResource::of(element, ids));
+    resource.iter().flat_map(CibResource::operations).any(|op| {
+        op.attr("name") == Some("monitor")
+            && op.attr("interval").and_then(duration_ms).is_some_and(|ms| ms > 0)
+            && op.attr("enabled").and_then(boolean) != Some(false)
+    })
 }
 
 /// A primitive's agent and its [`CONTAINED`], with the scheduler's precedence. `None` for a bundle.

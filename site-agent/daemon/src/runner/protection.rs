@@ -50,6 +50,7 @@ impl Service {
         let mut inventory = ticket.inventory(resources.cloned());
         if let Some(cluster) = cluster.filter(|_| !ticket.freezes()) {
             inventory.stop_chain = cluster.stop_chain;
+            inventory.unmonitored_units.clone_from(&cluster.unmonitored_units);
         }
         Assessment { policy, inventory }
     }

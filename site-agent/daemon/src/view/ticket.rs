@@ -72,7 +72,7 @@ impl Scene {
             protection: self.protection(t),
             lacks_guard: self.local.runner.no_guard.is_some() || run.is_some_and(|r| r.lacks_guard),
             safeguards: run.map(|r| r.assessment.safeguards()).unwrap_or_default(),
-            warning: run.and_then(|r| r.assessment.slow_stops()),
+            warning: run.and_then(|r| r.assessment.warning()),
             blip_budget_ms: ms(blip),
             sites: self.against(t),
             attributes: self.attributes(t),

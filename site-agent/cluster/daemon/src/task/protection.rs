@@ -31,7 +31,7 @@ impl Task {
         let mut found = Vec::new();
         for (old, new) in self.assess(self.node.cib()).iter().zip(self.assess(new)) {
             found.extend(new.regression_from(old).map(Consequence::Uncontained));
-            found.extend(new.slow_stops().filter(|_| new != *old).map(Consequence::SlowStops));
+            found.extend(new.warning().filter(|_| new != *old).map(Consequence::Warning));
         }
         found
     }

@@ -316,7 +316,8 @@ pub struct ResourceConfig {
     pub params: BTreeMap<String, String>,
     /// How long a start may take. Default: 20s.
     pub start_timeout: Option<Span>,
-    /// How long a stop may take while the site renews its lease. Default: 100s.
+    /// How long a stop may take while the site renews its lease. Default: 100s, or more for a unit
+    /// with a longer `TimeoutStopSec`.
     pub stop_timeout: Option<Span>,
     /// How long a monitor may take. Default: 20s.
     pub monitor_timeout: Option<Span>,

@@ -186,6 +186,12 @@ impl Executor {
         Registry::new(&self.0.settings.owner).is_contained(resource)
     }
 
+    /// The longest `TimeoutStopSec` of the resource's units; `infinity` is many centuries. `None`
+    /// for a program, and before the first action on a unit.
+    pub fn unit_stop_timeout(&self, spec: &ResourceSpec) -> Option<Duration> {
+        self.0.systemd.stop_timeouts().get(&self.settings().unit(&spec.agent)?).copied()
+    }
+
     /// Ends whatever runs or waits for this resource; the outcomes say so.
     pub fn cancel(&self, resource: &str) {
         let turns = self.0.turns.lock().unwrap_or_else(PoisonError::into_inner);

@@ -186,6 +186,11 @@ impl Service {
         if verdict == Verdict::Ok && up && self.guard.wants_groups() {
             self.scan_wanted.insert(self.full[index].setting.name.clone());
         }
+        if let Some(Work::Resource(spec)) = self.full[index].setting.specs.get(part)
+            && let Some(timeout) = self.executor.unit_stop_timeout(spec)
+        {
+            self.full[index].machine.set_unit_stop_timeout(part, timeout);
+        }
         self.step(now, index, Input::Acted { part, serial, verdict });
     }
 

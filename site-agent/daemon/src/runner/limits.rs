@@ -21,6 +21,10 @@ pub const MAX_HANDLERS: usize = 32;
 pub const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Default time for a planned stop. It exceeds systemd's default of 90 s, so systemd acts first.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(100);
+/// A unit with a longer `TimeoutStopSec` gets that time and this margin by default.
+pub const UNIT_STOP_MARGIN: Duration = Duration::from_secs(10);
+/// The greatest such default. It stands for `TimeoutStopSec=infinity`.
+pub const MAX_UNIT_STOP_TIMEOUT: Duration = Duration::from_hours(1);
 /// Default time for a monitor or probe.
 pub const MONITOR_TIMEOUT: Duration = Duration::from_secs(20);
 /// Default spacing of monitors.

@@ -12,7 +12,7 @@ use tierce_ticket::time::HolderTime;
 
 use super::machine::{Input, Part};
 use super::service::{Done, Service};
-use super::settings::{Loss, Setting, Work};
+use super::settings::{Loss, Work};
 use super::{RunnerEvent, RunnerView, TicketRun, clock, guard};
 use crate::backend::BackendError;
 use crate::handler;
@@ -315,7 +315,9 @@ impl Service {
             why: why.map(str::to_owned),
             idle: idle.clone(),
             term: full.machine.term(),
-            stop_timeout: self.stop_timeout(&full.setting),
+            stop_timeout: full
+                .machine
+                .total_stop_timeout(self.monitor.stop_timeout(&full.setting.name)),
             resources: full.machine.parts().iter().zip(&full.setting.specs).map(resource).collect(),
             protection: self.protection(index),
             lacks_guard: self.lacks_guard(index),
@@ -327,12 +329,6 @@ impl Service {
             name_error: full.dns.trouble.clone(),
             name_moves: full.setting.name_moves(),
         }
-    }
-
-    fn stop_timeout(&self, setting: &Setting) -> Duration {
-        let local = setting.plan.parts.iter().filter(|part| !part.is_cluster);
-        let cluster = self.monitor.stop_timeout(&setting.name);
-        local.map(|part| part.stop_timeout).fold(cluster, Duration::saturating_add)
     }
 
     fn ends_with_lease(&self, index: usize) -> bool {

@@ -196,7 +196,9 @@ impl Setting {
                 is_cluster: false,
             });
         }
+        let explicit = ticket.resources.iter().filter(|r| r.stop_timeout.is_some());
         let plan = Plan {
+            explicit_stop_timeouts: explicit.map(|r| r.id.clone()).collect(),
             parts,
             endpoints,
             guarded: guard && (dependents || unwatched || ticket.is_root()) && loss != Loss::Freeze,

@@ -121,6 +121,8 @@ pub(crate) struct Systemd {
     manager: AsyncMutex<Option<Manager>>,
     claims: Mutex<Claims>,
     reconciler: AsyncMutex<Reconciler>,
+    /// For each root: the longest `TimeoutStopSec` in its group, as of the last action.
+    stop_timeouts: Mutex<BTreeMap<String, Duration>>,
     /// For each unit that has just started: the time, and the machine before the start.
     baselines: Mutex<BTreeMap<String, (Instant, Snapshot)>>,
 }
@@ -133,6 +135,7 @@ impl Systemd {
             claims: Mutex::default(),
             reconciler: AsyncMutex::default(),
             baselines: Mutex::default(),
+            stop_timeouts: Mutex::default(),
         }
     }
 
@@ -240,6 +243,8 @@ impl Systemd {
         // A unit without a ticket stands alone, because its socket may be a resource too.
         let mut group =
             if has_ticket { self.group(&manager, unit, root).await? } else { Group::alone(root) };
+        let longest = group.units().map(|member| member.exec.timeout_stop_usec).max();
+        self.stop_timeouts().insert(unit.to_owned(), Duration::from_micros(longest.unwrap_or(0)));
         match action {
             Action::Start => actions::start(&manager, &group).await,
             Action::Stop => actions::stop(&manager, &group, containment).await,
@@ -368,6 +373,10 @@ impl Systemd {
         let snapshot = blocking(Snapshot::take).await;
         let resources: Vec<_> = Ran::all(settings).0.into_iter().map(|r| r.spec).collect();
         snapshot.escape_since(&baseline, &resources)
+    }
+
+    pub(crate) fn stop_timeouts(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {
+        self.stop_timeouts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn baselines(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, Snapshot)>> {

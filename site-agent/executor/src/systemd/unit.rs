@@ -103,6 +103,8 @@ properties!(ExecProperties {
     pam_name: String,
     #[serde(rename = "PIDFile")]
     pid_file: String,
+    #[serde(rename = "TimeoutStopUSec")]
+    timeout_stop_usec: u64,
     exec_main_code: i32,
     exec_main_status: i32,
     exec_main_exit_timestamp_monotonic: u64,

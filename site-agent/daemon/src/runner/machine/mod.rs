@@ -43,6 +43,8 @@ use crate::runner::RunPhase;
 pub(crate) struct Plan {
     /// Resources in order of start.
     pub(crate) parts: Vec<PartPlan>,
+    /// The names of the parts whose stop timeout the operator has set.
+    pub(crate) explicit_stop_timeouts: Vec<String>,
     /// Whether there is an address, a route or a name to open.
     pub(crate) endpoints: bool,
     /// Whether the node guard has to know the ticket before anything starts.

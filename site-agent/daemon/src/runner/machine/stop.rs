@@ -10,12 +10,29 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::{Action, Effect, Endpoint, Goal, Machine, PartState, Telling, Watch};
-use crate::runner::limits::{MAX_STOP_RETRY_TIMEOUT, MIN_STOP};
+use crate::runner::limits::{
+    MAX_STOP_RETRY_TIMEOUT, MAX_UNIT_STOP_TIMEOUT, MIN_STOP, STOP_TIMEOUT, UNIT_STOP_MARGIN,
+};
 
 impl Machine {
     /// Sets when the lease requires a stop to begin. The driver calls it before each step.
     pub(crate) fn set_lease(&mut self, stop_at: HolderTime) {
         self.stop_at = stop_at;
+    }
+
+    /// Adapts a default timeout, so that a planned stop kills nothing that systemd would wait for.
+    pub(crate) fn set_unit_stop_timeout(&mut self, index: usize, timeout: Duration) {
+        let part = &mut self.plan.parts[index];
+        if !self.plan.explicit_stop_timeouts.contains(&part.name) {
+            part.stop_timeout =
+                (timeout + UNIT_STOP_MARGIN).clamp(STOP_TIMEOUT, MAX_UNIT_STOP_TIMEOUT);
+        }
+    }
+
+    /// The sum of the timeouts of a planned stop, given the time that the site's cluster needs.
+    pub(crate) fn total_stop_timeout(&self, cluster: Duration) -> Duration {
+        let local = self.plan.parts.iter().filter(|part| !part.is_cluster);
+        local.map(|part| part.stop_timeout).fold(cluster, Duration::saturating_add)
     }
 
     /// Whether renewals must reach everything that enforces the ticket's lease.

@@ -30,6 +30,7 @@ fn plan(names: &[&str]) -> Plan {
     };
     Plan {
         parts: names.iter().map(part).collect(),
+        explicit_stop_timeouts: vec!["a".to_owned()],
         endpoints: true,
         guarded: true,
         forbidden: None,

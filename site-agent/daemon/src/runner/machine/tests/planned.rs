@@ -96,3 +96,16 @@ fn a_planned_stop_that_fails_keeps_the_lease_and_slows_its_retries() {
     renew_for_a_minute(&mut node);
     assert!(node.m.is_draining() && matches!(node.told[..], [Telling::StopFailed { .. }]));
 }
+
+#[test]
+fn only_a_default_stop_timeout_follows_the_unit() {
+    for (unit_seconds, expected) in [(5, 100), (900, 910), (u64::MAX / 1_000_000, 3_600)] {
+        let mut node = slow_service(false);
+        for part in 0..2 {
+            node.m.set_unit_stop_timeout(part, Duration::from_secs(unit_seconds));
+        }
+        node.planned_stop(7);
+        assert_eq!(node.timeout.as_secs(), expected);
+        assert_eq!(node.m.total_stop_timeout(Duration::ZERO), node.timeout + BUDGET);
+    }
+}

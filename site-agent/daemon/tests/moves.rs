@@ -88,7 +88,7 @@ fn a_move_to_an_unfit_site_needs_force_or_a_repair() {
 const CRASH: &str = "[ $1 = monitor -a -e fault ] && exit 1";
 
 fn monitor_often(text: &str) -> String {
-    text.replace("params =", "monitor-interval = '100ms'\nparams =")
+    text.replace(r#"monitor-interval = "1s""#, "monitor-interval = '100ms'")
 }
 
 #[test]

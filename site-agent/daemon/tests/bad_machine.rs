@@ -311,7 +311,8 @@ fn freeze_holders_disk(agent_is_frozen: bool) {
     }
     own_namespaces();
     let [paris, rome] = SITES;
-    let mut cluster = Cluster::new(|_, text| unhurried(&text));
+    // The flight recorder is in /run by default, and not on that disk.
+    let mut cluster = Cluster::new(|_, text| unhurried(&text).replace("/recorder", ".recorder"));
     let [data, original] = [paris, "original"].map(|name| cluster.path(name));
     fs::rename(&data, &original).expect("renamed");
     let disk = tierce_rig::Disk::new(&data).expect("a disk");
@@ -334,7 +335,7 @@ fn freeze_holders_disk(agent_is_frozen: bool) {
     assert!(!cluster.runs_at(paris));
     assert_eq!(cluster.last_resort_of(paris), None);
     if !agent_is_frozen {
-        assert!(status(&cluster, paris)["tickets"].is_array(), "the agent still answers");
+        assert!(status(&cluster, paris)["member"] == paris, "the agent still answers");
     }
     disk.go_on();
     drop(cluster);

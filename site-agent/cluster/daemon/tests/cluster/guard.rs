@@ -82,7 +82,7 @@ fn node_and_stop_command_stop_a_resource_while_their_disk_is_frozen() {
     cluster.change(0, |doc| under_ticket(&cluster, doc));
     cluster.ask(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
     let (node, _) = runs(&cluster, |_| true);
-    let (other, machine) = ((node + 1) % NODES, cluster.machines.nodes[node].machine());
+    let (other, machine) = ((node + 1) % NODES, || cluster.machines.nodes[node].machine());
 
     // It is dropped before the machines, because a process that waits for it cannot be killed.
     let disk = disks.remove(node);
@@ -98,13 +98,16 @@ fn node_and_stop_command_stop_a_resource_while_their_disk_is_frozen() {
 
     cluster.ask(other, &["ticket", "t", "hold", "8", "300000"]).unwrap();
     runs(&cluster, |place| place == node);
-    let (pid, _) =
-        machine.processes().into_iter().find(|(_, name)| name.starts_with("tierce-site")).unwrap();
+    let (pid, _) = machine()
+        .processes()
+        .into_iter()
+        .find(|(_, name)| name.starts_with("tierce-site"))
+        .unwrap();
     cluster.machines.nodes[node].hang(true).unwrap();
     kill(pid, Signal::SIGSTOP).unwrap();
     let mut stop = Command::new(Programs::find().unwrap().path("tierce-agent").unwrap());
     stop.args(["stop-ticket", "--ticket", "t", "--node", "/run/tierce/site.d/node.toml"]);
-    let mut stop = machine.start("stop", stop, &cluster.path("stop.log")).unwrap();
+    let mut stop = machine().start("stop", stop, &cluster.path("stop.log")).unwrap();
     let status = tierce_tests::wait::until(SOON, || stop.ended());
     disk.go_on();
     assert!(status.is_some_and(|status| status.success()), "{status:?}");

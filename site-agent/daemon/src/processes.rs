@@ -62,9 +62,16 @@ pub(crate) fn of_tickets(
     }
     let (owner, settings) = (Owner::of(config), executor_settings(config));
     let tags: BTreeMap<Tag, &String> = names.iter().map(|n| (settings.tag(n), n)).collect();
+    let node = config.node_settings().map(|node| node.folder.display().to_string());
     tag::find(|pid| {
-        let tagged = Tag::of(pid).and_then(|tag| tags.get(&tag).copied().cloned());
-        tagged.or_else(|| ticket_of(&owner, pid).filter(|ticket| names.contains(ticket)))
+        let tag = Tag::of(pid);
+        // Two agents on one machine can have the same names, but never the same tags.
+        let is_ours = |ticket: &String| {
+            let node_tag = node.as_ref().map(|node| Tag::new(node, ticket));
+            names.contains(ticket) && (tag.is_none() || tag == node_tag)
+        };
+        let tagged = tag.and_then(|tag| tags.get(&tag).copied().cloned());
+        tagged.or_else(|| ticket_of(&owner, pid).filter(is_ours))
     })
 }
 
@@ -153,12 +160,16 @@ mod tests {
             command.process_group(0).envs(mark.map(|mark| (mark, "1")));
             command.spawn().unwrap()
         };
+        let mut namesake = Command::new("sleep");
+        namesake.arg("60").process_group(0).envs(owner("acme", "here").marks("processes/test"));
+        Tag::new("another agent", "processes/test").give(&mut namesake);
         let mut children = [
             spawn(owner("acme", "here"), "processes/test", None),
             spawn(owner("acme", "here"), "processes/test2", None),
             spawn(owner("acme", "elsewhere"), "processes/test", None),
             spawn(owner("other", "here"), "processes/test", None),
             spawn(owner("acme", "here"), "processes/test", Some(HANDLER_MARK)),
+            namesake.spawn().unwrap(),
         ];
         let names = BTreeSet::from(["processes/test".to_owned()]);
         let pid = children[0].id().cast_signed();

@@ -70,7 +70,7 @@ impl Tag {
     pub fn of(pid: i32) -> Option<Self> {
         let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
         let line = limits.lines().find_map(|line| line.strip_prefix("Max file locks"))?;
-        line.split_whitespace().next()?.parse().ok().map(Self)
+        line.split_whitespace().next()?.parse::<u64>().ok().filter(|n| n >> 62 == 1).map(Self)
     }
 }
 

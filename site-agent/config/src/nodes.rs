@@ -236,7 +236,9 @@ mod tests {
         let keys = node_keys(old.as_ref().unwrap());
         let member = "tenant = 'shop'\nsite = 'paris'\n[[member]]\nname = 'paris'\nrole = 'site'";
         let others = &NODES[NODES.find("[[member]]\nname = \"rome\"").unwrap()..];
-        let moved = keys.replace("# In the [[member]] of this site:", member) + others;
+        let moved = keys.replace("# In the [[member]] of this site:", member)
+            + others
+            + "[[ticket]]\nname = 'web'";
         let written = |file: Option<File>| toml::to_string(&file.unwrap()).unwrap();
         assert_eq!(written(parse(&moved).unwrap().node_settings()), written(old));
     }

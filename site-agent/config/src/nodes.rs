@@ -234,7 +234,8 @@ mod tests {
             NODES.replace("{ arbitrator", "{ token-ms = 900, wait-for-all = true, arbitrator");
         let old = parse(&text.replace("id = 2,", "id = 2, votes = 3,")).unwrap().node_settings();
         let keys = node_keys(old.as_ref().unwrap());
-        let member = "tenant = 'shop'\nsite = 'paris'\nprofile = 'lan'\n[[member]]\nname = 'paris'\nrole = 'site'";
+        let member = "tenant = 'shop'\nsite = 'paris'\nprofile = 'lan'\n\
+                      [[member]]\nname = 'paris'\nrole = 'site'";
         let others = &NODES[NODES.find("[[member]]\nname = \"rome\"").unwrap()..];
         let moved = keys.replace("# In the [[member]] of this site:", member)
             + others

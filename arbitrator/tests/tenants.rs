@@ -107,6 +107,11 @@ async fn tenants_come_and_go_while_others_are_served() {
     })
     .await;
     assert!(daemon.state("two").contains("next: tierce sites admit"), "{}", daemon.state("two"));
+    // One site has told it so, and the other one may not have reconnected yet.
+    wait_for_async("both sites reach it", SOON, async || {
+        twos.0.iter().all(|s| s.host.peers("two").iter().any(|p| p.identity.role != Role::Site))
+    })
+    .await;
     let admit = Command::Admit {
         name: "arb".parse().unwrap(),
         role: tierce_ticket::configuration::Role::Arbitrator,

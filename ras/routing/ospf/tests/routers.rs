@@ -170,6 +170,8 @@ fn a_link_that_went_down_is_named_and_used_again_when_it_is_back() {
     let why = status.trouble.unwrap().to_string();
     assert!(why.contains("eth0: Network is"), "{why}");
     assert_eq!(status.last_lost.unwrap().1, Lost::LinkDown);
+    // The old route would pass for the new one.
+    lab.until_route(prefix(10), None);
     site.space.ip(&["link", "set", "eth0", "up"]).unwrap();
     lab.until_route(prefix(10), Some(site.address));
     assert_eq!(speaker.status().borrow().trouble, None);

@@ -74,6 +74,9 @@ pub enum Command {
     RecordSite { site: MemberName, update: Box<SiteUpdate> },
     /// Changes the record of a ticket at a site.
     RecordTicket { name: TicketName, site: MemberName, update: Box<TicketUpdate> },
+    /// A holder's own move, which applies only to `term` and overrides no other handover. With
+    /// `force`, it is the forced revoke of the handover to `to` that is under way.
+    HandOver { name: TicketName, term: Term, to: MemberName, force: bool, note: Note },
 }
 
 impl Command {

@@ -59,7 +59,8 @@ pub(crate) struct Situation {
 pub(crate) enum Decision {
     Stay,
     Move(MemberName),
-    ForcedRevoke,
+    /// Ends the hand-over to this site without a confirmed stop.
+    ForcedRevoke(MemberName),
 }
 
 pub(crate) fn decide(situation: &Situation) -> Decision {
@@ -72,7 +73,9 @@ pub(crate) fn decide(situation: &Situation) -> Decision {
         && situation.regrant == Regrant::Lapse
         && situation.ends_with_lease;
     match (situation.cause, fitness) {
-        (HandoverCause::StopFailed, Fitness::Fit) if may_force => Decision::ForcedRevoke,
+        (HandoverCause::StopFailed, Fitness::Fit) if may_force => {
+            Decision::ForcedRevoke(site.clone())
+        }
         // A service without clients still runs, and answers right after the repair.
         (HandoverCause::Unreachable, Fitness::FailedBefore)
         | (HandoverCause::StopFailed, _)
@@ -141,7 +144,7 @@ mod tests {
             (StartFailed, &[FailedBefore], false, Move(site(0))),
             (Unreachable, &[Fit], false, Move(site(0))),
             (Unreachable, &[FailedBefore], false, Stay),
-            (StopFailed, &[Fit], true, ForcedRevoke),
+            (StopFailed, &[Fit], true, ForcedRevoke(site(0))),
             (StopFailed, &[FailedBefore], false, Stay),
             (StopFailed, &[], false, Stay),
         ] {

@@ -130,7 +130,9 @@ impl Member {
         let refused = match command {
             Command::SetTicket { name, .. } => registry.ticket_named(name).is_none(),
             Command::Admit { name, .. } => name != other,
-            Command::Grant { to, .. } | Command::Move { to, .. } => to == other,
+            Command::Grant { to, .. } | Command::Move { to, .. } | Command::HandOver { to, .. } => {
+                to == other
+            }
             Command::RemoveTicket { .. } => true,
             _ => false,
         };

@@ -327,7 +327,11 @@ impl Member {
     /// Whether the command concerns a site that has just arrived: its session is alive, but its
     /// first readiness report is still in flight. That short gap should not fail a command.
     fn awaits_report(&self, now: Now, command: &Command) -> bool {
-        let (Command::Grant { to, .. } | Command::Move { to, .. }) = command else { return false };
+        let (Command::Grant { to, .. } | Command::Move { to, .. } | Command::HandOver { to, .. }) =
+            command
+        else {
+            return false;
+        };
         let Some(f) = &self.formed else { return false };
         f.registry.session_of(to).is_some_and(|session| {
             f.promises.lives(now.voter, session)

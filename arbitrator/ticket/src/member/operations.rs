@@ -32,6 +32,14 @@ impl Member {
             }
             Command::Grant { name, to } => self.grant_ops(now, &name, &to),
             Command::Move { name, to, note } => self.move_ops(now, &name, &to, note),
+            Command::HandOver { name, term, to, force: false, note } => {
+                self.check_holding(&name, term, None)?;
+                self.move_ops(now, &name, &to, note)
+            }
+            Command::HandOver { name, term, to, force: true, note } => {
+                let ticket = self.check_holding(&name, term, Some(&to))?;
+                Ok(vec![Op::ForcedRevoke { ticket, term, note }])
+            }
             Command::Revoke { name, note } => {
                 let (ticket, term) = self.held(&name)?;
                 Ok(vec![Op::Handover { ticket, term, to: None, note }])
@@ -117,6 +125,24 @@ impl Member {
                 Tierce::TicketsShow(&name),
             )
         })
+    }
+
+    /// Requires that the ticket is held under `term`, and on its way to `successor` or at rest.
+    fn check_holding(
+        &self,
+        name: &TicketName,
+        term: Term,
+        successor: Option<&MemberName>,
+    ) -> Result<TicketId, Refusal> {
+        let ticket = self.ticket(name)?;
+        if let Holding::Held { term: held, handover, .. } = &ticket.holding
+            && *held == term
+            && handover.as_ref().map(|handover| handover.to.as_ref()) == successor.map(Some)
+        {
+            return Ok(ticket.id);
+        }
+        let what = format!("{name} has changed since its holder asked under term {term}");
+        Err(refuse(RefusalCode::NotNow, what, Tierce::TicketsShow(&name)))
     }
 
     fn check_site(&self, site: &MemberName) -> Result<(), Refusal> {
@@ -310,6 +336,7 @@ fn check_notes(command: &Command) -> Result<(), Refusal> {
     let (Command::Revoke { note, .. }
     | Command::ForcedRevoke { note, .. }
     | Command::Move { note, .. }
+    | Command::HandOver { note, .. }
     | Command::CancelMove { note, .. }
     | Command::Signed { note, .. }
     | Command::Hold { note, .. }

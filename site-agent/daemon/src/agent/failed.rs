@@ -130,16 +130,12 @@ async fn hand_over(
     let Blocked { term, cause, why, .. } = blocked;
     let Some((name, decision)) = evaluate(&shared, ticket, term, cause, from).await else { return };
     let note = note(&format!("{cause} at {}: ", shared.name), &why, "");
-    let (alarm, command) = match decision {
+    let (alarm, to, force) = match decision {
         Decision::Stay => return,
-        Decision::Move(to) => {
-            (format!("{name} is handed over to {to}"), Command::Move { name, to, note })
-        }
-        Decision::ForcedRevoke => {
-            (format!("{name} is revoked by force"), Command::ForcedRevoke { name, note })
-        }
+        Decision::Move(to) => (format!("{name} is handed over to {to}"), to, false),
+        Decision::ForcedRevoke(to) => (format!("{name} is revoked by force"), to, true),
     };
-    let outcome = shared.member.command(command).await;
+    let outcome = shared.member.command(Command::HandOver { name, term, to, force, note }).await;
     if !matches!(outcome, Outcome::Done { .. }) {
         return tracing::info!(ticket = shared.ticket_name(ticket), ?outcome, "not handed over");
     }

@@ -308,6 +308,26 @@ fn a_planned_move_takes_round_trips_and_no_waiting() {
 }
 
 #[test]
+fn a_late_handover_hits_neither_a_later_holder_nor_a_cancelled_move() {
+    let mut w = World::with_ticket(7, 2, 1, Mode::Auto);
+    let is_done = |w: &mut World, term, to: &str, force| {
+        let (to, note) = (name(to), String::new());
+        let command = Command::HandOver { name: ticket("web"), term, to, force, note };
+        matches!(w.decide(0, command), Outcome::Done { .. })
+    };
+    let old = w.granted[&WEB];
+    assert!(is_done(&mut w, old, "b", false));
+    assert!(w.run_until(2_000, |w| w.runs_at(WEB) == Some("b")), "{}", tail(&w.log));
+    let new = w.granted[&WEB];
+    w.nodes[1].stopping = Stopping::Beyond;
+    assert!(!is_done(&mut w, old, "a", false));
+    assert!(is_done(&mut w, new, "a", false));
+    assert!(!is_done(&mut w, old, "a", true));
+    w.done(0, Command::CancelMove { name: ticket("web"), note: String::new() });
+    assert!(!is_done(&mut w, new, "a", true));
+}
+
+#[test]
 fn a_revoked_ticket_stays_free_until_somebody_grants_it() {
     let mut w = World::with_ticket(8, 2, 1, Mode::Auto);
     w.done(0, Command::Revoke { name: ticket("web"), note: String::new() });

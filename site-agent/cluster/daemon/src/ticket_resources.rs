@@ -139,6 +139,13 @@ async fn alone(folder: &Path, rsc: &str, patience: Duration) -> Option<impl Size
     turn(&turns.join(rsc), patience).await
 }
 
+/// The guard's stop command holds this lock while it deals with the resource.
+async fn lock_takeover(folder: &Path, rsc: &str, patience: Duration) -> Option<impl Sized> {
+    let locks = folder.join("takeovers");
+    fs::create_dir_all(&locks).ok()?;
+    turn(&locks.join(rsc), patience).await
+}
+
 /// Runs an operation once for the node's process. `None` if it was cancelled before it began.
 pub(crate) async fn run(
     folder: &Path,
@@ -149,16 +156,26 @@ pub(crate) async fn run(
     let record = &operation.record;
     let watched = record.task != Task::Monitor && noted(folder, &record.rsc);
     let patience = Duration::from_millis(operation.timeout);
-    let _turn = if watched { alone(folder, &record.rsc, patience).await } else { None };
+    let own_turn = if watched { alone(folder, &record.rsc, patience).await } else { None };
     // Check after the wait: a later stop has either run already or is waiting for this one.
     if is_void() {
         return None;
     }
-    Some(if watched {
-        until_gone(folder, agents, operation).await
-    } else {
-        actions::run(agents, operation).await
-    })
+    if !watched {
+        return Some(actions::run(agents, operation).await);
+    }
+    let ending = until_gone(folder, agents, operation).await;
+    drop(own_turn);
+    // The guard's stop command kills a slow stop of the node, and repeats it. Only the result of
+    // that attempt counts, because a failed stop gets the node fenced.
+    if record.task == Task::Stop && !operation.succeeded(&ending) {
+        let took = Duration::from_millis(ending.took);
+        drop(lock_takeover(folder, &record.rsc, patience.saturating_sub(took)).await);
+        if !noted(folder, &record.rsc) {
+            return Some(actions::ending(0, None, String::new(), took));
+        }
+    }
+    Some(ending)
 }
 
 async fn until_gone(folder: &Path, agents: &Agents, operation: &Operation) -> Ending {
@@ -192,6 +209,7 @@ pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Resul
     let until = tokio::time::Instant::now() + patience;
     for (_, note) in notes.iter().filter(|(_, note)| note.tickets.iter().any(|t| t == ticket)) {
         let patience = until.saturating_duration_since(tokio::time::Instant::now());
+        let _takeover = lock_takeover(&folder, &note.id, Duration::ZERO).await;
         let _turn = alone(&folder, &note.id, patience).await;
         if !may_exist(&path(&folder, &note.id, note.promoted)) {
             continue; // the node's process has done it

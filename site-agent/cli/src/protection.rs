@@ -33,7 +33,11 @@ pub(crate) fn check_protection(config: &Config) -> Vec<Diagnostic> {
         found.push(Diagnostic {
             // The agent may have more rights than this command.
             level: if matches!(error, KernelError::NotRoot) { Level::Info } else { Level::Warning },
-            what: format!("no cgroup contains the resources here: {error}"),
+            what: if tierce_containment::lacks_bpf() {
+                format!("a resource outlasts its lease if agent and guard both hang: {error}")
+            } else {
+                format!("no cgroup contains the resources here: {error}")
+            },
             place: "[[ticket]]".to_owned(),
             line: None,
             next: "see docs/containment.md".to_owned(),

@@ -59,6 +59,7 @@ impl TicketConfig {
         let unmonitored_units =
             self.resources.iter().filter(is_unmonitored).map(|r| r.id.clone()).collect();
         Inventory {
+            lacks_bpf: false,
             unmonitored_units,
             stop_chain: timeouts.fold(Duration::ZERO, Duration::saturating_add),
             resources,

@@ -19,6 +19,8 @@ pub struct Inventory {
     pub stop_chain: Duration,
     /// The ids of the systemd units that have no recurring monitor.
     pub unmonitored_units: Vec<String>,
+    /// A machine of the site contains its resources without the egress rule (C7).
+    pub lacks_bpf: bool,
 }
 
 /// One resource of an [`Inventory`].

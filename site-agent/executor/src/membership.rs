@@ -27,7 +27,7 @@ const ENDPOINT_AGENTS: [&str; 6] = ["bgp", "dns", "drain", "gate", "ospf", "vip"
 static MACHINE_OBSTACLE: LazyLock<Option<Reason>> =
     LazyLock::new(|| match tierce_containment::probe() {
         Ok(()) => None,
-        Err(Error::Bpf(_)) => Some(Reason::NoRule),
+        Err(Error::Bpf(_)) => (!tierce_containment::lacks_bpf()).then_some(Reason::NoRule),
         Err(_) => Some(Reason::NoCgroups),
     });
 

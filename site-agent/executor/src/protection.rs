@@ -67,7 +67,8 @@ impl Assessment {
         let view = |resource: &Resource| SafeguardView {
             resource: resource.id.clone(),
             safeguard: self.safeguard(resource),
-            containment: resource.containment.to_string(),
+            containment: resource.containment.to_string()
+                + if self.lacks_rule(resource) { ", without the egress rule" } else { "" },
         };
         self.inventory.resources.iter().map(view).collect()
     }
@@ -127,7 +128,24 @@ impl Assessment {
 
     /// The worst weakness that needs no choice.
     pub fn warning(&self) -> Option<Finding> {
-        self.slow_stops().or_else(|| self.missing_monitor())
+        self.slow_stops().or_else(|| self.missing_monitor()).or_else(|| self.missing_rule())
+    }
+
+    fn lacks_rule(&self, resource: &Resource) -> bool {
+        self.inventory.lacks_bpf && resource.containment.is_contained()
+    }
+
+    fn missing_rule(&self) -> Option<Finding> {
+        let names = join_ids(self.inventory.resources.iter().filter(|r| self.lacks_rule(r)));
+        (!names.is_empty() && self.policy.regrant == Regrant::Lapse).then(|| {
+            let text = format!(
+                "Tierce may not call bpf here, so {names} can still send after the lease if agent \
+                 and guard both hang"
+            );
+            let next =
+                remedy!("allow that system call, or write regrant = \"fenced\" into the ticket");
+            self.finding(text, next)
+        })
     }
 
     /// Tierce turns a unit's `Restart=` off, so only a monitor brings it back.

@@ -54,6 +54,11 @@ pub(super) fn cgroups(config: &Config) -> Option<Check> {
         Err(KernelError::NotRoot) => {
             Check::weak("cgroups", "nothing is contained without root", remedy!("run it as root"))
         }
+        Err(error) if tierce_containment::lacks_bpf() => Check::weak(
+            "cgroups",
+            format!("only a kill ends a contained resource: {error}"),
+            remedy!("see docs/containment.md"),
+        ),
         Err(error) => Check::weak(
             "cgroups",
             format!("nothing is contained: {error}"),

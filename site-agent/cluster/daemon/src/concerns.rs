@@ -39,6 +39,8 @@ pub(crate) const SBD_FAULT: &str = "tierce-fault-sbd";
 pub(crate) const UNCONTAINED_FAULT: &str = "tierce-fault-uncontained-";
 /// The value is a [`Finding`] as JSON: this node's own file leaves a resource unprotected.
 pub(crate) const CHOICE_FAULT: &str = "tierce-fault-choice";
+/// The node contains its resources without the egress rule.
+pub(crate) const BPF_FAULT: &str = "tierce-fault-bpf";
 /// The node has failed the last `tierce fence test`. The testing node sets it.
 pub(crate) const FAILED_TEST: &str = "tierce-fence-test-failed";
 /// Followed by the id of an alert or of its recipient. The value says how its agent fails.

@@ -15,13 +15,18 @@ use tierce_executor::containment::{Containment, Reason};
 use tierce_executor::inventory::{Inventory, Resource, expected_containment, is_unit};
 use tierce_executor::protection::{Assessment, ProtectionPolicy, needs_stop_action};
 
-use crate::concerns::{Manager, UNCONTAINED_FAULT, reported};
+use crate::concerns::{BPF_FAULT, Manager, UNCONTAINED_FAULT, reported};
 
 /// The inventory of each ticket on which a resource depends, with what the nodes have observed.
 pub fn inventories(doc: &Document, manager: Manager) -> BTreeMap<String, Inventory> {
     let reports = reported(doc, UNCONTAINED_FAULT).into_iter();
     let observed = reports.filter_map(|[_, id, json]| Some((id, serde_json::from_str(json).ok()?)));
-    build_inventories(doc, manager, &observed.collect())
+    let mut all = build_inventories(doc, manager, &observed.collect());
+    let lacks_bpf = !reported(doc, BPF_FAULT).is_empty();
+    for inventory in all.values_mut() {
+        inventory.lacks_bpf = lacks_bpf;
+    }
+    all
 }
 
 /// Judges the configuration of a CIB under each of `policies`, in their order.

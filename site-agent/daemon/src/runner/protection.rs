@@ -48,6 +48,8 @@ impl Service {
         let local = inputs.resources.get(name).into_iter().flatten();
         let resources = local.chain(cluster.into_iter().flat_map(|cluster| &cluster.resources));
         let mut inventory = ticket.inventory(resources.cloned());
+        inventory.lacks_bpf =
+            tierce_containment::lacks_bpf() || cluster.is_some_and(|cluster| cluster.lacks_bpf);
         if let Some(cluster) = cluster.filter(|_| !ticket.freezes()) {
             inventory.stop_chain = cluster.stop_chain;
             inventory.unmonitored_units.clone_from(&cluster.unmonitored_units);

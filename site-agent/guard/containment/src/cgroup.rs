@@ -14,7 +14,7 @@ use tierce_sys::clock::boottime;
 
 use crate::no_alloc::open_at;
 use crate::rule::Rule;
-use crate::{Error, Registry, if_present, sockets};
+use crate::{Error, Registry, descendants, if_present, lacks_bpf, sockets};
 
 /// Returns the mount point of cgroup v2. The paths in `/proc/PID/cgroup` are relative to it.
 pub fn hierarchy() -> Result<PathBuf, Error> {
@@ -107,8 +107,12 @@ impl Cgroup {
 
     /// Ends the TCP connections that have sent under the egress rule, orphans included. It blocks
     /// for at most `drain` while peers acknowledge queued data. After `Ok`, none of them sends
-    /// again. Without the rule it does nothing.
+    /// again. Without BPF, it ends only the orphans that `sock_diag` can reach.
     pub fn close_connections(&self, drain: Duration) -> Result<(), Error> {
+        if lacks_bpf() {
+            // A kernel that cannot destroy sockets must not block every release.
+            let _ = sockets::close_orphans(&descendants::recorded(self), drain);
+        }
         let rules = Rule::attached_to(self)?;
         if let Some(rule) = rules.first() {
             // This serves the peers. Safety rests on the next step, which needs no sock_diag.
@@ -136,7 +140,7 @@ impl Cgroup {
         if_present(fs::remove_dir(&self.0)).map(drop)
     }
 
-    fn children(&self) -> io::Result<Vec<Self>> {
+    pub(crate) fn children(&self) -> io::Result<Vec<Self>> {
         let entries = if_present(fs::read_dir(&self.0))?.into_iter().flatten().flatten();
         let directories = entries.filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir()));
         Ok(directories.map(|entry| Self(entry.path())).collect())

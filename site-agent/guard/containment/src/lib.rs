@@ -16,6 +16,7 @@
 
 mod bpf;
 mod cgroup;
+mod descendants;
 mod lease;
 mod no_alloc;
 mod registry;
@@ -25,6 +26,9 @@ mod ticket;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use nix::errno::Errno;
 
 pub use cgroup::{Cgroup, Entrance, hierarchy};
 pub use lease::{Lease, Publisher};
@@ -50,7 +54,7 @@ pub enum Error {
     NoLease(String),
     /// The kernel or a container's filter has refused a call of `bpf`.
     #[error("the kernel refuses the egress rule: bpf: {0}")]
-    Bpf(#[from] nix::errno::Errno),
+    Bpf(#[from] Errno),
     /// A file of the registry or of a cgroup is unusable.
     #[error("{}: {}", .0.display(), .1)]
     File(PathBuf, #[source] io::Error),
@@ -67,6 +71,14 @@ pub fn probe() -> Result<(), Error> {
     hierarchy()?;
     rule::load(&rule::LeaseMap::create(0)?)?;
     Ok(())
+}
+
+/// Whether this process has cgroups but may not call `bpf`, as in most containers. Its resources
+/// are then contained without the egress rule.
+pub fn lacks_bpf() -> bool {
+    static LACKS_BPF: LazyLock<bool> =
+        LazyLock::new(|| matches!(probe(), Err(Error::Bpf(Errno::EPERM | Errno::ENOSYS))));
+    *LACKS_BPF
 }
 
 /// FNV-1a. It must be the same in every release, because services outlive an upgrade.

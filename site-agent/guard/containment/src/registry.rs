@@ -18,8 +18,8 @@ use std::{fmt, fs, io};
 use tierce_sys::fs::{AtomicWrite, replace_symlink};
 
 use crate::{
-    Cgroup, Error, RUNTIME_DIRECTORY, TicketDirectory, create_private_directory, hash, hierarchy,
-    if_present, rule,
+    Cgroup, Error, RUNTIME_DIRECTORY, TicketDirectory, create_private_directory, descendants, hash,
+    hierarchy, if_present, lacks_bpf, rule,
 };
 
 /// A repair must not bring back a member that another thread withdraws. Processes share no lock,
@@ -77,6 +77,7 @@ impl fmt::Display for Repair {
 #[derive(Debug, PartialEq, Eq)]
 struct Record {
     member: Member,
+    /// Without BPF, the record of its descendants stands in for the rule.
     has_rule: bool,
 }
 
@@ -285,6 +286,12 @@ impl Registry {
     }
 
     fn confine(self, cgroup: &Cgroup, tickets: &[String]) -> Result<bool, Error> {
+        if lacks_bpf() && !tickets.is_empty() {
+            if let Some(name) = tickets.iter().find(|name| self.ticket(name).lease().is_none()) {
+                return Err(Error::NoLease(name.clone()));
+            }
+            return descendants::record(cgroup).map(|()| false).map_err(Error::at(cgroup.path()));
+        }
         let open = |name: &String| {
             self.ticket(name).lease_map()?.ok_or_else(|| Error::NoLease(name.clone()))
         };

@@ -17,6 +17,7 @@ const NESTED: u16 = 0x8000;
 const REQUEST_STORAGES: u16 = NESTED | 2;
 const REQUEST_MAP_FD: u16 = 1;
 const RESPONSE_STORAGES: u16 = NESTED | 0x14;
+const RESPONSE_CGROUP_ID: u16 = 0x15;
 /// `FIN_WAIT1`, `LAST_ACK` and `CLOSING`. In these states the queue ends with a FIN.
 const CLOSING_STATES: u32 = (1 << 4) | (1 << 9) | (1 << 11);
 /// Those, `ESTABLISHED`, `SYN_SENT` and `CLOSE_WAIT`. No other state has data to send.
@@ -32,13 +33,29 @@ struct Connection {
     is_closing: bool,
     has_queued_data: bool,
     is_orphan: bool,
+    is_stamped: bool,
+    cgroup_id: Option<u64>,
 }
 
 /// Waits at most `drain` for the peers' acknowledgements, and resets what has not closed in order.
 pub(crate) fn close(stamps: BorrowedFd<'_>, drain: Duration) -> io::Result<()> {
+    close_listed(drain, |netlink| netlink.list(stamps))
+}
+
+/// The same for the orphans that were made in the cgroups with these ids.
+pub(crate) fn close_orphans(cgroup_ids: &[u64], drain: Duration) -> io::Result<()> {
+    close_listed(drain, |netlink| {
+        netlink.dump(&[], |c| c.is_orphan && c.cgroup_id.is_some_and(|id| cgroup_ids.contains(&id)))
+    })
+}
+
+fn close_listed(
+    drain: Duration,
+    list: impl Fn(&mut Netlink) -> io::Result<Vec<Connection>>,
+) -> io::Result<()> {
     let (mut netlink, mut connections) = (Netlink::open()?, Vec::new());
     poll_until(drain, || {
-        connections = netlink.list(stamps)?;
+        connections = list(&mut netlink)?;
         Ok(connections.iter().all(|connection| !connection.has_queued_data))
     })?;
     // A reset can make the peer discard an answer that it has not read yet.
@@ -67,13 +84,23 @@ impl Netlink {
     }
 
     fn list(&mut self, stamps: BorrowedFd<'_>) -> io::Result<Vec<Connection>> {
+        let mut storages = [12, REQUEST_STORAGES, 8, REQUEST_MAP_FD].map(u16::to_ne_bytes).concat();
+        storages.extend(stamps.as_raw_fd().to_ne_bytes());
+        self.dump(&storages, |connection| connection.is_stamped)
+    }
+
+    fn dump(
+        &mut self,
+        attributes: &[u8],
+        is_selected: impl Fn(&Connection) -> bool,
+    ) -> io::Result<Vec<Connection>> {
         let mut connections = Vec::new();
         for family in [libc::AF_INET, libc::AF_INET6] {
             let mut body = request_body(family as u8, &[0; 48]);
-            body.extend([12, REQUEST_STORAGES, 8, REQUEST_MAP_FD].map(u16::to_ne_bytes).concat());
-            body.extend(stamps.as_raw_fd().to_ne_bytes());
+            body.extend(attributes);
             connections.extend(self.request(SOCK_DIAG_BY_FAMILY, libc::NLM_F_DUMP, &body)?);
         }
+        connections.retain(is_selected);
         Ok(connections)
     }
 
@@ -85,7 +112,7 @@ impl Netlink {
         }
     }
 
-    /// Returns the stamped connections in the response.
+    /// Returns the connections in the response.
     fn request(&mut self, kind: u16, flags: i32, body: &[u8]) -> io::Result<Vec<Connection>> {
         let length = ((HEADER_SIZE + body.len()) as u32).to_ne_bytes();
         let flags = ((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes();
@@ -105,7 +132,7 @@ impl Netlink {
                         error => Err(io::Error::from_raw_os_error(-error)),
                     };
                 }
-                connections.extend(parse_stamped(payload));
+                connections.extend(parse_connection(payload));
                 messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
             }
         }
@@ -117,16 +144,20 @@ fn request_body(family: u8, id: &[u8; 48]) -> Vec<u8> {
     [&[family, libc::IPPROTO_TCP as u8, 0, 0][..], &SENDING_STATES.to_ne_bytes(), id].concat()
 }
 
-/// Parses `inet_diag_msg` and its attributes. `None`: the socket has no stamp.
-fn parse_stamped(message: &[u8]) -> Option<Connection> {
+/// The payload of an attribute that follows `inet_diag_msg`.
+fn attribute(message: &[u8], kind: u16) -> Option<&[u8]> {
     let mut offset = MESSAGE_SIZE;
     loop {
         let length = usize::from(u16::from_ne_bytes(field(message, offset)?));
-        if field(message, offset + 2)? == RESPONSE_STORAGES.to_ne_bytes() && length > 4 {
-            break;
+        if field(message, offset + 2)? == kind.to_ne_bytes() && length > 4 {
+            return message.get(offset + 4..offset + length);
         }
         offset += length.max(4).next_multiple_of(4);
     }
+}
+
+/// Parses `inet_diag_msg` and its attributes.
+fn parse_connection(message: &[u8]) -> Option<Connection> {
     let [family, state] = field(message, 0)?;
     let is_closing = CLOSING_STATES & (1 << state) != 0;
     Some(Connection {
@@ -135,6 +166,10 @@ fn parse_stamped(message: &[u8]) -> Option<Connection> {
         is_closing,
         has_queued_data: u32::from_ne_bytes(field(message, 60)?) > u32::from(is_closing),
         is_orphan: u32::from_ne_bytes(field(message, 68)?) == 0,
+        is_stamped: attribute(message, RESPONSE_STORAGES).is_some(),
+        cgroup_id: attribute(message, RESPONSE_CGROUP_ID)
+            .and_then(|id| field(id, 0))
+            .map(u64::from_ne_bytes),
     })
 }
 

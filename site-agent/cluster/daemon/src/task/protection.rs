@@ -9,7 +9,7 @@ use tierce_executor::containment::Containment;
 use tierce_executor::protection::Assessment;
 
 use super::Task;
-use crate::concerns::{CHOICE_FAULT, Manager, UNCONTAINED_FAULT};
+use crate::concerns::{BPF_FAULT, CHOICE_FAULT, Manager, UNCONTAINED_FAULT};
 use crate::inventory::{assess, contained_resources};
 
 /// What follows from one configuration under this node's file.
@@ -67,6 +67,8 @@ impl Task {
         });
         let missing = cache.assessments.iter().find_map(Assessment::missing_choice);
         let missing = missing.and_then(|finding| serde_json::to_string(&finding).ok());
-        escaped.chain(missing.map(|json| (CHOICE_FAULT.to_owned(), json))).collect()
+        let bpf = tierce_containment::lacks_bpf().then(|| "refused".to_owned());
+        let others = [(CHOICE_FAULT, missing), (BPF_FAULT, bpf)].into_iter();
+        escaped.chain(others.filter_map(|(name, value)| Some((name.to_owned(), value?)))).collect()
     }
 }

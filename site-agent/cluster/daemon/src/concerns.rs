@@ -19,6 +19,9 @@ use crate::view::FencingView;
 
 /// The attribute in which a node describes its boot: [`tierce_fencing::Boot`].
 pub(crate) const BOOT: &str = "tierce-boot";
+/// The attribute with a node's last resort. It is missing if the guard is off, or may not know all
+/// that runs.
+pub(crate) const LAST_RESORT: &str = "tierce-last-resort";
 /// The attribute that asks a node to reset itself. Its value is the id of the boot.
 pub(crate) const RESET: &str = "tierce-reset";
 /// Begins the name of each attribute in which a node reports a fault.
@@ -90,7 +93,7 @@ pub fn of(doc: &Document, manager: Manager, tickets: &[String]) -> Vec<Finding> 
     look.found
 }
 
-fn nodes(doc: &Document) -> Vec<&str> {
+pub(crate) fn nodes(doc: &Document) -> Vec<&str> {
     let nodes = section(doc, "nodes").filter(|e| e.name() == "node");
     let nodes = nodes.filter(|node| matches!(node.attr("type"), None | Some("member" | "normal")));
     nodes.filter_map(|node| node.attr("uname")).collect()
@@ -177,7 +180,7 @@ fn state<'a>(doc: &'a Document, node: &str) -> Option<Element<'a>> {
     doc.root().child("status")?.children().find(|state| state.attr("uname") == Some(node))
 }
 
-fn is_up(doc: &Document, node: &str) -> bool {
+pub(crate) fn is_up(doc: &Document, node: &str) -> bool {
     let said = |name| state(doc, node)?.attr(name);
     ["in_ccm", "crmd"]
         .into_iter()

@@ -14,8 +14,11 @@ use tierce_executor::ResourceSpec;
 use tierce_executor::containment::{Containment, Reason};
 use tierce_executor::inventory::{Inventory, Resource, expected_containment, is_unit};
 use tierce_executor::protection::{Assessment, ProtectionPolicy, needs_stop_action};
+use tierce_guard_client::GuardMode;
 
-use crate::concerns::{BPF_FAULT, Manager, UNCONTAINED_FAULT, reported};
+use crate::concerns::{
+    BPF_FAULT, LAST_RESORT, Manager, UNCONTAINED_FAULT, attributes, is_down, is_up, nodes, reported,
+};
 
 /// The inventory of each ticket on which a resource depends, with what the nodes have observed.
 pub fn inventories(doc: &Document, manager: Manager) -> BTreeMap<String, Inventory> {
@@ -27,6 +30,22 @@ pub fn inventories(doc: &Document, manager: Manager) -> BTreeMap<String, Invento
         inventory.lacks_bpf = lacks_bpf;
     }
     all
+}
+
+/// Whether the end of the lease is certain to end these resources on each of Tierce's nodes (G1).
+pub(crate) fn ends_with_lease(doc: &Document, inventory: &Inventory) -> bool {
+    let resources = || inventory.resources.iter();
+    let is_contained = resources().all(|resource| !resource.containment.needs_choice());
+    let is_guarded =
+        resources().all(|r| r.containment != Containment::Uncontained(Reason::FreezePolicy));
+    let is_covered = |node: &str| {
+        let mode = attributes(doc, node)
+            .get(LAST_RESORT)
+            .and_then(|text| text.parse().map(GuardMode::On).ok());
+        // The inventory lacks the observations of a lost node.
+        mode.is_some_and(|mode| mode.resets_machine() || is_contained && is_up(doc, node))
+    };
+    is_guarded && nodes(doc).into_iter().all(|node| is_down(doc, node) || is_covered(node))
 }
 
 /// Judges the configuration of a CIB under each of `policies`, in their order.
@@ -133,6 +152,30 @@ mod tests {
         <primitive id='vip' class='ocf' provider='tierce' type='vip'/>
         </group></resources><constraints><rsc_ticket id='t' rsc='app' ticket='web'/></constraints>
         </configuration></cib>";
+
+    #[test]
+    fn each_node_must_end_the_resources_with_the_lease() {
+        let up = "in_ccm='true' crmd='online'";
+        for (contained, state, last_resort, expected) in [
+            (false, up, "sysrq", true),
+            (false, up, "kill", false),
+            (true, up, "kill", true),
+            (true, up, "", false),
+            (true, "expected='member'", "kill", false),
+            (false, "expected='down'", "", true),
+        ] {
+            let end = format!(
+                "<nodes><node id='1' uname='n1'/></nodes></configuration><status>
+                <node_state uname='n1' {state}><transient_attributes>
+                <nvpair name='{LAST_RESORT}' value='{last_resort}'/>
+                </transient_attributes></node_state></status>"
+            );
+            let cib = CIB.replace("false", &contained.to_string());
+            let doc = Document::parse(cib.replace("</configuration>", &end)).unwrap();
+            let inventory = &inventories(&doc, Manager::Tierce)["web"];
+            assert_eq!(ends_with_lease(&doc, inventory), expected, "{contained} {end}");
+        }
+    }
 
     #[test]
     fn only_uncontained_resources_count_in_the_chain() {

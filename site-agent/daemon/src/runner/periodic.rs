@@ -336,12 +336,14 @@ impl Service {
         let resets = self.guard.resort().resets_machine();
         let ends = |(part, work): (&Part, &Work)| match work {
             _ if part.shown() == ResourceState::Stopped => true,
+            // The nodes have their own guards.
+            Work::Cluster(_) => self.monitor.ends_with_lease(&full.setting.name),
+            _ if !full.machine.armed() => false,
             Work::Resource(spec) => resets || self.executor.is_contained(&spec.id),
-            // This agent does not know the last resorts of the other nodes.
-            Work::Cluster(_) => false,
             _ => resets,
         };
-        full.machine.armed() && full.machine.parts().iter().zip(&full.setting.specs).all(ends)
+        (full.machine.armed() || self.backend.enforces_leases())
+            && full.machine.parts().iter().zip(&full.setting.specs).all(ends)
     }
 
     fn lacks_guard(&self, index: usize) -> bool {

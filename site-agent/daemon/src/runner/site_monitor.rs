@@ -160,6 +160,12 @@ impl SiteMonitor {
         self.look.tickets.get(ticket).is_some_and(|state| state.unmanaged)
     }
 
+    /// Whether the cluster answers, and the end of the lease ends all of a ticket's resources.
+    pub(super) fn ends_with_lease(&self, ticket: &str) -> bool {
+        self.trouble.is_none()
+            && self.look.tickets.get(ticket).is_some_and(|state| state.ends_with_lease)
+    }
+
     /// How long the cluster may take to stop a ticket's resources. Zero without a cluster.
     pub(super) fn stop_timeout(&self, ticket: &str) -> Duration {
         self.look.tickets.get(ticket).map(|state| state.stop_timeout).unwrap_or_default()

@@ -14,7 +14,7 @@ use tierce_cib::xml::Document;
 use tierce_hooks::Hooks;
 use tierce_scheduler::{Ending, Operation, Task};
 
-use crate::concerns::{ALERT_FAULT, BOOT, FAULT, attributes};
+use crate::concerns::{ALERT_FAULT, BOOT, FAULT, LAST_RESORT, attributes};
 use crate::settings::One;
 use crate::view::FencingView;
 use agents::Agent;
@@ -78,7 +78,7 @@ impl Alerts {
             return self.attributes = None;
         }
         let mut now = attributes(cib, &self.node);
-        now.retain(|name, _| !name.starts_with(FAULT) && *name != BOOT);
+        now.retain(|name, _| !name.starts_with(FAULT) && ![BOOT, LAST_RESORT].contains(name));
         let now: BTreeMap<String, String> =
             now.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
         let Some(before) = self.attributes.replace(now.clone()) else { return };

@@ -18,7 +18,7 @@ use tierce_scheduler::history::{self, Change};
 
 use self::tickets::ServiceState;
 use crate::concerns::{self, Manager};
-use crate::inventory::inventories;
+use crate::inventory::{ends_with_lease, inventories};
 
 /// The state of a site's cluster at one moment.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -69,7 +69,11 @@ pub(crate) fn observe(
     let now = Moment::from_epoch(Timestamp::now().as_second(), 0).ok_or(ObserveError::Clock)?;
     let version = Some(Version::of(doc.root())?.to_string());
     let mut concerns = concerns::of(&doc, Manager::Tierce, tickets);
-    let tickets = tickets::runs(&mut doc.clone(), tickets, now)?;
+    let mut tickets = tickets::runs(&mut doc.clone(), tickets, now)?;
+    let inventories = inventories(&doc, Manager::Tierce);
+    for (name, state) in &mut tickets {
+        state.ends_with_lease = inventories.get(name).is_some_and(|all| ends_with_lease(&doc, all));
+    }
     let elsewhere = tickets.iter().filter(|(_, state)| state.has_dependents && !state.granted);
     let elsewhere: Vec<String> = elsewhere.map(|(name, _)| name.clone()).collect();
     concerns.extend(could_not_start(&mut doc, &elsewhere, now)?);
@@ -84,7 +88,7 @@ pub(crate) fn observe(
         primaries,
         samba,
         in_service,
-        inventories: inventories(&doc, Manager::Tierce),
+        inventories,
         ..SiteObservation::default()
     })
 }

@@ -46,6 +46,8 @@ pub struct ServiceState {
     pub stranded: bool,
     /// A part runs that the cluster would not stop for a move.
     pub unmanaged: bool,
+    /// On each node, its parts are contained or the guard resets the machine.
+    pub ends_with_lease: bool,
     /// The sum of the timeouts along its longest chain of stops and demotions.
     pub stop_timeout: Duration,
 }

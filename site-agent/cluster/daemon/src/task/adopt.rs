@@ -131,8 +131,7 @@ impl Task {
     /// Tells the kernel the site's leases. The stops of a revoked ticket have its last lease.
     pub(super) fn publish_leases(&mut self) {
         let held = self.node.held();
-        let has_non_members = self.running.has_failed
-            || self.guard.as_ref().is_some_and(Guard::has_unreadable_record);
+        let has_non_members = self.has_unknown_resources();
         let timed = held
             .iter()
             .map(|held| (&*held.ticket, kernel_lease(&self.file.guard, held, has_non_members)));
@@ -142,6 +141,11 @@ impl Task {
         for (ticket, lease) in leases {
             self.kernel.publish(ticket, lease);
         }
+    }
+
+    /// Whether something may run under a ticket without the guard's knowledge.
+    pub(super) fn has_unknown_resources(&self) -> bool {
+        self.running.has_failed || self.guard.as_ref().is_some_and(Guard::has_unreadable_record)
     }
 
     /// Tells the guard what runs under which ticket, and until when.

@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use super::protection::ProtectionCache;
 use super::{Done, Task, clock};
 use crate::concerns::{
-    ADDRESS_FAULT, BOOT, DEVICE_FAULT, DUMP_FAULT, FAULT, LINK_FAULT, NO_AGENT, NOTE_FAULT,
-    REPAIR_FAULT, SBD_FAULT, addresses, attributes,
+    ADDRESS_FAULT, BOOT, DEVICE_FAULT, DUMP_FAULT, FAULT, LAST_RESORT, LINK_FAULT, NO_AGENT,
+    NOTE_FAULT, REPAIR_FAULT, SBD_FAULT, addresses, attributes,
 };
 use crate::limits::{AGENT_AWAY, LINK_AWAY, SBD_SETTLES};
 use crate::links;
@@ -70,7 +70,7 @@ impl Task {
         }
         faults.extend(self.own_boot().map(|boot| (BOOT.to_owned(), boot)));
         let told = attributes(self.node.cib(), &self.file.node);
-        let ours = |name: &str| name.starts_with(FAULT) || name == BOOT;
+        let ours = |name: &str| name.starts_with(FAULT) || [BOOT, LAST_RESORT].contains(&name);
         let over = told.keys().filter(|name| ours(name) && !faults.contains_key(**name));
         let new =
             faults.iter().filter(|(name, how)| told.get(name.as_str()) != Some(&how.as_str()));

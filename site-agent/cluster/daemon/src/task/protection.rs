@@ -3,13 +3,14 @@
 use tierce_cib::patch::apply;
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
+use tierce_containment::Registry;
 use tierce_coordinator::{Consequence, Refused};
 use tierce_executor::ResourceSpec;
-use tierce_executor::containment::Containment;
+use tierce_executor::containment::{Containment, Reason};
 use tierce_executor::protection::Assessment;
 
 use super::Task;
-use crate::concerns::{BPF_FAULT, CHOICE_FAULT, Manager, UNCONTAINED_FAULT};
+use crate::concerns::{BPF_FAULT, CHOICE_FAULT, LAST_RESORT, Manager, UNCONTAINED_FAULT};
 use crate::inventory::{assess, contained_resources};
 
 /// What follows from one configuration under this node's file.
@@ -58,17 +59,31 @@ impl Task {
             self.health.protection = ProtectionCache { epochs, assessments, contained };
         }
         let cache = &self.health.protection;
+        let registry = Registry::new(&self.agents.executor.settings().owner);
+        // If systemd has not answered after a start, the guard does not share the assumption.
+        let is_unverified = |id: &str| {
+            !self.underway.starts(id)
+                && matches!(registry.member(id), Ok(Some(member)) if !member.contained)
+        };
         let escaped = cache.contained.iter().filter_map(|spec| {
             // The guard knows the declaration with which the resource has started.
             let started = self.running.record(&spec.id).and_then(|record| record.spec().ok());
             let observed = self.agents.executor.containment(started.as_ref().unwrap_or(spec));
-            let Containment::Uncontained(reason) = observed else { return None };
+            let reason = match observed {
+                Containment::Uncontained(reason) => reason,
+                Containment::Assumed if is_unverified(&spec.id) => Reason::Adopted,
+                _ => return None,
+            };
             Some((format!("{UNCONTAINED_FAULT}{}", spec.id), serde_json::to_string(&reason).ok()?))
         });
         let missing = cache.assessments.iter().find_map(Assessment::missing_choice);
         let missing = missing.and_then(|finding| serde_json::to_string(&finding).ok());
         let bpf = tierce_containment::lacks_bpf().then(|| "refused".to_owned());
-        let others = [(CHOICE_FAULT, missing), (BPF_FAULT, bpf)].into_iter();
+        let has_guard =
+            self.guard.is_some() && !self.file.tickets.is_empty() && !self.has_unknown_resources();
+        let last_resort = has_guard.then(|| self.file.guard.last_resort.to_string());
+        let others =
+            [(LAST_RESORT, last_resort), (CHOICE_FAULT, missing), (BPF_FAULT, bpf)].into_iter();
         escaped.chain(others.filter_map(|(name, value)| Some((name.to_owned(), value?)))).collect()
     }
 }

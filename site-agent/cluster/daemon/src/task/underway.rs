@@ -77,6 +77,11 @@ impl Underway {
         self.0.values().any(|one| one.rsc == rsc && one.task != Task::Monitor)
     }
 
+    /// Whether a start or a promotion is under way for this resource.
+    pub(super) fn starts(&self, rsc: &str) -> bool {
+        self.0.values().any(|one| one.rsc == rsc && one.begins())
+    }
+
     /// It has ended; tells its resource and task.
     pub(super) fn ended(&mut self, call: u64) -> Option<(String, Task)> {
         self.0.remove(&call).map(|one| (one.rsc, one.task))

@@ -43,8 +43,9 @@ impl PendingStop {
             (Action::Stop, Status::Ok | Status::NotRunning) | (Action::Start, Status::Ok) => {
                 self.clear();
             }
-            (Action::Stop, Status::NotInstalled | Status::NotConfigured) if !self.has_run => {}
-            (Action::Stop, _) => self.set(),
+            (Action::Stop, Status::NotInstalled | Status::NotConfigured) => {}
+            // Otherwise `begin` has set it, and another process's successful stop may clear it.
+            (Action::Stop, _) if !self.has_run => self.set(),
             (Action::Monitor, Status::NotRunning) if self.path.try_exists().unwrap_or(true) => {
                 outcome.status = Status::Error;
                 "its last stop has not succeeded, so it may still run"

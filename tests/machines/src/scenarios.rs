@@ -40,6 +40,8 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("mariadb", &["docs/mariadb.md"]),
     ("data-nodes", &["docs/data-nodes.md"]),
     ("slow-stops", &["tests/machines/pages/slow-stops.md"]),
+    ("node-stops", &["tests/machines/pages/node-stops.md"]),
+    ("no-bpf", &["tests/machines/pages/no-bpf.md"]),
     ("frozen", &["tests/machines/pages/frozen.md"]),
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
     ("units", &["tests/machines/pages/units.md"]),

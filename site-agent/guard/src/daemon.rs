@@ -172,7 +172,7 @@ impl Daemon {
         let timer_flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, timer_flags).map_err(sys_err("timer"))?;
         let realtime = options.realtime && go_realtime(&mut log);
-        let stopper = Stopper::new(options.max_tickets).map_err(sys_err("stop commands"))?;
+        let stopper = Stopper::new(options.max_tickets);
         let mut resort = open().inspect_err(|_| drop(std::fs::remove_file(&options.socket)))?;
         if let Some(sbd) = &sbd {
             sbd.arm(resort.is_hardware()).inspect_err(|_| resort.release())?;

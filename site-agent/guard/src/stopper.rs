@@ -1,18 +1,18 @@
 //! Stop commands: registered beforehand, run without allocating, several at a time.
 //!
-//! `posix_spawn` clones with shared memory and its own stack, so nothing calls the allocator
-//! between the deadline and the command. Each command gets its own process group, reads
+//! The guard forks, because `posix_spawn` waits for the `exec`, and so for a disk that may hang.
+//! The kill and the reset must not wait (C4). Each command gets its own process group, reads
 //! `/dev/null`, writes to the guard's standard error, and uses ordinary scheduling.
 
 use crate::core::{SlotId, Term, Ticket};
 use crate::limits::{MAX_COMMAND, MAX_PARALLEL_STOPS, MAX_WORDS};
 use crate::sys;
 use nix::errno::Errno;
+use nix::sys::signal::SigSet;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::Pid;
+use nix::unistd::{ForkResult, Pid, fork, setpgid};
 use std::ffi::{CStr, CString, c_char};
 use std::fmt::Write;
-use std::mem::MaybeUninit;
 use std::ptr;
 
 #[derive(Clone, Copy)]
@@ -40,22 +40,20 @@ pub struct Stopper {
     commands: Vec<u8>,
     lengths: Vec<u16>,
     running: [Option<Running>; MAX_PARALLEL_STOPS],
-    spawn: SpawnSetting,
     path: CString,
 }
 
 impl Stopper {
     /// Room for so many tickets. Allocates everything that will ever be needed.
-    pub fn new(max_tickets: usize) -> Result<Self, Errno> {
+    pub fn new(max_tickets: usize) -> Self {
         let path = std::env::var("PATH").unwrap_or_default();
         let path = if path.is_empty() { "/usr/sbin:/usr/bin:/sbin:/bin" } else { path.as_str() };
-        Ok(Self {
+        Self {
             commands: vec![0; max_tickets * MAX_COMMAND],
             lengths: vec![0; max_tickets],
             running: [None; MAX_PARALLEL_STOPS],
-            spawn: SpawnSetting::new()?,
             path: CString::new(format!("PATH={path}")).unwrap_or_default(),
-        })
+        }
     }
 
     /// Registers the command of a place: words each ended by NUL, as the decoder checked.
@@ -71,7 +69,7 @@ impl Stopper {
         let free = self.running.iter().position(Option::is_none).ok_or(Errno::EAGAIN)?;
         let start = slot.index() * MAX_COMMAND;
         let words = &self.commands[start..start + usize::from(self.lengths[slot.index()])];
-        let pid = self.spawn.spawn(words, &self.path, ticket, term)?;
+        let pid = spawn(words, &self.path, ticket, term)?;
         self.running[free] = Some(Running { pid, ticket, term, is_overdue: false });
         Ok(())
     }
@@ -106,12 +104,6 @@ impl Stopper {
     }
 }
 
-/// Attributes and file actions, made once.
-struct SpawnSetting {
-    attributes: Box<libc::posix_spawnattr_t>,
-    actions: Box<libc::posix_spawn_file_actions_t>,
-}
-
 /// Text on the stack, ended by NUL.
 struct Word([u8; 48], usize);
 
@@ -127,84 +119,60 @@ impl Write for Word {
     }
 }
 
-fn check(code: i32) -> Result<(), Errno> {
-    if code == 0 { Ok(()) } else { Err(Errno::from_raw(code)) }
-}
-
-impl SpawnSetting {
-    fn new() -> Result<Self, Errno> {
-        let mut attributes = Box::new(MaybeUninit::<libc::posix_spawnattr_t>::uninit());
-        let mut actions = Box::new(MaybeUninit::<libc::posix_spawn_file_actions_t>::uninit());
-        let mut none = MaybeUninit::<libc::sigset_t>::uninit();
-        let mut all = MaybeUninit::<libc::sigset_t>::uninit();
-        let flags = libc::POSIX_SPAWN_SETPGROUP
-            | libc::POSIX_SPAWN_SETSIGMASK
-            | libc::POSIX_SPAWN_SETSIGDEF;
-        // SAFETY: every object is initialised by its init function before its first use, all
-        // pointers are to live objects, and the path is a C string. The boxes keep the objects at
-        // one address until they are destroyed.
-        unsafe {
-            check(libc::posix_spawnattr_init(attributes.as_mut_ptr()))?;
-            check(libc::posix_spawn_file_actions_init(actions.as_mut_ptr()))?;
-            libc::sigemptyset(none.as_mut_ptr());
-            libc::sigfillset(all.as_mut_ptr());
-            let attr = attributes.as_mut_ptr();
-            check(libc::posix_spawnattr_setflags(attr, flags as libc::c_short))?;
-            check(libc::posix_spawnattr_setpgroup(attr, 0))?;
-            check(libc::posix_spawnattr_setsigmask(attr, none.as_ptr()))?;
-            check(libc::posix_spawnattr_setsigdefault(attr, all.as_ptr()))?;
-            let file = actions.as_mut_ptr();
-            let null = c"/dev/null".as_ptr();
-            check(libc::posix_spawn_file_actions_addopen(file, 0, null, libc::O_RDONLY, 0))?;
-            check(libc::posix_spawn_file_actions_adddup2(file, 2, 1))?;
-            Ok(Self { attributes: attributes.assume_init(), actions: actions.assume_init() })
-        }
+fn spawn(words: &[u8], path: &CStr, ticket: Ticket, term: Term) -> Result<i32, Errno> {
+    let mut argv: [*const c_char; MAX_WORDS + 1] = [ptr::null(); MAX_WORDS + 1];
+    let mut count = 0;
+    for word in words.split_inclusive(|byte| *byte == 0).take(MAX_WORDS) {
+        argv[count] = word.as_ptr().cast();
+        count += 1;
     }
-
-    fn spawn(&self, words: &[u8], path: &CStr, ticket: Ticket, term: Term) -> Result<i32, Errno> {
-        let mut argv: [*const c_char; MAX_WORDS + 1] = [ptr::null(); MAX_WORDS + 1];
-        let mut count = 0;
-        for word in words.split_inclusive(|byte| *byte == 0).take(MAX_WORDS) {
-            argv[count] = word.as_ptr().cast();
-            count += 1;
+    if count == 0 {
+        return Err(Errno::ENOENT);
+    }
+    let mut ticket_word = Word([0; 48], 0);
+    let mut term_word = Word([0; 48], 0);
+    write!(ticket_word, "TIERCE_TICKET_ID={}", ticket.0).map_err(|_| Errno::EINVAL)?;
+    write!(term_word, "TIERCE_TERM={}", term.0).map_err(|_| Errno::EINVAL)?;
+    let env = [
+        path.as_ptr(),
+        ticket_word.0.as_ptr().cast(),
+        term_word.0.as_ptr().cast(),
+        ptr::null::<c_char>(),
+    ];
+    // SAFETY: the child makes only async-signal-safe calls, and never returns.
+    match unsafe { fork() }? {
+        // SAFETY: `words` ends with NUL (asserted in `set`), so each entry of `argv` is a C string
+        // within it. Both arrays end with a null pointer.
+        ForkResult::Child => unsafe { exec_command(&argv, &env) },
+        ForkResult::Parent { child } => {
+            // The child does the same, but a kill of its group may come before it has run.
+            let _ = setpgid(child, child);
+            Ok(child.as_raw())
         }
-        if count == 0 {
-            return Err(Errno::ENOENT);
-        }
-        let mut ticket_word = Word([0; 48], 0);
-        let mut term_word = Word([0; 48], 0);
-        write!(ticket_word, "TIERCE_TICKET_ID={}", ticket.0).map_err(|_| Errno::EINVAL)?;
-        write!(term_word, "TIERCE_TERM={}", term.0).map_err(|_| Errno::EINVAL)?;
-        let env = [
-            path.as_ptr(),
-            ticket_word.0.as_ptr().cast(),
-            term_word.0.as_ptr().cast(),
-            ptr::null::<c_char>(),
-        ];
-        let mut pid: libc::pid_t = 0;
-        // SAFETY: `words` ends with NUL (asserted in `set`), so each argv entry is a C string
-        // within it; both arrays end with a null pointer; attributes and actions are initialised.
-        // posix_spawn only reads argv and env although its type says otherwise.
-        check(unsafe {
-            libc::posix_spawn(
-                &raw mut pid,
-                argv[0],
-                &raw const *self.actions,
-                &raw const *self.attributes,
-                argv.as_ptr().cast(),
-                env.as_ptr().cast(),
-            )
-        })?;
-        Ok(pid)
     }
 }
 
-impl Drop for SpawnSetting {
-    fn drop(&mut self) {
-        // SAFETY: both were initialised in `new` and are destroyed exactly once.
-        unsafe {
-            libc::posix_spawnattr_destroy(&raw mut *self.attributes);
-            libc::posix_spawn_file_actions_destroy(&raw mut *self.actions);
+/// Replaces the process with the command, or exits with status 127.
+///
+/// # Safety
+///
+/// Only the child of a fork may call it. Both slices hold C strings, and end with a null pointer.
+unsafe fn exec_command(argv: &[*const c_char], env: &[*const c_char]) -> ! {
+    // SAFETY: the caller vouches for the pointers. No owner of a closed descriptor runs again.
+    unsafe {
+        // A child that hangs in its `exec` must not keep the watchdog, the lock or a socket open.
+        libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32);
+        libc::setpgid(0, 0);
+        for signal in 1..=libc::SIGRTMAX() {
+            libc::signal(signal, libc::SIG_DFL);
         }
+        let _ = SigSet::empty().thread_set_mask();
+        libc::dup2(libc::open(c"/dev/null".as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC), 0);
+        libc::dup2(2, 1);
+        libc::execve(argv[0], argv.as_ptr(), env.as_ptr());
+        for text in ["tierce-guard: stop command not run: ", Errno::last().desc(), "\n"] {
+            libc::write(2, text.as_ptr().cast(), text.len());
+        }
+        libc::_exit(127)
     }
 }

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::io::Write;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -280,6 +281,33 @@ fn a_hanging_stop_command_leads_to_the_last_resort_before_the_deadline() {
 }
 
 #[test]
+fn a_stop_command_on_a_hung_disk_does_not_delay_the_last_resort() {
+    let rig = Rig::new(&[]);
+    let program = rig.path("stop");
+    fs::copy("/bin/true", &program).unwrap();
+    // A file lease blocks the `exec` for 45 s. Without an owner, it sends no signal to this test.
+    let file = fs::File::open(&program).unwrap();
+    for (command, argument) in [(libc::F_SETLEASE, libc::F_WRLCK), (libc::F_SETOWN, 0)] {
+        // SAFETY: both commands take an integer, and the file is open.
+        let apply = || unsafe { libc::fcntl(file.as_raw_fd(), command, argument) } == 0;
+        wait_for("the file lease", LONG, apply);
+    }
+    let mut agent = rig.client(Role::Agent);
+    agent.client.set_stop(Ticket(1), &[program.as_os_str().as_encoded_bytes()]).unwrap();
+    assert_eq!(agent.arm(1, 7, lease_from(boot_now())).code, Code::Done);
+    wait_for("the record of a reset", LONG, || rig.text("record").contains("reason=stop-hung"));
+}
+
+#[test]
+fn a_missing_stop_command_is_a_failed_stop() {
+    let rig = Rig::new(&[]);
+    let mut agent = rig.client(Role::Agent);
+    agent.client.set_stop(Ticket(1), &[b"/nonexistent"]).unwrap();
+    assert_eq!(agent.arm(1, 7, lease_from(boot_now())).code, Code::Done);
+    agent.event(EventKind::StopFailed);
+}
+
+#[test]
 fn a_failing_stop_command_is_repeated_until_it_succeeds() {
     let rig = Rig::new(&[]);
     let tries = rig.path("tries").display().to_string();
@@ -349,7 +377,6 @@ fn garbage_and_observers_change_nothing() {
 }
 
 fn send_raw(client: &GuardClient, bytes: &[u8]) {
-    use std::os::fd::{AsFd, AsRawFd};
     let fd = client.as_fd().as_raw_fd();
     // The socket does not block, and a guard on a busy machine may not have emptied it yet.
     let mut room = [nix::poll::PollFd::new(client.as_fd(), nix::poll::PollFlags::POLLOUT)];

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Builds the root file system of the test machines in DIR/root, unless it is up to date: Debian 13
-# with all that the pages need. No server starts by itself.
+# with all that the pages need. No server starts by itself. PACKAGEs replace the usual servers.
 #
-#   tests/machines/image.sh DIR
+#   tests/machines/image.sh DIR [PACKAGE..]
 set -euo pipefail
 
+BASE=(systemd systemd-sysv dbus kmod iproute2 nftables procps psmisc curl jq e2fsprogs nginx)
 PACKAGES=(
-	systemd systemd-sysv dbus kmod iproute2 nftables procps psmisc curl jq e2fsprogs
-	nginx resource-agents iputils-arping fence-agents-ipmilan ipmitool # the tutorials
-	bzip2 pacemaker-cli-utils bird2 bind9 knot unbound frr             # the tour
+	resource-agents iputils-arping fence-agents-ipmilan ipmitool # the tutorials
+	bzip2 pacemaker-cli-utils bird2 bind9 knot unbound frr       # the tour
 	postgresql patroni python3-etcd etcd-server mariadb-server mariadb-backup
 	samba ctdb smbclient tdb-tools ethtool iptables
 	slapd ldap-utils
@@ -17,7 +17,9 @@ PACKAGES=(
 
 dir=$(realpath -m "${1:?the folder of the image}")
 root=$dir/root
-if cmp -s "$0" "$dir/recipe"; then exit 0; fi
+if [ $# -gt 1 ]; then PACKAGES=("${@:2}"); fi
+recipe() { cat "$0" && echo "# ${PACKAGES[*]}"; }
+if recipe | cmp -s - "$dir/recipe"; then exit 0; fi
 rm -rf --one-file-system "$root" "$dir/recipe"
 mkdir -p "$dir"
 
@@ -26,7 +28,7 @@ mkdir -p "$dir"
 download='cd "$1/opt" && APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get download nginx postgresql-17'
 mirror=$("$(dirname "$0")/../mirror.sh")
 unshare --mount --pid --fork --kill-child --mount-proc \
-	mmdebstrap --variant=apt --include="${PACKAGES[*]}" --customize-hook="$download" \
+	mmdebstrap --variant=apt --include="${BASE[*]} ${PACKAGES[*]}" --customize-hook="$download" \
 	--dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' \
 	trixie "$root" "deb $mirror trixie main" </dev/null
 
@@ -37,4 +39,4 @@ systemctl --root="$root" --quiet mask getty.target modprobe@.service \
 touch "$root"/{etc,var}/.updated
 sed -i 's/^worker_processes.*/worker_processes 1;/' "$root/etc/nginx/nginx.conf"
 echo well >"$root/var/www/html/health"
-cp "$0" "$dir/recipe"
+recipe >"$dir/recipe"

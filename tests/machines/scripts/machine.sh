@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Operates one systemd-nspawn machine inside the sandbox.
+# Operates one machine inside the sandbox: a systemd-nspawn container, or a QEMU guest.
 #
-#   machine.sh NAME create NUMBER LOWER_DIRS systemd|none
+#   machine.sh NAME create NUMBER LOWER_DIRS systemd|none|guest
 #   machine.sh NAME power_on | power_off
 #   machine.sh NAME enter COMMAND..
 #
 # eth0 has the address 10.0.0.NUMBER, and eth1 has 10.0.1.NUMBER.
 set -eu
-name=$1 dir=/run/testbed/$1 cgroup=/sys/fs/cgroup/$1
+name=$1 dir=/run/testbed/$1 cgroup=/sys/fs/cgroup/$1 guest=${0%/*}/guest.sh
 
 create() {
 	local number=$1 net
@@ -35,6 +35,11 @@ create() {
 		for minor in {0..127}; do echo "b /dev/loop$minor 0600 - - - 7:$minor"; done
 		echo "L /dev/disk/by-id/scsi-3600140511 - - - - $(shared_disk)"
 	} >root/etc/tmpfiles.d/testbed.conf
+	if is_guest; then "$guest" "$name" create; fi
+}
+
+is_guest() {
+	[[ $(<"$dir/settings") == *guest ]]
 }
 
 shared_disk() {
@@ -76,6 +81,11 @@ boot() {
 	mkdir -p "$cgroup"
 	echo $$ >"$(mktemp -d "$cgroup/boot.XXXXXX")/cgroup.procs"
 	echo $$ >>"$dir/boots"
+	if is_guest; then
+		"$guest" "$name" run
+		date >>"$dir/reboots"
+		exec "$0" "$name" boot
+	fi
 	ip netns add "$name"
 	for net in 0 1; do
 		ip link add "$name-$net" master "br$net" up type veth peer name "eth$net" \
@@ -105,6 +115,7 @@ boot() {
 
 enter() {
 	local init
+	if is_guest; then exec "$guest" "$name" enter "$@"; fi
 	init=$(pgrep --exact 'systemd|bash' --parent "$(pgrep --parent "$(tail -n 1 "$dir/boots")")")
 	if [ "$(<"/proc/$init/comm")" = systemd ]; then
 		# An earlier command would keep systemd from dividing the machine's cgroup.

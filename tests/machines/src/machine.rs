@@ -1,4 +1,5 @@
-//! One container with its own uptime, boot id and cgroup. `scripts/machine.sh` operates it.
+//! One container or guest with its own uptime, boot id and cgroup.
+//! `scripts/machine.sh` operates it.
 
 use std::fs;
 use std::io::{Read as _, Seek as _};
@@ -23,6 +24,8 @@ const COMMAND_TIMEOUT: &str = "240s";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Init {
     Systemd,
+    /// systemd on a kernel of its own, under QEMU.
+    Guest,
     /// Init scripts start the daemons directly.
     None,
 }
@@ -38,6 +41,7 @@ pub(crate) struct Machine {
 impl Machine {
     /// Creates the machine without power, and starts its BMC.
     pub(crate) fn create(host: &Host, lower_dirs: &str, init: Init) -> Result<Self> {
+        let init = if host.is_guest { Init::Guest } else { init };
         let machine = Self {
             name: host.name.clone(),
             address: host.address,
@@ -45,7 +49,11 @@ impl Machine {
             requested_boots: AtomicUsize::new(0),
         };
         let number = host.address.octets()[3].to_string();
-        let init = if init == Init::Systemd { "systemd" } else { "none" };
+        let init = match init {
+            Init::Systemd => "systemd",
+            Init::Guest => "guest",
+            Init::None => "none",
+        };
         machine.operate(&["create", &number, lower_dirs, init])?;
         if let Some(bmc) = host.bmc {
             output(Command::new(script("bmc.sh")).args([&host.name, &bmc.to_string()]))?;
@@ -65,10 +73,13 @@ impl Machine {
 
     pub(crate) fn wait_for_boot(&self) -> Result<()> {
         let check = match self.init {
-            Init::Systemd => "systemctl is-system-running --wait | grep -E 'running|degraded'",
+            Init::Systemd | Init::Guest => {
+                "systemctl is-system-running --wait | grep -E 'running|degraded'"
+            }
             Init::None => "test -d /run/lock",
         };
-        let wait = Wait::new("the boot", BOOT_TIMEOUT).every(Duration::from_millis(500));
+        let timeout = if self.init == Init::Guest { 4 * BOOT_TIMEOUT } else { BOOT_TIMEOUT };
+        let wait = Wait::new("the boot", timeout).every(Duration::from_millis(500));
         wait.diagnostics(|| self.read("console")).try_until(|| self.query(check))?;
         Ok(())
     }
@@ -125,6 +136,7 @@ impl Machine {
     pub(crate) fn journal(&self) -> Result<String> {
         let dump = match self.init {
             Init::Systemd => "journalctl --all --output=short-precise --directory=/var/log/journal",
+            Init::Guest => return Ok(self.read("console")),
             Init::None => "cat /var/log/tierce-*.log",
         };
         // The host's journalctl may be too old for these files.
@@ -143,7 +155,8 @@ impl Machine {
     }
 
     fn read(&self, file: &str) -> String {
-        fs::read_to_string(self.path(file)).expect("machine.sh creates the file")
+        let bytes = fs::read(self.path(file)).expect("machine.sh creates the file");
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 }
 

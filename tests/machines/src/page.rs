@@ -1,8 +1,8 @@
 //! Extracts the machines and the commands from a Markdown page.
 //!
-//! A table row lists a machine: its name, its address, and optionally its BMC's address. An `sh`
-//! block names its machines in its first line (`# at paris, third`), or in a comment above it
-//! (`<!-- at paris -->`).
+//! A table row lists a machine: its name, its address, and optionally its BMC's address or the word
+//! `guest`. An `sh` block names its machines in its first line (`# at paris, third`), or in a
+//! comment above it (`<!-- at paris -->`).
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -20,6 +20,7 @@ pub(crate) struct Host {
     pub(crate) name: String,
     pub(crate) address: Ipv4Addr,
     pub(crate) bmc: Option<Ipv4Addr>,
+    pub(crate) is_guest: bool,
 }
 
 #[derive(Debug)]
@@ -65,7 +66,8 @@ impl Page {
 fn parse_host(row: &str) -> Option<Host> {
     let mut cells = row.strip_prefix('|')?.split('|').map(str::trim);
     let (name, address) = (cells.next()?.to_owned(), cells.next()?.parse().ok()?);
-    Some(Host { name, address, bmc: cells.next().and_then(|cell| cell.parse().ok()) })
+    let hardware = cells.next().unwrap_or_default();
+    Some(Host { name, address, bmc: hardware.parse().ok(), is_guest: hardware == "guest" })
 }
 
 #[cfg(test)]

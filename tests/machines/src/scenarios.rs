@@ -10,8 +10,8 @@ use crate::page::Page;
 
 /// The scenario that runs without systemd.
 const LSB: &str = "tutorial-lsb";
-/// The scenario that runs only if it is named.
-const LONG: &str = "kinds-faults";
+/// The scenarios that run only if they are named.
+const LONG: &[&str] = &["kinds-faults", "guests-kinds", "guests-limits"];
 
 /// Names and files, with the slowest first.
 const SCENARIOS: &[(&str, &[&str])] = &[
@@ -46,7 +46,9 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
     ("units", &["tests/machines/pages/units.md"]),
     ("kinds", &["tests/machines/pages/kinds.md", "tests/machines/pages/kinds-starts.md"]),
-    (LONG, &["tests/machines/pages/kinds.md", "tests/machines/pages/kinds-faults.md"]),
+    ("guests-kinds", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-faults.md"]),
+    ("guests-limits", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-limits.md"]),
+    ("kinds-faults", &["tests/machines/pages/kinds.md", "tests/machines/pages/kinds-faults.md"]),
     (LSB, &["docs/tutorial.md"]),
     (
         "ldap",
@@ -88,7 +90,7 @@ pub(crate) fn select(names: &[String]) -> Result<Vec<&str>> {
         return Ok(SCENARIOS
             .iter()
             .map(|scenario| scenario.0)
-            .filter(|name| *name != LONG)
+            .filter(|name| !LONG.contains(name))
             .collect());
     }
     names.iter().map(|name| Scenario::load(name).map(|_| name.as_str())).collect()

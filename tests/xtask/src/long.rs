@@ -12,7 +12,7 @@ use crate::context::{Context, Lane, Settings};
 use crate::parts::{self, FOR_MACHINES, FOR_PROGRAMS, FOR_TESTS};
 use crate::process::{command, query};
 use crate::runner::{self, Action, Part, Runner};
-use crate::setup::PROGRAMS;
+use crate::setup::{APT, DEB, PROGRAMS};
 use crate::{commands, nextest};
 
 #[derive(Debug, clap::Args)]
@@ -37,6 +37,8 @@ pub(crate) const PIECES: &[Part] = &[
         parts::machines(cx, &["pages", "kinds-faults"])
     })
     .after(FOR_MACHINES),
+    guest_page("guests-kinds", "tests uncontained resources under each fault"),
+    guest_page("guests-limits", "tests a lack of memory, and stops that hang"),
     test_piece("guests-resets", "tests watchdogs, SBD and crash dumps", |cx| {
         guests(cx, "not package(tierce-rig)")
     }),
@@ -98,6 +100,17 @@ const fn root_piece(name: &'static str, about: &'static str, action: Action) -> 
 
 const fn test_piece(name: &'static str, about: &'static str, action: Action) -> Part {
     root_piece(name, about, action).after(FOR_TESTS)
+}
+
+/// Follows the scenario `name`, in which one site is a guest.
+const fn guest_page(name: &'static str, about: &'static str) -> Part {
+    root_piece(name, about, |cx| {
+        let image = "machines/guest-image";
+        let folders = [cx.target(image), cx.target("peers/guest")];
+        cx.run(command("tests/machines/guest-image.sh").args(folders))?;
+        parts::machines_with_image(cx, image, &["pages", cx.name])
+    })
+    .after(&[&APT, &DEB])
 }
 
 const fn model_piece(name: &'static str) -> Part {

@@ -161,9 +161,14 @@ fn deny(cx: &Context<'_>) -> Result<()> {
 }
 
 pub(crate) fn machines(cx: &Context<'_>, args: &[&str]) -> Result<()> {
+    machines_with_image(cx, IMAGE_DIR, args)
+}
+
+/// `image` is a folder below `target`.
+pub(crate) fn machines_with_image(cx: &Context<'_>, image: &str, args: &[&str]) -> Result<()> {
     with_deb(cx, |[deb, lab]| {
         let mut machines = cx.program("tierce-machines --image");
-        machines.arg(cx.target(IMAGE_DIR)).args(["--package", deb, "--lab-package", lab]);
+        machines.arg(cx.target(image)).args(["--package", deb, "--lab-package", lab]);
         machines.arg("--logs").arg(cx.file("machines"));
         cx.run(machines.args(args).args(&cx.settings.args))
     })

@@ -14,7 +14,7 @@ use tierce_executor::AgentName;
 use tierce_gate::Gate;
 use tierce_gate::vip::Vip;
 use tierce_ticket::entry::Mode;
-use tierce_ticket::ids::MemberName;
+use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::registry::{Hold, Registry, Ticket};
 use tierce_ticket::report::Fault;
 
@@ -37,6 +37,11 @@ pub(crate) fn fault_of(run: &TicketRun, missing: Option<&Missing>) -> Option<Fau
         }
         RunPhase::StopFailed => (Cause::StopFailed, reason()),
         RunPhase::Failed => (Cause::StartFailed, reason()),
+        // This site has had no grant, so somebody else has started the resource.
+        RunPhase::Looking | RunPhase::Stopping if run.term == Term::default() => {
+            let active = [ResourceState::Running, ResourceState::Stopping];
+            (Cause::NoTicket, run.resources.iter().find(|r| active.contains(&r.state))?.id.clone())
+        }
         RunPhase::Stopping => (Cause::NotRunning, stop_progress(run)),
         RunPhase::Starting => (Cause::Starting, down().next()?.id.clone()),
         RunPhase::Running => {

@@ -49,6 +49,24 @@ fn a_missing_choice_refuses_a_reload_and_a_move_but_stops_nothing() {
 }
 
 #[test]
+fn a_grant_waits_for_a_copy_that_another_site_has_found_running() {
+    if !may_run() {
+        return;
+    }
+    let [paris, rome] = SITES;
+    let mut cluster = formed(|_, file| file.replace("metro-fast", "wan"));
+    cluster.kill(rome);
+    let state = cluster.path("rome.state");
+    std::fs::write(&state, "").unwrap();
+    cluster.start(rome);
+    until(&cluster, paris, "the finding", |status| {
+        status["findings"].to_string().contains("dummy may run at rome without the ticket")
+    });
+    must(&cluster, paris, &grant(paris, 30_000), "done");
+    assert!(!state.exists());
+}
+
+#[test]
 fn a_manual_ticket_cannot_become_automatic_and_its_grant_names_what_may_run() {
     if !may_run() {
         return;

@@ -8,7 +8,7 @@ use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_api::safeguard::{Safeguard, SafeguardView};
 use tierce_api::units::Span;
 use tierce_cib::views::ties::CONTAINED;
-use tierce_remedy::{Remedy, remedy};
+use tierce_remedy::{Remedy, Tierce, remedy};
 
 use crate::containment::{Containment, Escape, Reason};
 use crate::inventory::{Inventory, Resource};
@@ -85,7 +85,12 @@ impl Assessment {
         let text = format!(
             "{names} may outlast the lease of the automatic ticket {ticket} ({id} is {containment})"
         );
-        Some(self.finding(text, self.choices()))
+        let mut next = self.choices();
+        if *containment == Containment::Uncontained(Reason::Adopted) {
+            let revoke = Tierce::TicketsRevoke(&ticket);
+            next = remedy!("let Tierce start it: {revoke}, then grant it again; or, {next}");
+        }
+        Some(self.finding(text, next))
     }
 
     /// The reason for refusing a change from `old`. A gap that exists already blocks no change.

@@ -301,6 +301,7 @@ impl Client<'_> {
     async fn grant(&self, n: TicketName, to: MemberName, wait_ms: u64) -> Answer {
         self.await_copies(&n, &to).await;
         self.must_serve(&n, &to).await?;
+        self.await_stray_stops(&n, &to, wait_ms).await?;
         let risk = self.grant_risk(&n, &to).await;
         let command = Command::Grant { name: n.clone(), to: to.clone() };
         let index = match self.command(command, Some(n.as_str())).await {

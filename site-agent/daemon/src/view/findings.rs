@@ -258,6 +258,11 @@ impl Scene {
                 let next = remedy!("at {site}: {next}");
                 (Critical, format!("{name} does not run at {site}: {why}"), next)
             }
+            Cause::NoTicket => (
+                Critical,
+                format!("{why} may run at {site} without the ticket {name}"),
+                remedy!("wait until Tierce has stopped it: {}", Tierce::StatusWatch),
+            ),
             Cause::Unreachable => {
                 (Critical, format!("clients cannot reach {name} at {site}: {why}"), move_or(repair))
             }
@@ -286,7 +291,7 @@ impl Scene {
             return None;
         }
         let fault = self.fault(t, site);
-        let runs = |f: &&Fault| f.cause == Cause::StopFailed;
+        let runs = |f: &&Fault| matches!(f.cause, Cause::StopFailed | Cause::NoTicket);
         if let Some(fault) = fault.as_ref().filter(runs) {
             return Some(self.explain(t, site, fault));
         }

@@ -1,11 +1,15 @@
 //! What commands must know about uncontained resources (C5).
 
-use tierce_remedy::Tierce;
+use std::time::Duration;
+
+use tierce_api::finding::Cause;
+use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::entry::Policy;
 use tierce_ticket::ids::{MemberName, TicketName};
 
 use super::Client;
 use crate::control::answer::{Failure, code, error};
+use crate::limits::{LOOK_AROUND, PUBLISH_PAUSE};
 use crate::view::plan::lapsed_holder;
 
 impl Client<'_> {
@@ -21,6 +25,42 @@ impl Client<'_> {
         let Some(finding) = new.regression_from(&run.assessment) else { return Ok(()) };
         let inspect = Tierce::TicketsShow(&name);
         Err(error(code::UNSAFE, finding.text, "nothing has changed", inspect, finding.next).into())
+    }
+
+    /// Waits while a site other than `to` reports a resource that runs without the free ticket, as
+    /// after the installation of its package. Refuses after `wait_ms`.
+    pub(super) async fn await_stray_stops(
+        &self,
+        name: &TicketName,
+        to: &MemberName,
+        wait_ms: u64,
+    ) -> Result<(), Failure> {
+        loop {
+            let (ticket, to) = (name.clone(), to.clone());
+            let read = self.shared.member.read(move |member, _| {
+                let registry = member.registry()?;
+                let ticket = registry.ticket_named(&ticket).filter(|t| t.holder().is_none())?;
+                registry.site_names().into_iter().find(|site| {
+                    *site != to
+                        && registry.session_of(site).is_some()
+                        && ticket.fault_at(site).is_some_and(|fault| fault.cause == Cause::NoTicket)
+                })
+            });
+            let Some(site) = read.await.flatten() else { return Ok(()) };
+            if self.begun.elapsed() >= Duration::from_millis(wait_ms).max(2 * LOOK_AROUND) {
+                let what = format!("{name} may still run at {site}, which is about to stop it");
+                let next = remedy!("repeat the command in a moment");
+                return Err(error(
+                    code::NOT_NOW,
+                    what,
+                    "nothing has changed",
+                    Tierce::Status,
+                    next,
+                )
+                .into());
+            }
+            tokio::time::sleep(PUBLISH_PAUSE).await;
+        }
     }
 
     /// What may still run at the last holder if `to` gets the ticket now.

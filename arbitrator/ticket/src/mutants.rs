@@ -5,6 +5,11 @@
 //! Without the feature `mutants`, [`is_active`] is false at compile time, so no installed program
 //! contains a mutant. The switch is global, because each mutant is tested in its own process.
 
+/// Whether this build has mutants.
+pub const ENABLED: bool = cfg!(feature = "mutants");
+
+/// Defines a crate's mutants: the type `Bug`, and the functions `activate` and `is_active`.
+#[macro_export]
 macro_rules! bugs {
     ($($(#[doc = $doc:literal])+ $name:ident = $word:literal breaks $rule:literal;)+) => {
         /// The bug of one mutant.
@@ -20,7 +25,7 @@ macro_rules! bugs {
             pub fn word(self) -> &'static str {
                 match self { $(Bug::$name => $word,)+ }
             }
-            /// The rule or inequality that it breaks, as docs/protocol.md counts them.
+            /// The rule or inequality that it breaks.
             pub fn rule(self) -> &'static str {
                 match self { $(Bug::$name => $rule,)+ }
             }
@@ -28,6 +33,22 @@ macro_rules! bugs {
             pub fn words(self) -> &'static str {
                 match self { $(Bug::$name => concat!($($doc),+).trim_ascii(),)+ }
             }
+        }
+
+        /// The number of the active bug plus one, or zero.
+        static ACTIVE: ::std::sync::atomic::AtomicU8 = ::std::sync::atomic::AtomicU8::new(0);
+
+        /// Switches this bug on, and the previous one off. It needs the feature `mutants`.
+        pub fn activate(bug: Option<Bug>) {
+            ACTIVE.store(bug.map_or(0, |bug| bug as u8 + 1), ::std::sync::atomic::Ordering::SeqCst);
+        }
+
+        /// Whether this bug is switched on.
+        #[inline]
+        #[must_use]
+        pub fn is_active(bug: Bug) -> bool {
+            $crate::mutants::ENABLED
+                && ACTIVE.load(::std::sync::atomic::Ordering::Relaxed) == bug as u8 + 1
         }
     };
 }
@@ -193,38 +214,4 @@ bugs! {
     LossesDoNotFit = "losses-do-not-fit" breaks "I3";
     /// A configuration whose elections outlast the promises is accepted.
     ElectionDoesNotFit = "election-does-not-fit" breaks "I5";
-}
-
-#[cfg(feature = "mutants")]
-mod switch {
-    use std::sync::atomic::{AtomicU8, Ordering};
-
-    use super::Bug;
-
-    /// 0: none; else the number of the bug and one.
-    static ACTIVE: AtomicU8 = AtomicU8::new(0);
-
-    /// Switches this bug on, and the previous one off.
-    pub fn activate(bug: Option<Bug>) {
-        ACTIVE.store(bug.map_or(0, |b| b as u8 + 1), Ordering::SeqCst);
-    }
-
-    pub(super) fn is(bug: Bug) -> bool {
-        ACTIVE.load(Ordering::Relaxed) == bug as u8 + 1
-    }
-}
-#[cfg(feature = "mutants")]
-pub use switch::activate;
-
-/// Whether this bug is switched on.
-#[inline]
-#[must_use]
-pub fn is_active(bug: Bug) -> bool {
-    #[cfg(feature = "mutants")]
-    return switch::is(bug);
-    #[cfg(not(feature = "mutants"))]
-    {
-        let _ = bug;
-        false
-    }
 }

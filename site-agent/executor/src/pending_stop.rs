@@ -7,6 +7,8 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
+use tierce_enforcement::stop::trusts_probe;
+
 use crate::outcome::{Outcome, Status};
 use crate::settings::Settings;
 use crate::spec::Action;
@@ -46,7 +48,7 @@ impl PendingStop {
             (Action::Stop, Status::NotInstalled | Status::NotConfigured) => {}
             // Otherwise `begin` has set it, and another process's successful stop may clear it.
             (Action::Stop, _) if !self.has_run => self.set(),
-            (Action::Monitor, Status::NotRunning) if self.path.try_exists().unwrap_or(true) => {
+            (Action::Monitor, Status::NotRunning) if !trusts_probe(self.path.try_exists().ok()) => {
                 outcome.status = Status::Error;
                 "its last stop has not succeeded, so it may still run"
                     .clone_into(&mut outcome.reason);

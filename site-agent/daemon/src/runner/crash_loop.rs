@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use tierce_enforcement::limits::FORGIVE_AFTER;
 use tierce_ticket::time::HolderTime;
 
-use super::limits::{FORGIVE_AFTER, RESTARTS};
+use super::limits::RESTARTS;
 
 /// The recent failures of one ticket's resources, since the ticket has started.
 #[derive(Debug, Default)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tierce_cluster::control::Held;
 use tierce_dns::{Peer, Sight};
+use tierce_enforcement::runner::{Action, Effect, Input, Telling, Verdict};
 use tierce_executor::{self as executor, Context, Outcome, Status, turn};
 use tierce_guard_client::Watch;
 use tierce_ticket::data::{CopyRole, CopyStep};
@@ -17,7 +18,6 @@ use super::endpoints::{EndpointError, Endpoints};
 use super::limits::{
     DNS_FOLLOW, DNS_RETRY, DNS_TIMEOUT, LOCK_WAIT, MAX_EVENTS, MAX_NOTES, ROUTE53_TIMEOUT, SETTLED,
 };
-use super::machine::{Action, Effect, Input, Telling, Verdict};
 use super::service::{Done, Full, Service};
 use super::settings::{Work, lock_path};
 use super::{RunPhase, RunnerEvent, clock, guard};
@@ -54,6 +54,7 @@ impl Service {
                 self.forget_names(index);
                 self.full[index].announce.clear();
                 let outcome = self.endpoints.shut(&self.full[index].setting);
+                let outcome = outcome.map_err(|error| error.to_string());
                 self.step(now, index, Input::Shut { serial, outcome });
             }
             Effect::Withdraw => self.endpoints.withdraw(&self.full[index].setting),
@@ -225,7 +226,7 @@ impl Service {
                     Endpoints::announce_times(&self.full[index].setting, now);
                 self.step(now, index, Input::Opened { serial, outcome: Ok(()) });
             }
-            Err(e) => self.step(now, index, Input::Opened { serial, outcome: Err(e) }),
+            Err(e) => self.step(now, index, Input::Opened { serial, outcome: Err(e.to_string()) }),
         }
     }
 
@@ -292,7 +293,7 @@ impl Service {
         };
         match (outcome, opening) {
             (Err(why), Some(serial)) if why.is_superseded() => {
-                self.step(now, index, Input::Opened { serial, outcome: Err(why) });
+                self.step(now, index, Input::Opened { serial, outcome: Err(why.to_string()) });
             }
             (Err(why), None) if why.is_superseded() => {
                 self.step(now, index, Input::Hopeless(why.to_string()));

@@ -8,7 +8,7 @@
 //!
 //! | part | what it does |
 //! |---|---|
-//! | `machine` | one ticket as a state machine: what is next (core, no I/O) |
+//! | [`tierce_enforcement::runner`] | one ticket as a state machine (core, no I/O) |
 //! | `readiness` | what handlers add up to (core, no I/O) |
 //! | `crash_loop` | notices that a cluster restarts a resource in vain (core, no I/O) |
 //! | `service` | the loop: orders, results and time into the machines, their effects outward |
@@ -35,7 +35,6 @@ mod guard;
 mod kernel;
 mod last_lease;
 pub mod limits;
-mod machine;
 mod periodic;
 mod protection;
 mod readiness;
@@ -56,6 +55,7 @@ use std::time::Duration;
 use tierce_api::control::{ResourceView, RouteView};
 use tierce_api::finding::Finding;
 use tierce_config::{Config, TicketConfig};
+pub use tierce_enforcement::runner::RunPhase;
 use tierce_executor::protection::Assessment;
 use tierce_ticket::entry::{Mode, Regrant};
 use tierce_ticket::holder::StopReason;
@@ -229,28 +229,6 @@ pub struct RunnerView {
     pub samba: BTreeMap<String, crate::samba::Server>,
     /// The tickets under which a resource runs that the cluster would not stop.
     pub unmanaged: Vec<String>,
-}
-
-tierce_ticket::keywords! {
-    /// What the resources of a ticket are doing on this node.
-    #[derive(Default)]
-    pub enum RunPhase {
-        /// They are being probed.
-        #[default]
-        Looking = "looking",
-        /// They are being started.
-        Starting = "starting",
-        /// All of them have started.
-        Running = "running",
-        /// The runner has given up starting them.
-        Failed = "failed",
-        /// They are being stopped.
-        Stopping = "stopping",
-        /// A stop has failed.
-        StopFailed = "stop-failed",
-        /// All of them are confirmed to be stopped.
-        Stopped = "stopped",
-    }
 }
 
 /// One ticket on this node.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tierce_api::control::{ResourceState, ResourceView};
 use tierce_cluster::control::Held;
+use tierce_enforcement::runner::{Action, Input, Part, PartState};
 use tierce_executor::tag;
 use tierce_ticket::ids::Term;
 use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_ticket::time::HolderTime;
 
-use super::machine::{Input, Part};
 use super::service::{Done, Service};
 use super::settings::{Loss, Work};
 use super::{RunnerEvent, RunnerView, TicketRun, clock, guard};
@@ -115,7 +115,7 @@ impl Service {
         let runs = |full: &&usize| {
             let machine = &self.full[**full].machine;
             let up = |part: &Part| {
-                matches!(part.shown(), ResourceState::Starting | ResourceState::Running)
+                matches!(resource_state(part), ResourceState::Starting | ResourceState::Running)
             };
             machine.wanted_up() && machine.parts().iter().any(up)
         };
@@ -304,7 +304,7 @@ impl Service {
             ResourceView {
                 id: work.id().to_owned(),
                 agent: work.agent(),
-                state: if idle.is_some() { ResourceState::Stopped } else { part.shown() },
+                state: if idle.is_some() { ResourceState::Stopped } else { resource_state(part) },
                 last: idle.map_or_else(|| part.last.clone(), ToString::to_string),
                 failures: part.failures,
             }
@@ -335,7 +335,7 @@ impl Service {
         let full = &self.full[index];
         let resets = self.guard.resort().resets_machine();
         let ends = |(part, work): (&Part, &Work)| match work {
-            _ if part.shown() == ResourceState::Stopped => true,
+            _ if resource_state(part) == ResourceState::Stopped => true,
             // The nodes have their own guards.
             Work::Cluster(_) => self.monitor.ends_with_lease(&full.setting.name),
             _ if !full.machine.armed() => false,
@@ -385,6 +385,17 @@ impl Service {
         lines.extend(self.monitor.lines());
         lines.extend(full.dns.trouble.as_ref().map(|why| format!("no L4 (DNS): {why}")));
         lines
+    }
+}
+
+fn resource_state(part: &Part) -> ResourceState {
+    match (part.action(), part.state) {
+        (Some(Action::Start), _) => ResourceState::Starting,
+        (Some(Action::Stop | Action::Drain), _) => ResourceState::Stopping,
+        (_, PartState::Running) => ResourceState::Running,
+        (_, PartState::Stopped) => ResourceState::Stopped,
+        (_, PartState::Failed) => ResourceState::Failed,
+        (_, PartState::Unknown | PartState::Lingering) => ResourceState::Unknown,
     }
 }
 

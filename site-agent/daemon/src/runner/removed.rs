@@ -6,12 +6,13 @@
 use std::collections::BTreeSet;
 
 use tierce_api::finding::Finding;
+use tierce_enforcement::limits::STOP_TIMEOUT;
+use tierce_enforcement::runner::{Action, Machine, PartPlan, Verdict};
 use tierce_executor::record::UnreadableRecord;
 use tierce_executor::{self as executor, Context, Executor, ResourceSpec, Started, Status};
 use tierce_remedy::remedy;
 use tokio::time::{Instant, timeout_at};
 
-use super::machine::{Action, Machine, PartPlan, Verdict};
 use super::service::Service;
 use super::settings::{Loss, Setting, Work};
 use super::{clock, limits};
@@ -110,7 +111,7 @@ impl Service {
                     "it was started here and is not in the file any more: it is stopped"
                 );
                 let env = Owner::of(&self.options.config).marks(&ticket);
-                let timeout = Some(limits::STOP_TIMEOUT);
+                let timeout = Some(STOP_TIMEOUT);
                 let context = Context { env, timeout, ..Context::default() };
                 let (removed, executor) = (Removed::Resource(spec), self.executor.clone());
                 let target = removed.clone();
@@ -145,7 +146,7 @@ impl Service {
         let plan = PartPlan {
             name: removed.id().to_owned(),
             start_timeout: limits::START_TIMEOUT,
-            stop_timeout: limits::STOP_TIMEOUT,
+            stop_timeout: STOP_TIMEOUT,
             monitor_timeout: limits::MONITOR_TIMEOUT,
             monitor_interval: None,
             restarts: 0,

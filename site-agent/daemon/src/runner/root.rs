@@ -1,6 +1,7 @@
 //! The root file system as a ticket's dependent. Only the end of the machine stops it.
 
-use super::machine::{Action, Verdict};
+use tierce_enforcement::runner::{Action, Verdict};
+
 use crate::early;
 
 /// Why a stop fails.

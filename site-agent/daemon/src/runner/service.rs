@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use tierce_config::TicketConfig;
 use tierce_dns::{Prepared, Sight};
+use tierce_enforcement::runner::{Input, Machine, Verdict};
 use tierce_executor::Executor;
 use tierce_guard_client::{GuardLink, KernelLeases, News};
 use tierce_reconciler::{Reconciler, Repair};
@@ -28,7 +29,6 @@ use super::endpoints::{EndpointError, Endpoints};
 use super::guard;
 use super::last_lease::{Memory, grace};
 use super::limits::{MAX_HANDLERS, MAX_STOPS};
-use super::machine::{Input, Machine, Verdict};
 use super::protection::ProtectionInputs;
 use super::readiness::Checks;
 use super::settings::{Setting, Work};

@@ -7,13 +7,14 @@ use tierce_config::{
     AddressConfig, DataConfig, DnsConfig, GateConfig, ResourceConfig, RouteConfig, Span,
     TicketConfig,
 };
+use tierce_enforcement::limits::STOP_TIMEOUT;
+use tierce_enforcement::runner::{PartPlan, Plan};
 use tierce_executor::{ResourceSpec, Settings as ExecutorSettings};
 use tierce_ticket::entry::LossPolicy;
 use tierce_ticket::ids::CopyName;
 use tierce_ticket::timing::Timing;
 
 use super::limits;
-use super::machine::{PartPlan, Plan};
 use super::removed::Removed;
 use crate::backend::SiteBackend;
 
@@ -177,7 +178,7 @@ impl Setting {
             parts.push(PartPlan {
                 name: "cluster".to_owned(),
                 start_timeout: limits::CLUSTER_START,
-                stop_timeout: limits::STOP_TIMEOUT,
+                stop_timeout: STOP_TIMEOUT,
                 is_cluster: true,
                 monitor_timeout: limits::MONITOR_TIMEOUT,
                 monitor_interval: None, // each renewal of the lease is told, and answered
@@ -243,7 +244,7 @@ fn part(resource: &ResourceConfig) -> PartPlan {
     PartPlan {
         name: resource.id.clone(),
         start_timeout: span(resource.start_timeout, limits::START_TIMEOUT),
-        stop_timeout: span(resource.stop_timeout, limits::STOP_TIMEOUT),
+        stop_timeout: span(resource.stop_timeout, STOP_TIMEOUT),
         monitor_timeout: span(resource.monitor_timeout, limits::MONITOR_TIMEOUT),
         monitor_interval: interval(resource),
         restarts: resource.restarts.unwrap_or(limits::RESTARTS),

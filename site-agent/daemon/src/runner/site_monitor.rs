@@ -9,6 +9,7 @@ use std::time::Duration;
 use tierce_api::finding::Finding;
 use tierce_cluster::observation::read_node_log;
 use tierce_config::Config;
+use tierce_enforcement::runner::Input;
 use tierce_executor::inventory::Inventory;
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_ticket::time::HolderTime;
@@ -17,7 +18,6 @@ use super::RunPhase;
 use super::clock;
 use super::crash_loop::CrashLoopDetector;
 use super::limits::CLUSTER_WATCH;
-use super::machine::Input;
 use super::service::{Done, Service};
 use super::settings::Setting;
 use crate::backend::{

@@ -13,12 +13,12 @@ use nix::libc;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_config::{Config, TicketConfig};
+use tierce_enforcement::runner::PartPlan;
 use tierce_executor::{Action, Class, Context, Executor, ResourceSpec, Settings};
 use tierce_ticket::data::{CopyRole, CopyStep, Observation};
 use tokio::time::{Instant, sleep};
 
 use super::executor_settings;
-use super::machine::PartPlan;
 use super::settings::{Setting, Work};
 use crate::backend::Standalone;
 use crate::data::DriverError;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_containment::{Cgroup, Lease, Member, Registry};
+use tierce_enforcement::stop::{Attempt, CgroupState, FollowUp, yields_to_kill};
 use tierce_sys::clock::boottime;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -141,16 +142,14 @@ impl Stop<'_> {
         &self,
         mut interrupted: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Outcome, NoProof> {
-        let attempt = tokio::select! {
+        let (attempt, outcome) = tokio::select! {
             biased;
-            () = self.enforce_lease() => None,
-            outcome = self.run_action(interrupted.as_mut()) => Some(outcome),
+            () = self.enforce_lease() => (Attempt::Overtaken, Outcome::cancelled()),
+            outcome = self.run_action(interrupted.as_mut()) => (classify(&outcome), outcome),
         };
-        let Some(cgroup) = &self.member.cgroup else {
-            return Ok(attempt.unwrap_or_else(Outcome::cancelled));
-        };
-        let outcome = match attempt {
-            Some(outcome) if has_succeeded(&outcome) => {
+        let Some(cgroup) = &self.member.cgroup else { return Ok(outcome) };
+        let outcome = match attempt.follow_up(self.is_contained) {
+            FollowUp::Terminate => {
                 let limit = self.context.timeout.unwrap_or(self.spec.timeouts.stop);
                 tokio::select! {
                     biased;
@@ -161,17 +160,17 @@ impl Stop<'_> {
                 }
                 outcome
             }
-            // A kill would prove nothing, and the lease leaves time for another attempt.
-            Some(outcome) if outcome.cancelled || !self.is_contained => return Ok(outcome),
-            // With its daemon gone, the action can finish at once.
-            None if !self.is_contained => {
+            FollowUp::Return => return Ok(outcome),
+            FollowUp::KillAndRepeat => {
                 kill_and_wait(cgroup).await?;
                 self.run_action(interrupted).await
             }
-            failure => {
+            FollowUp::Kill => {
                 self.kill_and_clean_up(cgroup, interrupted).await?;
-                let cause = failure.map(|outcome| format!("a failed stop ({})", outcome.summary()));
-                killed(cause.as_deref().unwrap_or("the end of its lease"))
+                match attempt {
+                    Attempt::Overtaken => killed("the end of its lease"),
+                    _ => killed(&format!("a failed stop ({})", outcome.summary())),
+                }
             }
         };
         kill_and_wait(cgroup).await?;
@@ -181,12 +180,10 @@ impl Stop<'_> {
     /// Completes when the action must give way to the kill. That is never for a resource that only
     /// its stop action can end, such as a mount.
     async fn enforce_lease(&self) {
-        let has_processes = |cgroup: &Cgroup| cgroup.is_populated().unwrap_or(false);
-        // A unit's stop commands run in its cgroup, so they would die too.
-        let is_daemon_of_script = self.executor.settings().unit(&self.spec.agent).is_none()
-            && self.member.cgroup.as_ref().is_some_and(has_processes);
+        let is_populated = self.member.cgroup.as_ref().and_then(|own| own.is_populated().ok());
+        let is_unit = self.executor.settings().unit(&self.spec.agent).is_some();
         self.leases.kill_contained_when_due().await;
-        if !self.is_contained && !is_daemon_of_script {
+        if !yields_to_kill(CgroupState { is_contained: self.is_contained, is_populated }, is_unit) {
             // This kill can spoil the only proof, so it comes as late as possible.
             while self.leases.time_until(|lease| lease.cut_at) > 2 * LEASE_POLL {
                 sleep(LEASE_POLL).await;
@@ -220,6 +217,14 @@ impl Stop<'_> {
 
 fn has_succeeded(outcome: &Outcome) -> bool {
     matches!(outcome.status, Status::Ok | Status::NotRunning)
+}
+
+fn classify(outcome: &Outcome) -> Attempt {
+    match outcome {
+        _ if has_succeeded(outcome) => Attempt::Succeeded,
+        Outcome { cancelled: true, .. } => Attempt::Cancelled,
+        _ => Attempt::Failed,
+    }
 }
 
 fn killed(cause: &str) -> Outcome {

@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use tierce_containment::Registry;
+use tierce_enforcement::lease::permits_start;
 use tierce_sys::clock::boottime;
 use tierce_sys::fs::AtomicWrite;
 
@@ -28,7 +29,7 @@ impl Permit {
     fn is_valid(&self) -> bool {
         let registry = Registry::new(&self.owner);
         let mut leases = self.tickets.iter().map(|ticket| registry.ticket(ticket).lease());
-        leases.all(|lease| lease.is_some_and(|lease| boottime() < lease.stop_at))
+        leases.all(|lease| permits_start(lease, boottime()))
     }
 }
 

@@ -7,34 +7,7 @@ use std::time::Duration;
 use nix::fcntl::OFlag;
 
 use crate::rule::LeaseMap;
-use crate::{Error, TicketDirectory, create_private_directory, hash};
-
-/// The instants at which a ticket's resources end, unless a renewal comes first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lease {
-    /// The term of the grant.
-    pub term: u64,
-    /// D − W − B: the stops begin, and nothing may start.
-    pub stop_at: Duration,
-    /// D − W: the egress rule drops all packets.
-    pub cut_at: Duration,
-    /// The ticket also covers something that is no member, such as a store or the root file
-    /// system. Empty cgroups then do not prove its stop.
-    pub has_non_members: bool,
-}
-
-impl Lease {
-    /// A lease without end, for resources that must outlast the loss of their ticket.
-    pub fn endless(term: u64) -> Self {
-        let never = Duration::from_nanos(u64::MAX);
-        Self { term, stop_at: never, cut_at: never, has_non_members: true }
-    }
-
-    /// The middle of the stop budget. The cgroups are killed then, and other stops get the rest.
-    pub fn kill_at(&self) -> Duration {
-        self.stop_at + self.cut_at.saturating_sub(self.stop_at) / 2
-    }
-}
+use crate::{Error, Lease, TicketDirectory, create_private_directory, hash};
 
 pub(crate) fn nanoseconds(instant: Duration) -> u64 {
     instant.as_nanos().try_into().unwrap_or(u64::MAX)

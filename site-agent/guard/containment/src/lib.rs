@@ -31,9 +31,10 @@ use std::sync::LazyLock;
 use nix::errno::Errno;
 
 pub use cgroup::{Cgroup, Entrance, hierarchy};
-pub use lease::{Lease, Publisher};
+pub use lease::Publisher;
 pub use registry::{Enrollment, Member, Registry, Repair};
 pub use ticket::TicketDirectory;
+pub use tierce_enforcement::lease::Lease;
 
 const RUNTIME_DIRECTORY: &str = "/run/tierce/containment";
 

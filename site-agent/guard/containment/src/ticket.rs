@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use nix::fcntl::OFlag;
+use tierce_enforcement::stop::CgroupState;
 
 use crate::lease::LeaseFile;
 use crate::no_alloc::{for_each_entry, open_at, open_formatted};
@@ -41,9 +42,11 @@ impl TicketDirectory {
     /// Whether all that the ticket covers is contained, and has no process (C3). It is `false` if
     /// anything is unreadable, or if the lease has another term.
     pub fn proves_stop(self, term: u64) -> bool {
-        let is_empty = |path: &Path| matches!(cgroup::is_populated(path), Ok(false));
-        self.lease().is_some_and(|lease| lease.term == term && !lease.has_non_members)
-            && self.all_members(|member| member.is_contained && member.cgroup.is_some_and(is_empty))
+        self.lease().is_some_and(|lease| lease.ends_with_members(term))
+            && self.all_members(|member| {
+                let is_populated = member.cgroup.and_then(|path| cgroup::is_populated(path).ok());
+                CgroupState { is_contained: member.is_contained, is_populated }.proves_stop()
+            })
     }
 
     fn kill(self, is_selected: impl Fn(&Summary<'_>) -> bool) -> usize {

@@ -38,6 +38,7 @@ use std::time::Duration;
 use table::Table;
 pub use table::{Phase, Slot, SlotId};
 use tierce_containment::TicketDirectory;
+use tierce_enforcement::lease::kill_time;
 
 /// A ticket as the agent numbers it; unique within the site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -583,7 +584,8 @@ impl Guard {
                     }
                 }
             };
-            let kill_at = BootTime(lease.stop_at.0.midpoint(reset_at.0)).max(slot.next_kill);
+            let [stop_at, cut_at] = [lease.stop_at.0, reset_at.0].map(Duration::from_nanos);
+            let kill_at = BootTime(nanos(kill_time(stop_at, cut_at))).max(slot.next_kill);
             let wake = wake.min(match slot.directory {
                 None => BootTime::NEVER,
                 Some(_) if now < kill_at || !room => kill_at,

@@ -32,32 +32,54 @@ use std::time::Duration;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
-pub(crate) use part::{Action, Part, PartPlan, PartState, Verdict};
+pub use part::{Action, Part, PartPlan, PartState, Verdict};
 
-use super::endpoints::EndpointError;
-use super::limits::{PROBE_FRESH, STOP_RETRY, STOP_RETRY_LATE};
-use crate::runner::RunPhase;
+use crate::limits::{PROBE_FRESH, STOP_RETRY, STOP_RETRY_LATE};
+use crate::mutants::{Bug, is_active};
+
+tierce_ticket::keywords! {
+    /// What the resources of a ticket are doing on this node.
+    #[derive(Default)]
+    pub enum RunPhase {
+        /// They are being probed.
+        #[default]
+        Looking = "looking",
+        /// They are being started.
+        Starting = "starting",
+        /// All of them have started.
+        Running = "running",
+        /// The runner has given up starting them.
+        Failed = "failed",
+        /// They are being stopped.
+        Stopping = "stopping",
+        /// A stop has failed.
+        StopFailed = "stop-failed",
+        /// All of them are confirmed to be stopped.
+        Stopped = "stopped",
+    }
+}
 
 /// What the machine has to know of the ticket's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// Resources in order of start.
-    pub(crate) parts: Vec<PartPlan>,
+    pub parts: Vec<PartPlan>,
     /// The names of the parts whose stop timeout the operator has set.
-    pub(crate) explicit_stop_timeouts: Vec<String>,
+    pub explicit_stop_timeouts: Vec<String>,
     /// Whether there is an address, a route or a name to open.
-    pub(crate) endpoints: bool,
+    pub endpoints: bool,
     /// Whether the node guard has to know the ticket before anything starts.
-    pub(crate) guarded: bool,
+    pub guarded: bool,
     /// Why nothing may be started with these settings, if so.
-    pub(crate) forbidden: Option<String>,
+    pub forbidden: Option<String>,
     /// B of this ticket: from `by` until the last resort.
-    pub(crate) stop_budget: Duration,
+    pub stop_budget: Duration,
 }
 
 /// What may happen.
 #[derive(Debug)]
-pub(crate) enum Input {
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Input {
     /// Dependents may run.
     Run(Term),
     /// Like `Run`, while new settings are pending. If nothing runs, they are applied first.
@@ -77,12 +99,12 @@ pub(crate) enum Input {
     /// An action ended.
     Acted { part: usize, serial: u64, verdict: Verdict },
     /// The endpoints are open, or why not.
-    Opened { serial: u64, outcome: Result<(), EndpointError> },
+    Opened { serial: u64, outcome: Result<(), String> },
     /// The ticket cannot be held here: its endpoints belong to another holder, or the guard refuses
     /// it.
     Hopeless(String),
     /// The endpoints are shut, or why that is not known.
-    Shut { serial: u64, outcome: Result<(), EndpointError> },
+    Shut { serial: u64, outcome: Result<(), String> },
     /// The guard has acknowledged this term.
     Armed(Term),
     /// There is no guard at present.
@@ -95,7 +117,8 @@ pub(crate) enum Input {
 
 /// What the driver has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Effect {
     /// Begin an action; its end comes back as [`Input::Acted`] with this serial, always.
     Act { part: usize, serial: u64, action: Action, timeout: Duration, term: Term },
     /// Kill the action that is under way; its end still comes back.
@@ -116,7 +139,8 @@ pub(crate) enum Effect {
 
 /// What the agent is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Telling {
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Telling {
     /// Everything runs and the endpoints are open.
     Started { term: Term, took: Duration },
     /// It does not, and will not without a new order.
@@ -162,7 +186,7 @@ enum Watch {
 
 /// The state machine. See the module text.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub struct Machine {
     plan: Plan,
     parts: Vec<Part>,
     goal: Goal,
@@ -191,7 +215,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// A ticket of which nothing is known; what runs is stopped at `until` unless an order comes.
-    pub(crate) fn new(plan: Plan, now: HolderTime, until: HolderTime) -> Self {
+    pub fn new(plan: Plan, now: HolderTime, until: HolderTime) -> Self {
         let parts = plan.parts.iter().map(|_| Part::default()).collect();
         let endpoint = if plan.endpoints { Endpoint::Unknown } else { Endpoint::Shut };
         let mut machine = Self {
@@ -217,38 +241,38 @@ impl Machine {
     }
 
     /// The newest term seen.
-    pub(crate) fn term(&self) -> Term {
+    pub fn term(&self) -> Term {
         self.term
     }
 
     /// The resources, in order of start.
-    pub(crate) fn parts(&self) -> &[Part] {
+    pub fn parts(&self) -> &[Part] {
         &self.parts
     }
 
     /// Whether nothing runs and nothing is under way: settings may be exchanged.
-    pub(crate) fn at_rest(&self) -> bool {
+    pub fn at_rest(&self) -> bool {
         let idle = |p: &Part| p.busy.is_none();
         matches!(self.goal, Goal::Down { .. }) && self.told && self.parts.iter().all(idle)
     }
 
     /// Whether the ticket is wanted up, so that its lease and endpoints are kept.
-    pub(crate) fn wanted_up(&self) -> bool {
+    pub fn wanted_up(&self) -> bool {
         self.goal == Goal::Up
     }
 
     /// Whether the guard has acknowledged the term in force.
-    pub(crate) fn armed(&self) -> bool {
+    pub fn armed(&self) -> bool {
         self.watch == Watch::Armed(self.term)
     }
 
     /// Whether the endpoints are open.
-    pub(crate) fn open(&self) -> bool {
+    pub fn open(&self) -> bool {
         matches!(self.endpoint, Endpoint::Open { .. })
     }
 
     /// A word for status.
-    pub(crate) fn phase(&self) -> RunPhase {
+    pub fn phase(&self) -> RunPhase {
         match (&self.goal, self.told, &self.gave_up) {
             (Goal::Unknown { .. }, ..) => RunPhase::Looking,
             (Goal::Up, _, Some(_)) => RunPhase::Failed,
@@ -261,7 +285,7 @@ impl Machine {
     }
 
     /// Why it does not start, does not stop, or would not start, if so.
-    pub(crate) fn trouble(&self) -> Option<&str> {
+    pub fn trouble(&self) -> Option<&str> {
         match self.goal {
             Goal::Down { .. } if self.told => self.parts.iter().find_map(|p| p.unfit.as_deref()),
             Goal::Down { .. } => self.stop_error.as_deref(),
@@ -270,7 +294,7 @@ impl Machine {
     }
 
     /// Exchanges the settings of a ticket at rest.
-    pub(crate) fn replace(&mut self, plan: Plan) {
+    pub fn replace(&mut self, plan: Plan) {
         assert!(self.at_rest(), "settings are exchanged only while nothing runs");
         self.parts = plan.parts.iter().map(|_| Part::default()).collect();
         self.endpoint = if plan.endpoints { Endpoint::Unknown } else { Endpoint::Shut };
@@ -278,12 +302,12 @@ impl Machine {
     }
 
     /// The next thing to do, oldest first.
-    pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
+    pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
     /// When [`Input::Tick`] is wanted at the latest.
-    pub(crate) fn poll_deadline(&self) -> Option<HolderTime> {
+    pub fn poll_deadline(&self) -> Option<HolderTime> {
         let retries = self.parts.iter().filter(|p| p.busy.is_none()).filter_map(|p| p.retry_at);
         match &self.goal {
             Goal::Unknown { until } => Some(*until),
@@ -309,7 +333,7 @@ impl Machine {
     }
 
     /// Hands one input over. Effects are drained by [`Self::poll_effect`] after every step.
-    pub(crate) fn step(&mut self, now: HolderTime, input: Input) {
+    pub fn step(&mut self, now: HolderTime, input: Input) {
         match input {
             Input::Run(term) => self.run(now, term),
             Input::Stop { term, by } => self.stop(now, term, by, false),
@@ -440,6 +464,9 @@ impl Machine {
                 part.state = PartState::Failed;
                 failure = Some(("the lease has ended before the stop".to_owned(), true));
             }
+            (Action::Stop, Verdict::Failed { .. }) if is_active(Bug::FailedStopCounts) => {
+                part.seen_stopped(now);
+            }
             (Action::Stop | Action::Drain, Verdict::Failed { why, .. }) => {
                 part.state = PartState::Failed;
                 failure = Some((why, true));
@@ -500,7 +527,7 @@ impl Machine {
         }
     }
 
-    fn opened(&mut self, serial: u64, outcome: Result<(), EndpointError>) {
+    fn opened(&mut self, serial: u64, outcome: Result<(), String>) {
         let Endpoint::Opening { serial: asked, term } = self.endpoint else { return };
         if asked != serial {
             return;
@@ -516,7 +543,7 @@ impl Machine {
         }
     }
 
-    fn shut(&mut self, now: HolderTime, serial: u64, outcome: Result<(), EndpointError>) {
+    fn shut(&mut self, now: HolderTime, serial: u64, outcome: Result<(), String>) {
         if self.endpoint != (Endpoint::Shutting { serial }) {
             return;
         }

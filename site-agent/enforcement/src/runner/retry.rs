@@ -5,8 +5,8 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::{Action, Endpoint, Goal, Machine, PartState};
+use crate::limits::PROBE_FRESH;
 use crate::runner::RunPhase;
-use crate::runner::limits::PROBE_FRESH;
 
 impl Machine {
     /// Restarts what has failed, and what depends on it.
@@ -56,7 +56,7 @@ impl Machine {
     }
 
     /// Starts again what was stopped only for new settings.
-    pub(crate) fn resume(&mut self, now: HolderTime) {
+    pub fn resume(&mut self, now: HolderTime) {
         if self.reconfiguring && self.at_rest() {
             self.run(now, self.term);
             self.reconcile(now);

@@ -10,18 +10,19 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::{Action, Effect, Endpoint, Goal, Machine, PartState, Telling, Watch};
-use crate::runner::limits::{
+use crate::limits::{
     MAX_STOP_RETRY_TIMEOUT, MAX_UNIT_STOP_TIMEOUT, MIN_STOP, STOP_TIMEOUT, UNIT_STOP_MARGIN,
 };
+use crate::mutants::{Bug, is_active};
 
 impl Machine {
     /// Sets when the lease requires a stop to begin. The driver calls it before each step.
-    pub(crate) fn set_lease(&mut self, stop_at: HolderTime) {
+    pub fn set_lease(&mut self, stop_at: HolderTime) {
         self.stop_at = stop_at;
     }
 
     /// Adapts a default timeout, so that a planned stop kills nothing that systemd would wait for.
-    pub(crate) fn set_unit_stop_timeout(&mut self, index: usize, timeout: Duration) {
+    pub fn set_unit_stop_timeout(&mut self, index: usize, timeout: Duration) {
         let part = &mut self.plan.parts[index];
         if !self.plan.explicit_stop_timeouts.contains(&part.name) {
             part.stop_timeout =
@@ -30,18 +31,18 @@ impl Machine {
     }
 
     /// The sum of the timeouts of a planned stop, given the time that the site's cluster needs.
-    pub(crate) fn total_stop_timeout(&self, cluster: Duration) -> Duration {
+    pub fn total_stop_timeout(&self, cluster: Duration) -> Duration {
         let local = self.plan.parts.iter().filter(|part| !part.is_cluster);
         local.map(|part| part.stop_timeout).fold(cluster, Duration::saturating_add)
     }
 
     /// Whether renewals must reach everything that enforces the ticket's lease.
-    pub(crate) fn needs_lease(&self) -> bool {
-        self.wanted_up() || self.is_in_planned_stop()
+    pub fn needs_lease(&self) -> bool {
+        self.wanted_up() || (self.is_in_planned_stop() && !is_active(Bug::PlannedStopUnrenewed))
     }
 
     /// Whether the site's cluster still needs the lease for a planned stop.
-    pub(crate) fn is_draining(&self) -> bool {
+    pub fn is_draining(&self) -> bool {
         (0..self.parts.len()).any(|index| {
             self.parts[index].state != PartState::Stopped
                 && self.stop_action(index) == Action::Drain
@@ -141,7 +142,9 @@ impl Machine {
             Duration::ZERO
         };
         match self.goal {
-            Goal::Down { .. } if self.planned => (plan.stop_timeout.max(retry_timeout), true),
+            Goal::Down { .. } if self.planned && !is_active(Bug::PlannedStopHurried) => {
+                (plan.stop_timeout.max(retry_timeout), true)
+            }
             Goal::Down { reset_at, .. } if now < reset_at => {
                 (urgent_timeout.min(reset_at.since(now)).max(MIN_STOP), false)
             }

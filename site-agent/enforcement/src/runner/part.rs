@@ -3,33 +3,32 @@
 use std::fmt;
 use std::time::Duration;
 
-use tierce_api::control::ResourceState;
 use tierce_ticket::time::HolderTime;
 
-use crate::runner::limits::{FORGIVE_AFTER, STANDBY_PROBE};
+use crate::limits::{FORGIVE_AFTER, STANDBY_PROBE};
 
 /// Settings of one resource, with defaults filled in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PartPlan {
+pub struct PartPlan {
     /// Its name.
-    pub(crate) name: String,
+    pub name: String,
     /// Time for a start.
-    pub(crate) start_timeout: Duration,
+    pub start_timeout: Duration,
     /// Time for a planned stop. An urgent one must also fit into the ticket's budget.
-    pub(crate) stop_timeout: Duration,
+    pub stop_timeout: Duration,
     /// Time for a monitor or probe.
-    pub(crate) monitor_timeout: Duration,
+    pub monitor_timeout: Duration,
     /// Spacing of monitors; none: not monitored.
-    pub(crate) monitor_interval: Option<Duration>,
+    pub monitor_interval: Option<Duration>,
     /// Failures that are answered by a restart.
-    pub(crate) restarts: u32,
+    pub restarts: u32,
     /// The part stands for the site's cluster, so a planned stop drains it first.
-    pub(crate) is_cluster: bool,
+    pub is_cluster: bool,
 }
 
 /// What is done to a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub enum Action {
     /// A monitor of interval zero: is it running at all?
     Probe,
     /// Start.
@@ -62,7 +61,8 @@ impl fmt::Display for Action {
 
 /// How an action ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Verdict {
     /// Success; of a monitor: it runs.
     Ok,
     /// It does not run, cleanly.
@@ -92,7 +92,7 @@ impl Verdict {
 
 /// What is known of a resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum PartState {
+pub enum PartState {
     /// Nothing, or not any more.
     #[default]
     Unknown,
@@ -118,13 +118,14 @@ pub(crate) struct Busy {
 
 /// A resource at run time.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Part {
-    pub(crate) state: PartState,
+pub struct Part {
+    /// What is known of it.
+    pub state: PartState,
     pub(crate) busy: Option<Busy>,
     /// Restarts used since it was last well for long.
     pub(crate) restarts: u32,
     /// Failures since the last success.
-    pub(crate) failures: u32,
+    pub failures: u32,
     pub(crate) failed_at: Option<HolderTime>,
     /// When the state was last seen.
     pub(crate) seen_at: HolderTime,
@@ -138,7 +139,7 @@ pub(crate) struct Part {
     /// Why its last probe failed while this site stood by.
     pub(crate) unfit: Option<String>,
     /// The last result in words.
-    pub(crate) last: String,
+    pub last: String,
 }
 
 impl Part {
@@ -194,15 +195,8 @@ impl Part {
         self.busy.is_none().then(|| self.seen_at + interval)
     }
 
-    /// A word for status.
-    pub(crate) fn shown(&self) -> ResourceState {
-        match (&self.busy, self.state) {
-            (Some(Busy { action: Action::Start, .. }), _) => ResourceState::Starting,
-            (Some(Busy { action: Action::Stop | Action::Drain, .. }), _) => ResourceState::Stopping,
-            (_, PartState::Running) => ResourceState::Running,
-            (_, PartState::Stopped) => ResourceState::Stopped,
-            (_, PartState::Failed) => ResourceState::Failed,
-            (_, PartState::Unknown | PartState::Lingering) => ResourceState::Unknown,
-        }
+    /// The action under way.
+    pub fn action(&self) -> Option<Action> {
+        self.busy.as_ref().map(|busy| busy.action)
     }
 }

@@ -1,7 +1,7 @@
 //! Planned stops, and how they become urgent.
 
 use super::*;
-use crate::runner::limits::STOP_TIMEOUT;
+use crate::limits::STOP_TIMEOUT;
 
 const BUDGET: Duration = Duration::from_millis(300);
 

@@ -1,0 +1,16 @@
+//! The decisions that keep a machine's resources within their lease, without clock or I/O.
+//!
+//! Agent, executor and guard call them, and so does the simulator.
+//!
+//! - [`runner`]: the next action for a ticket's resources, and its timeout.
+//! - [`lease`]: when a cgroup is killed (C4), and until when a resource may start (C6).
+//! - [`stop`]: what follows a stop action (C4), and what proves a stop (C3).
+
+#![forbid(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
+
+pub mod lease;
+pub mod limits;
+pub mod mutants;
+pub mod runner;
+pub mod stop;

@@ -517,8 +517,10 @@ impl GuardLink {
                 }
             }
             (Asked::Out(Out::Arm(id), _), code) => {
+                if self.arming(id) != Some(Arming::Refused(code)) {
+                    tracing::warn!(ticket = id.0, ?code, "the guard did not arm");
+                }
                 // BadTimes waits for the next lease; the others for the guard's own stop.
-                tracing::warn!(ticket = id.0, ?code, "the guard did not arm");
                 if let Some(want) = self.wants.get_mut(&id) {
                     want.arming = Arming::Refused(code);
                     want.retry_at = (code != Code::BadTimes).then(|| now.after(REARM));

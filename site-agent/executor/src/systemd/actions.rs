@@ -6,6 +6,7 @@ use futures::future::join_all;
 use nix::libc::{CLD_EXITED, CLD_KILLED, SIGKILL};
 use tokio::time::sleep;
 
+use super::cleanup::{Cleanup, is_prepared};
 use super::group::{Group, Member, Role};
 use super::manager::{Manager, is_transient};
 use super::unit::{ExecCommand, Unit};
@@ -72,8 +73,11 @@ pub(super) async fn start(manager: &Manager, group: &Group) -> zbus::Result<Outc
 pub(super) async fn stop(
     manager: &Manager,
     group: &Group,
-    containment: Containment,
+    cleanup: Cleanup<'_>,
 ) -> zbus::Result<Outcome> {
+    if let Err(error) = cleanup.prepare(group).await {
+        return Ok(Outcome::told(Status::Error, format!("cannot keep the stop commands: {error}")));
+    }
     let (root, mut job) = (&group.root().name, String::new());
     for batch in group.stop_order() {
         let jobs: Vec<_> = batch.iter().map(|unit| manager.stop(&unit.name)).collect();
@@ -87,7 +91,7 @@ pub(super) async fn stop(
     }
     let state = manager.settled_state(root).await?;
     let has_stopped = job == "done" && matches!(state.as_str(), "inactive" | "failed");
-    if has_stopped && let Some(reason) = complete_stop(manager, group, containment).await? {
+    if has_stopped && let Some(reason) = complete_stop(manager, group, cleanup).await? {
         return Ok(Outcome::told(Status::Error, reason));
     }
     Ok(job_outcome(has_stopped, root, &job, &state))
@@ -98,20 +102,23 @@ pub(super) async fn stop(
 async fn complete_stop(
     manager: &Manager,
     group: &Group,
-    containment: Containment,
+    cleanup: Cleanup<'_>,
 ) -> zbus::Result<Option<String>> {
     let mut pending: Vec<_> = group.units().cloned().collect();
     let mut visited: BTreeSet<_> = pending.iter().map(|unit| unit.name.clone()).collect();
     while let Some(Unit { name, properties, .. }) = pending.pop() {
-        loop {
+        let is_clean = loop {
             match manager.settled_state(&name).await?.as_str() {
-                "failed" => match remains(manager, &manager.load(&name).await?, containment).await?
-                {
-                    None => break,
-                    reason => return Ok(reason),
-                },
-                "inactive" if !manager.has_processes(&name).await? => break,
+                "failed" => break false,
+                "inactive" if !manager.has_processes(&name).await? => break !is_prepared(&name),
                 _ => sleep(UNIT_POLL).await,
+            }
+        };
+        if !is_clean {
+            let failure = Box::pin(cleanup.run(manager, &manager.load(&name).await?)).await?;
+            let unit = manager.load(&name).await?;
+            if let Some(reason) = failure.or(remains(manager, &unit, cleanup.containment).await?) {
+                return Ok(Some(reason));
             }
         }
         for part in properties.consists_of {
@@ -136,7 +143,7 @@ pub(super) fn is_in_transition(unit: &Unit) -> bool {
 pub(super) async fn monitor(
     manager: &Manager,
     group: &Group,
-    containment: Containment,
+    cleanup: Cleanup<'_>,
 ) -> zbus::Result<Outcome> {
     let root = group.root();
     let summary = format!("{} is {}", root.name, root.state());
@@ -155,7 +162,11 @@ pub(super) async fn monitor(
             let reason = format!("{summary}, but {} is {}", unit.name, unit.state());
             return Ok(Outcome::told(Status::Error, reason));
         }
-        if let Some(reason) = remains(manager, unit, containment).await? {
+        if cleanup.is_due(unit).await {
+            let reason = format!("{0} has failed; see: systemctl status {0}", unit.name);
+            return Ok(Outcome::told(Status::Error, reason));
+        }
+        if let Some(reason) = remains(manager, unit, cleanup.containment).await? {
             return Ok(Outcome::told(Status::Error, reason));
         }
     }

@@ -119,9 +119,13 @@ fn parent_slice(workers: &[&Unit], leaf: &str) -> String {
 
 /// Reads a setting from the unit's files, because Tierce's drop-in hides it from the property.
 fn configured_value(unit: &Unit, key: &str) -> Option<String> {
+    own_files(unit).rev().find_map(|path| last_value(&fs::read_to_string(path).ok()?, key))
+}
+
+/// The paths of the unit's files without Tierce's drop-in. A later one overrides an earlier one.
+pub(super) fn own_files(unit: &Unit) -> impl DoubleEndedIterator<Item = &String> {
     let paths = [&unit.properties.fragment_path].into_iter().chain(&unit.properties.drop_in_paths);
-    let mut paths = paths.rev().filter(|path| !path.ends_with(FILE_NAME));
-    paths.find_map(|path| last_value(&fs::read_to_string(path).ok()?, key))
+    paths.filter(|path| !path.ends_with(FILE_NAME))
 }
 
 fn configured_slice(unit: &Unit, leaf: &str) -> Option<String> {

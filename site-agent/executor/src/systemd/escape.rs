@@ -107,7 +107,7 @@ pub(super) fn from_processes(cgroup: &str, processes: &[ProcessInfo]) -> Option<
 }
 
 /// The things on this machine that a start can leave outside any cgroup.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Snapshot {
     mounts: BTreeSet<PathBuf>,
     /// Without those that expire: Tierce's own, and those of DHCP and router advertisements.

@@ -5,6 +5,7 @@
 //! | `unit`, `manager` | systemd's properties and calls |
 //! | `group` | finds the sockets, timers and parts that belong to a resource's unit |
 //! | `actions` | starts, stops and monitors such a group |
+//! | `cleanup` | runs the stop commands that systemd has skipped |
 //! | `permit` | lets its units start only under the lease (C6) |
 //! | `drop_in`, `claims` | bind the units to permit and slice, repair that, and give them back |
 //! | `escape` | looks for effects outside the cgroup (C2) |
@@ -13,6 +14,7 @@
 
 mod actions;
 mod claims;
+mod cleanup;
 mod drop_in;
 mod escape;
 mod group;
@@ -43,6 +45,7 @@ use crate::ran::Ran;
 use crate::settings::{Bus, Settings};
 use crate::spec::{Action, Context, ResourceSpec};
 use claims::{Claims, Reconciler};
+use cleanup::Cleanup;
 use escape::Snapshot;
 use group::{Discovery, Group};
 use manager::{Manager, error_outcome, is_transient};
@@ -190,6 +193,9 @@ impl Systemd {
         {
             *since = Instant::now();
         }
+        if action == Action::Stop && outcome.is_ok() {
+            let _ = std::fs::remove_file(cleanup::baseline_path(unit)); // it may have had no start
+        }
         if outcome.timed_out {
             outcome.reason = format!("{}; see: systemctl status {unit}", outcome.reason);
         }
@@ -214,6 +220,7 @@ impl Systemd {
             tracing::warn!(unit, %error, "this unit may be able to start without its ticket");
         }
         let baseline = blocking(Snapshot::take).await;
+        cleanup::save_baseline(unit, &baseline)?;
         self.baselines().insert(unit.to_owned(), (Instant::now(), baseline));
         permit::grant(unit, &settings.owner, tickets)
     }
@@ -245,10 +252,20 @@ impl Systemd {
             if has_ticket { self.group(&manager, unit, root).await? } else { Group::alone(root) };
         let longest = group.units().map(|member| member.exec.timeout_stop_usec).max();
         self.stop_timeouts().insert(unit.to_owned(), Duration::from_micros(longest.unwrap_or(0)));
+        let cleanup = Cleanup { settings, root: unit, containment };
         match action {
             Action::Start => actions::start(&manager, &group).await,
-            Action::Stop => actions::stop(&manager, &group, containment).await,
+            Action::Stop => actions::stop(&manager, &group, cleanup).await,
             Action::Monitor => {
+                // Tierce has not started this unit, but will have to stop it.
+                if group.root().is_active()
+                    && permit::required_by(group.root()).is_some()
+                    && !cleanup::baseline_path(unit).exists()
+                    && let Err(error) =
+                        cleanup::save_baseline(unit, &blocking(Snapshot::take).await)
+                {
+                    tracing::warn!(unit, %error, "a crash would skip its stop commands");
+                }
                 if !context.probe && group.root().is_active() {
                     self.restore_permit(settings, unit);
                     let claim = self.claims().loaded.get(unit).cloned();
@@ -258,7 +275,7 @@ impl Systemd {
                         group = self.group(&manager, unit, root).await?;
                     }
                 }
-                actions::monitor(&manager, &group, containment).await
+                actions::monitor(&manager, &group, cleanup).await
             }
             Action::ValidateAll => Ok(Outcome::told(Status::Ok, format!("{unit} is loaded"))),
             _ => Ok(Outcome::told(Status::Unimplemented, format!("units have no {action}"))),
@@ -371,8 +388,7 @@ impl Systemd {
             return None;
         }
         let snapshot = blocking(Snapshot::take).await;
-        let resources: Vec<_> = Ran::all(settings).0.into_iter().map(|r| r.spec).collect();
-        snapshot.escape_since(&baseline, &resources)
+        snapshot.escape_since(&baseline, &running_resources(settings))
     }
 
     pub(crate) fn stop_timeouts(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {
@@ -406,6 +422,10 @@ impl Systemd {
             .map_err(|_| zbus::Error::Failure(format!("no answer in {BUS_CONNECT:?}")))??;
         Ok(current.insert(Manager::new(&connection).await?).clone())
     }
+}
+
+fn running_resources(settings: &Settings) -> Vec<ResourceSpec> {
+    Ran::all(settings).0.into_iter().map(|resource| resource.spec).collect()
 }
 
 /// Keeps file system calls off the thread that renews the lease.

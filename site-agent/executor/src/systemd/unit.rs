@@ -66,6 +66,8 @@ properties!(UnitProperties {
     load_state: String,
     active_state: String,
     sub_state: String,
+    inactive_exit_timestamp_monotonic: u64,
+    active_enter_timestamp_monotonic: u64,
     active_exit_timestamp_monotonic: u64,
     job: (u32, OwnedObjectPath),
     fragment_path: String,
@@ -168,6 +170,12 @@ impl Unit {
 
     pub(super) fn is_down(&self) -> bool {
         matches!(self.state(), "inactive" | "failed")
+    }
+
+    /// Whether its last start has reached the state `active`.
+    pub(super) fn has_completed_start(&self) -> bool {
+        let began = self.properties.inactive_exit_timestamp_monotonic;
+        (1..=self.properties.active_enter_timestamp_monotonic).contains(&began)
     }
 
     pub(super) fn has_job(&self) -> bool {

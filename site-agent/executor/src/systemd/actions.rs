@@ -52,6 +52,9 @@ pub(super) async fn start(manager: &Manager, group: &Group) -> zbus::Result<Outc
             list.push(&unit.name);
         }
     }
+    for (_, marker) in recorded_failures(manager, group).await? {
+        manager.stop(&marker).await?;
+    }
     // systemd refuses to start a socket after its service.
     for name in sockets {
         tolerate_refusal(name, manager.start(name).await)?;
@@ -152,7 +155,10 @@ pub(super) async fn monitor(
         return Ok(Outcome::told(Status::Error, reason));
     }
     if root.is_active() {
-        return Ok(match group.failure() {
+        let hidden = recorded_failures(manager, group).await?.pop();
+        let hidden =
+            hidden.map(|(unit, _)| format!("{unit} has failed; see: journalctl -u {unit}"));
+        return Ok(match group.failure().or(hidden) {
             Some(reason) => Outcome::told(Status::Error, reason),
             None => Outcome::told(Status::Ok, summary),
         });
@@ -171,6 +177,23 @@ pub(super) async fn monitor(
         }
     }
     Ok(Outcome::told(Status::NotRunning, summary))
+}
+
+/// The name and the marker of each member that has failed since the resource's start.
+async fn recorded_failures(
+    manager: &Manager,
+    group: &Group,
+) -> zbus::Result<Vec<(String, String)>> {
+    let mut failures = Vec::new();
+    for member in &group.members {
+        if let Some(marker) = member.failure_marker()
+            && member.unit.properties.on_failure.contains(&marker)
+            && manager.settled_state(&marker).await? == "active"
+        {
+            failures.push((member.unit.name.clone(), marker));
+        }
+    }
+    Ok(failures)
 }
 
 /// Why a unit that is down may still have effects, with the command that helps.

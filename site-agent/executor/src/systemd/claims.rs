@@ -243,6 +243,10 @@ impl Systemd {
             let mut paths = unit.properties.drop_in_paths.iter();
             unit.is_loaded() && !paths.any(|path| path.ends_with(drop_in::FILE_NAME))
         });
+        if let Some(unit) = group.units().find(|unit| drop_in::is_overridden(unit)) {
+            let fault = UnitError::Overridden(unit.name.clone());
+            state.discovery_faults.insert(root.to_owned(), fault.into());
+        }
         let needs_permit = match state.claims.get(root) {
             Some(previous) => previous.tickets != tickets && permit::path(root).exists(),
             // Otherwise a package's restart would end a service that has just got its ticket.

@@ -84,6 +84,8 @@ fn settings(root: &str, group: &Group, member: &Member, slice: Option<&str>) -> 
         "socket" => format!("[Socket]\n{slice}"),
         _ => String::new(),
     };
+    let on_failure = member.failure_marker().map(|marker| format!("OnFailure={marker}\n"));
+    let section = on_failure.unwrap_or_default() + &section;
     // Disabling any other member would take it out of its target.
     let disable = *role == Role::Root || group.is_enabled(unit);
     // With one shared check, a slow stop of any unit would delay the starts of all others.
@@ -140,6 +142,14 @@ fn configured_slice(unit: &Unit, leaf: &str) -> Option<String> {
 fn last_value(text: &str, key: &str) -> Option<String> {
     let mut settings = text.lines().rev().filter_map(|line| line.split_once('='));
     settings.find(|(name, _)| name.trim() == key).map(|(_, value)| value.trim().to_owned())
+}
+
+/// Whether systemd has loaded the unit's drop-in, but a later one has undone it.
+pub(super) fn is_overridden(unit: &Unit) -> bool {
+    let mut paths = unit.properties.drop_in_paths.iter();
+    let has_later_file = paths.any(|path| path.ends_with(FILE_NAME)) && paths.next().is_some();
+    let restarts = !matches!(unit.exec.restart.as_str(), "" | "no");
+    unit.is_loaded() && has_later_file && (restarts || permit::required_by(unit).is_none())
 }
 
 /// Whether the unit that the drop-ins require is installed.

@@ -29,6 +29,15 @@ pub(super) struct Member {
 }
 
 impl Member {
+    /// The target that records a failure which the member's socket or path could hide.
+    pub(super) fn failure_marker(&self) -> Option<String> {
+        let Self { unit, role } = self;
+        let is_needed = matches!(role, Role::Root | Role::Essential)
+            && unit.is_worker()
+            && !unit.properties.triggered_by.is_empty();
+        is_needed.then(|| format!("tierce-failed@{}.target", unit.name))
+    }
+
     fn role_of(&self, neighbour: &Unit) -> Role {
         let is_triggered = self.unit.properties.triggers.contains(&neighbour.name);
         let stands_for_it = self.unit.kind() == "socket" && is_triggered
@@ -197,7 +206,10 @@ impl Discovery<'_> {
             let is_foreign =
                 permit::required_by(&unit).is_some_and(|path| !own_permits.contains(path));
             let exists = unit.is_loaded() || !unit.is_down();
-            if exists && !is_foreign && !unit.is_system_unit() && !group.contains(&unit.name) {
+            // An early socket passes its connections on like any other, so they need the rule.
+            let activates_member = unit.properties.triggers.iter().any(|name| group.contains(name));
+            let is_system_unit = unit.is_system_unit() && (unit.is_special() || !activates_member);
+            if exists && !is_foreign && !is_system_unit && !group.contains(&unit.name) {
                 units.push(unit);
             }
         }

@@ -74,6 +74,9 @@ pub enum UnitError {
     /// Tierce's own units are missing.
     #[error("tierce-lease@.service is not installed")]
     NoLeaseCheck,
+    /// Another drop-in of this unit sorts after Tierce's, and lets it start without the lease.
+    #[error("a later drop-in of {0} resets its conditions or sets Restart=; rename that file")]
+    Overridden(String),
     /// The reload of systemd has failed.
     #[error("systemd has not loaded the drop-ins")]
     NotLoaded,

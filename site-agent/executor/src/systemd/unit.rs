@@ -76,6 +76,7 @@ properties!(UnitProperties {
     default_dependencies: bool,
     /// The type, whether it triggers, whether it is negated, the argument and the last result.
     conditions: Vec<(String, bool, bool, String, i32)>,
+    on_failure: Vec<String>,
     before: Vec<String>,
     wants: Vec<String>,
     requires: Vec<String>,
@@ -96,6 +97,7 @@ properties!(ExecProperties {
     service_type: String,
     accept: bool,
     remain_after_exit: bool,
+    restart: String,
     result: String,
     slice: String,
     control_group: String,

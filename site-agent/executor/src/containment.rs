@@ -68,6 +68,8 @@ pub enum Escape {
     ManagerClient,
     /// One of its processes has opened a login session.
     LoginSession,
+    /// A session of `su` has appeared with its start. It may be an administrator's.
+    NewSession,
     /// A mount has appeared with its start.
     Mount,
     /// An address has appeared with its start.
@@ -140,7 +142,7 @@ impl fmt::Display for Escape {
             Self::NotAService => "its unit is not a service",
             Self::NoMainProcess => "its unit has no main process",
             Self::ManagerClient => "it uses a container or VM manager",
-            Self::LoginSession => "it opens a login session",
+            Self::LoginSession | Self::NewSession => "it opens a login session",
             Self::Mount => "a mount appeared with its start",
             Self::Address => "an address appeared with its start",
         })

@@ -48,7 +48,9 @@ impl Resource {
         if self.containment.is_contained() {
             self.containment = observed;
             self.is_circumstantial = match reason {
-                Reason::Unit(escape) => matches!(escape, Escape::Mount | Escape::Address),
+                Reason::Unit(escape) => {
+                    matches!(escape, Escape::Mount | Escape::Address | Escape::NewSession)
+                }
                 _ => true,
             };
         }

@@ -231,7 +231,7 @@ fn lacks_clean_stop(unit: &Unit, containment: Containment) -> bool {
         Containment::Uncontained(reason) => escape::from_unit(unit).map_or(reason, Reason::Unit),
     };
     match reason {
-        Reason::Unit(Escape::ManagerClient | Escape::LoginSession) => {
+        Reason::Unit(Escape::ManagerClient | Escape::LoginSession | Escape::NewSession) => {
             // A client exits when its container has crashed, and `docker stop` then fails.
             let is_needless = |c: &ExecCommand| {
                 (exec.exec_main_code, c.code) == (CLD_EXITED, CLD_EXITED)

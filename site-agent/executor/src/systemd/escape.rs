@@ -157,7 +157,7 @@ impl Snapshot {
         } else if !self.addresses.difference(&baseline.addresses).all(is_known_address) {
             Some(Escape::Address)
         } else {
-            (!self.sessions.is_subset(&baseline.sessions)).then_some(Escape::LoginSession)
+            (!self.sessions.is_subset(&baseline.sessions)).then_some(Escape::NewSession)
         }
     }
 }
@@ -165,6 +165,9 @@ impl Snapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::containment::{Containment, Reason};
+    use crate::inventory::Resource;
+    use crate::systemd::unit::ExecCommand;
 
     #[test]
     fn only_programs_count_in_a_command_line() {
@@ -178,6 +181,25 @@ mod tests {
         ] {
             assert_eq!(from_command_line(line), expected, "{line}");
         }
+    }
+
+    #[test]
+    fn an_inactive_daemon_that_remains_after_exit_has_a_main_process() {
+        for (kind, expected) in [("simple", None), ("oneshot", Some(Escape::NoMainProcess))] {
+            let mut unit = Unit { name: "web.service".to_owned(), ..Unit::default() };
+            (unit.exec.service_type, unit.exec.remain_after_exit) = (kind.to_owned(), true);
+            unit.exec.exec_start.push(ExecCommand::default());
+            assert_eq!(from_unit(&unit), expected);
+        }
+    }
+
+    #[test]
+    fn a_session_that_anybody_may_have_opened_bars_no_site() {
+        let now = Snapshot { sessions: ["c1".into()].into(), ..Snapshot::default() };
+        let escape = now.escape_since(&Snapshot::default(), &[]).unwrap();
+        let mut resource = Resource::new("web", Containment::Assumed);
+        resource.observe(Containment::Uncontained(Reason::Unit(escape)));
+        assert!(resource.is_circumstantial);
     }
 
     #[test]

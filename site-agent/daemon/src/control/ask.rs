@@ -1,5 +1,6 @@
 //! What each request does. Names and words are checked here, where they enter.
 
+mod agent;
 mod alone;
 mod authority;
 pub(super) mod data;
@@ -25,7 +26,7 @@ use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{LossPolicy, Policy, Proof, SiteState};
 use tierce_ticket::ids::{LogIndex, MemberName, NameError, StoreId, Term, TicketName};
 use tierce_ticket::report::{SiteUpdate, TicketUpdate};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::answer::{self, Failure, code, error, inspect, not_done, usage};
@@ -35,7 +36,7 @@ use crate::facts::{Eligibility, Facts};
 use crate::format::ms;
 use crate::limits::{LOOK_AROUND, PUBLISH_PAUSE, REPORT_REFRESH_TIMEOUT};
 use crate::limits::{MAX_HISTORY, PROGRESS_EVERY, TICKET_APPEARS};
-use crate::shared::{LoopRequest, Shared};
+use crate::shared::Shared;
 use crate::view::Scene;
 
 type Answer<T = Done> = Result<T, Failure>;
@@ -581,65 +582,6 @@ impl Client<'_> {
             let _ = self.progress.send(Reply::Progress { text }).await;
             tokio::time::sleep(PROGRESS_EVERY).await;
         }
-    }
-
-    // ----- the agent itself ----------------------------------------------------------------
-
-    async fn dump(&self, reason: String) -> Answer {
-        let dir = self.shared.config().data.join("dumps");
-        let copied = self.off_thread(move || tierce_trace::dump(&reason, &dir)).await?;
-        match copied {
-            Ok(path) => Ok(Done {
-                text: path.display().to_string(),
-                term: None,
-                index: None,
-                took_ms: ms(self.begun.elapsed()),
-            }),
-            Err(e) => Err(Failure::from(error(
-                code::ERROR,
-                e.to_string(),
-                "the recording goes on",
-                remedy!("the agent's log"),
-                remedy!("read the ring itself: {}", Tierce::Trace),
-            ))),
-        }
-    }
-
-    async fn reload(&self) -> Answer {
-        let (reply, result) = oneshot::channel();
-        if self.shared.requests.try_send(LoopRequest::Reload(reply)).is_err() {
-            return Err(busy());
-        }
-        match result.await {
-            Ok(Ok(text)) => {
-                let took_ms = ms(self.begun.elapsed());
-                Ok(Done { text, term: None, index: None, took_ms })
-            }
-            Ok(Err(why)) => Err(Failure::from(error(
-                code::CONFIG,
-                why.to_string(),
-                "the old configuration stays in force",
-                Tierce::ConfigCheck,
-                remedy!("correct the file, then reload"),
-            ))),
-            Err(_) => Err(answer::ended()),
-        }
-    }
-
-    async fn stop(&self, release: bool) -> Answer {
-        let (reply, begun) = oneshot::channel();
-        if self.shared.requests.try_send(LoopRequest::Stop { release, reply }).is_err() {
-            return Err(busy());
-        }
-        begun.await.map_err(|_| answer::ended())?;
-        let text = if self.shared.config().root_ticket().is_some() {
-            "the agent ends; the agent of the initramfs keeps the root ticket".to_owned()
-        } else if release {
-            "the agent gives its tickets up and ends".to_owned()
-        } else {
-            "the agent ends; what runs is stopped by the guard when the lease ends".to_owned()
-        };
-        Ok(Done { text, term: None, index: None, took_ms: ms(self.begun.elapsed()) })
     }
 }
 

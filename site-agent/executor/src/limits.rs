@@ -35,6 +35,12 @@ pub const UNIT_CLAIM_WAIT: Duration = Duration::from_secs(2);
 pub const UNIT_RELEASE: Duration = Duration::from_secs(100);
 /// New mounts and addresses count as a unit's until its first monitor this long after its start.
 pub const UNIT_STARTUP: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(35);
+/// How long the processes that a unit's stop has left may end by themselves, before SIGTERM.
+pub const LEFTOVER_GRACE: Duration = Duration::from_secs(1);
+/// The default timeout of an action on a unit exceeds systemd's by this, so systemd acts first.
+pub const UNIT_TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
+/// The greatest such default. It stands for `TimeoutStopSec=infinity`.
+pub const MAX_UNIT_TIMEOUT: Duration = Duration::from_hours(1);
 /// The polling interval for a unit that is changing its state.
 pub const UNIT_POLL: Duration = Duration::from_millis(100);
 

@@ -1,6 +1,7 @@
 //! Starts, stops and monitors a group of units.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use nix::libc::{CLD_EXITED, CLD_KILLED, SIGKILL};
@@ -10,9 +11,9 @@ use super::cleanup::{Cleanup, is_prepared};
 use super::group::{Group, Member, Role};
 use super::manager::{Manager, is_transient};
 use super::unit::{ExecCommand, Unit};
-use super::{escape, permit};
+use super::{escape, permit, scopes};
 use crate::containment::{Containment, Escape, Reason};
-use crate::limits::UNIT_POLL;
+use crate::limits::{LEFTOVER_GRACE, MAX_UNIT_TIMEOUT, UNIT_POLL};
 use crate::outcome::{Outcome, Status};
 use crate::spec::Action;
 
@@ -93,7 +94,8 @@ pub(super) async fn stop(
         }
     }
     let state = manager.settled_state(root).await?;
-    let has_stopped = job == "done" && matches!(state.as_str(), "inactive" | "failed");
+    let has_stopped =
+        job == "canceled" || job == "done" && matches!(state.as_str(), "inactive" | "failed");
     if has_stopped && let Some(reason) = complete_stop(manager, group, cleanup).await? {
         return Ok(Outcome::told(Status::Error, reason));
     }
@@ -109,22 +111,16 @@ async fn complete_stop(
 ) -> zbus::Result<Option<String>> {
     let mut pending: Vec<_> = group.units().cloned().collect();
     let mut visited: BTreeSet<_> = pending.iter().map(|unit| unit.name.clone()).collect();
-    while let Some(Unit { name, properties, .. }) = pending.pop() {
-        let is_clean = loop {
-            match manager.settled_state(&name).await?.as_str() {
-                "failed" => break false,
-                "inactive" if !manager.has_processes(&name).await? => break !is_prepared(&name),
-                _ => sleep(UNIT_POLL).await,
-            }
-        };
-        if !is_clean {
-            let failure = Box::pin(cleanup.run(manager, &manager.load(&name).await?)).await?;
-            let unit = manager.load(&name).await?;
+    while let Some(unit) = pending.pop() {
+        let name = &unit.name;
+        if await_end(manager, &unit).await? == "failed" || is_prepared(name) {
+            let failure = Box::pin(cleanup.run(manager, &manager.load(name).await?)).await?;
+            let unit = manager.load(name).await?;
             if let Some(reason) = failure.or(remains(manager, &unit, cleanup.containment).await?) {
                 return Ok(Some(reason));
             }
         }
-        for part in properties.consists_of {
+        for part in unit.properties.consists_of {
             if visited.insert(part.clone()) {
                 // systemd has queued this job already, but at shutdown it may wait for the agent.
                 tolerate_refusal(&part, manager.stop(&part).await)?;
@@ -132,7 +128,41 @@ async fn complete_stop(
             }
         }
     }
-    Ok(None)
+    Box::pin(scopes::stop(manager, cleanup.root)).await?;
+    scopes::remains(manager, cleanup.root).await
+}
+
+/// Waits until the unit has failed, or is inactive without a process. Returns that state.
+async fn await_end(manager: &Manager, unit: &Unit) -> zbus::Result<String> {
+    let name = &unit.name;
+    let mut terminate_at = permit::required_by(unit).map(|_| Instant::now() + LEFTOVER_GRACE);
+    loop {
+        let state = manager.settled_state(name).await?;
+        if state == "active" {
+            // Another unit's start has replaced the stop job.
+            tolerate_refusal(name, manager.stop(name).await)?;
+        } else if state == "failed" {
+            return Ok(state);
+        } else if let Some((_, pid, _)) = manager.processes(name).await?.first() {
+            if terminate_at.take_if(|at| *at <= Instant::now()).is_some() {
+                tracing::warn!(unit = name, pid, "its stop has left processes; they get SIGTERM");
+                tolerate_refusal(name, manager.terminate(name).await)?;
+            }
+        } else {
+            return Ok(state);
+        }
+        sleep(UNIT_POLL).await;
+    }
+}
+
+/// Whether a job of an administrator or a package is under way, and within the unit's timeouts.
+pub(super) fn is_restarting(unit: &Unit) -> bool {
+    let since = Duration::from_micros(unit.properties.state_change_timestamp_monotonic);
+    let limit = unit.exec.timeout_start_usec.max(unit.exec.timeout_stop_usec);
+    unit.has_job()
+        && permit::required_by(unit).is_some_and(std::path::Path::exists)
+        && tierce_sys::clock::monotonic()
+            < since + Duration::from_micros(limit).min(MAX_UNIT_TIMEOUT)
 }
 
 /// Whether a monitor must wait. A restart by hand passes through `inactive`.
@@ -176,7 +206,10 @@ pub(super) async fn monitor(
             return Ok(Outcome::told(Status::Error, reason));
         }
     }
-    Ok(Outcome::told(Status::NotRunning, summary))
+    Ok(match scopes::remains(manager, cleanup.root).await? {
+        Some(reason) => Outcome::told(Status::Error, reason),
+        None => Outcome::told(Status::NotRunning, summary),
+    })
 }
 
 /// The name and the marker of each member that has failed since the resource's start.
@@ -287,7 +320,7 @@ pub(super) async fn restart_members(
 }
 
 /// A member may refuse manual jobs, so only its state counts.
-fn tolerate_refusal<T>(unit: &str, result: zbus::Result<T>) -> zbus::Result<()> {
+pub(super) fn tolerate_refusal<T>(unit: &str, result: zbus::Result<T>) -> zbus::Result<()> {
     match result {
         Err(error) if is_transient(&error) => return Err(error),
         Err(error) => tracing::debug!(unit, %error, "systemd has refused a job"),

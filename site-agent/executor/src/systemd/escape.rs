@@ -34,6 +34,7 @@ const MANAGER_CLIENTS: [&str; 17] = [
 ];
 const MANAGERS: [&str; 7] =
     ["containerd", "docker", "incus", "libvirtd", "lxd", "podman", "virtqemud"];
+const SESSIONS: &str = "/run/systemd/sessions";
 /// Programs whose arguments name another program.
 const WRAPPERS: [&str; 8] = ["bash", "dash", "env", "flock", "nice", "sh", "sudo", "timeout"];
 /// systemd and the kernel mount below these directories at any time.
@@ -80,11 +81,13 @@ fn from_command_line(line: &str) -> Option<Escape> {
     })
 }
 
-/// Inspects the processes of the unit whose cgroup is `cgroup`, and their children. It blocks.
-pub(super) fn from_processes(cgroup: &str, processes: &[ProcessInfo]) -> Option<Escape> {
-    let from_cgroup = |pid: &str| {
-        let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-        let path = Path::new(text.lines().find_map(|line| line.strip_prefix("0::"))?);
+/// Inspects the processes of the unit whose cgroup is `cgroup`, and their children. It also returns
+/// the scopes that `su` or `systemd-run` has made for them. It blocks.
+pub(super) fn from_processes(
+    cgroup: &str,
+    processes: &[ProcessInfo],
+) -> (Option<Escape>, Vec<String>) {
+    let from_cgroup = |path: &PathBuf| {
         // Only a manager can put a process into a scope.
         let is_scope = |part: &Path| part.extension().is_some_and(|kind| kind == "scope");
         if path.starts_with(cgroup)
@@ -99,11 +102,35 @@ pub(super) fn from_processes(cgroup: &str, processes: &[ProcessInfo]) -> Option<
             Escape::ManagerClient
         })
     };
-    processes.iter().find_map(|(_, pid, line)| {
+    let mut cgroups = BTreeSet::new();
+    for (_, pid, _) in processes {
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
         let family = format!("{pid} {}", children.unwrap_or_default());
-        from_command_line(line).or_else(|| family.split_whitespace().find_map(from_cgroup))
-    })
+        cgroups.extend(family.split_whitespace().filter_map(|pid| {
+            let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+            text.lines().find_map(|line| line.strip_prefix("0::")).map(PathBuf::from)
+        }));
+    }
+    let escape = processes.iter().find_map(|(_, _, line)| from_command_line(line));
+    let scopes = cgroups.iter().filter_map(|path| own_scope(path)).collect();
+    (escape.or_else(|| cgroups.iter().find_map(from_cgroup)), scopes)
+}
+
+/// A child can also join another service's container, or be a person's login through sshd.
+fn own_scope(cgroup: &Path) -> Option<String> {
+    let mut units = cgroup.to_str()?.split('/').skip(1).map(split_name);
+    let (name, "scope") = units.find(|(_, kind)| *kind != "slice")? else { return None };
+    let is_own = match name.split_once('-') {
+        Some(("session", id)) => switches_user(&Path::new(SESSIONS).join(id)),
+        Some(("cri" | "crio" | "docker" | "libpod" | "machine" | "nerdctl", _)) => false,
+        _ => name != "init" && !cgroup.starts_with("/machine.slice"),
+    };
+    is_own.then(|| format!("{name}.scope"))
+}
+
+fn switches_user(session: &Path) -> bool {
+    let text = fs::read_to_string(session).unwrap_or_default();
+    text.lines().any(|line| matches!(line, "SERVICE=su" | "SERVICE=su-l" | "SERVICE=runuser-l"))
 }
 
 /// The things on this machine that a start can leave outside any cgroup.
@@ -122,20 +149,22 @@ impl Snapshot {
         let table = fs::read("/proc/self/mounts").unwrap_or_default();
         let table = String::from_utf8_lossy(&table);
         let mounts = table.lines().filter_map(|line| line.split(' ').nth(1)).map(PathBuf::from);
-        let sessions = fs::read_dir("/run/systemd/sessions").into_iter().flatten().flatten();
+        let sessions = fs::read_dir(SESSIONS).into_iter().flatten().flatten();
         // The directory also has FIFOs.
         let sessions = sessions.map(|entry| entry.path()).filter(|path| path.is_file());
-        let switches_user = |path: &PathBuf| {
-            let text = fs::read_to_string(path).unwrap_or_default();
-            text.lines().any(|l| matches!(l, "SERVICE=su" | "SERVICE=su-l" | "SERVICE=runuser-l"))
-        };
         Self {
             mounts: mounts
                 .filter(|at| !SYSTEM_MOUNTS.iter().any(|dir| at.starts_with(dir)))
                 .collect(),
             addresses: tierce_gate::vip::permanent_addresses().unwrap_or_default(),
-            sessions: sessions.filter(switches_user).collect(),
+            sessions: sessions.filter(|path| switches_user(path)).collect(),
         }
+    }
+
+    /// The scopes of the sessions that have appeared since `baseline`.
+    pub(super) fn sessions_since(&self, baseline: &Self) -> Vec<String> {
+        let ids = self.sessions.difference(&baseline.sessions).filter_map(|path| path.file_name());
+        ids.map(|id| format!("session-{}.scope", id.display())).collect()
     }
 
     /// What has appeared since `baseline`, unless one of the running `resources` names it.
@@ -200,6 +229,19 @@ mod tests {
         let mut resource = Resource::new("web", Containment::Assumed);
         resource.observe(Containment::Uncontained(Reason::Unit(escape)));
         assert!(resource.is_circumstantial);
+    }
+
+    #[test]
+    fn a_stop_spares_containers_and_logins() {
+        for (cgroup, expected) in [
+            ("/system.slice/run-p7.scope/a", Some("run-p7.scope")),
+            ("/system.slice/web.service/a.scope", None),
+            ("/system.slice/docker-1.scope", None),
+            ("/user.slice/user-0.slice/session-ssh.scope", None),
+            ("/init.scope", None),
+        ] {
+            assert_eq!(own_scope(Path::new(cgroup)).as_deref(), expected, "{cgroup}");
+        }
     }
 
     #[test]

@@ -82,6 +82,11 @@ impl Manager {
         Ok(!self.processes(unit).await?.is_empty())
     }
 
+    /// Sends SIGTERM to all processes of the unit.
+    pub(super) async fn terminate(&self, unit: &str) -> zbus::Result<()> {
+        self.0.call("KillUnit", &(unit, "all", nix::libc::SIGTERM)).await
+    }
+
     pub(super) async fn reload(&self) -> zbus::Result<()> {
         self.0.call("Reload", &()).await
     }

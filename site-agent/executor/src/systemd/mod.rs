@@ -6,6 +6,7 @@
 //! | `group` | finds the sockets, timers and parts that belong to a resource's unit |
 //! | `actions` | starts, stops and monitors such a group |
 //! | `cleanup` | runs the stop commands that systemd has skipped |
+//! | `scopes` | follows the processes that leave through `su` or `systemd-run` |
 //! | `permit` | lets its units start only under the lease (C6) |
 //! | `drop_in`, `claims` | bind the units to permit and slice, repair that, and give them back |
 //! | `escape` | looks for effects outside the cgroup (C2) |
@@ -20,6 +21,7 @@ mod escape;
 mod group;
 mod manager;
 mod permit;
+mod scopes;
 mod unit;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +51,7 @@ use cleanup::Cleanup;
 use escape::Snapshot;
 use group::{Discovery, Group};
 use manager::{Manager, error_outcome, is_transient};
+use scopes::Ownership;
 use unit::{Unit, split_name};
 
 /// The agent's unit is ordered after it.
@@ -233,6 +236,9 @@ impl Systemd {
         let manager = self.connect().await?;
         let mut root = manager.load(unit).await?;
         while action == Action::Monitor && actions::is_in_transition(&root) {
+            if !context.probe && actions::is_restarting(&root) {
+                return Ok(Outcome::told(Status::Ok, format!("{unit} is {}", root.state())));
+            }
             sleep(UNIT_POLL).await;
             root = manager.load(unit).await?;
         }
@@ -364,13 +370,21 @@ impl Systemd {
         for unit in group.units().filter(|unit| !unit.exec.control_group.is_empty()) {
             let cgroup = unit.exec.control_group.clone();
             cgroups.push(cgroup.clone());
-            if escape.is_none() && unit.is_worker() {
+            if unit.is_worker() {
                 let processes = manager.processes(&unit.name).await?;
-                escape = blocking(move || escape::from_processes(&cgroup, &processes)).await;
+                let (found, scopes) =
+                    blocking(move || escape::from_processes(&cgroup, &processes)).await;
+                escape = escape.or(found);
+                scopes::record(&manager, root, scopes, Ownership::Certain).await?;
             }
         }
-        if escape.is_none() {
-            escape = self.escape_since_start(settings, root).await;
+        if let Some(baseline) = self.recent_baseline(root) {
+            let snapshot = blocking(Snapshot::take).await;
+            escape = escape.or(snapshot.escape_since(&baseline, &running_resources(settings)));
+            let sessions = snapshot.sessions_since(&baseline);
+            if !sessions.is_empty() && blocking(move || scopes::may_abandon_session(&group)).await {
+                scopes::record(&manager, root, sessions, Ownership::Likely).await?;
+            }
         }
         let leaf = drop_in::slice_leaf(root);
         let cgroup = cgroups.into_iter().min_by_key(|cgroup| cgroup.contains(&leaf));
@@ -382,16 +396,12 @@ impl Systemd {
         self.baselines().get(root).is_some_and(|(since, _)| since.elapsed() < UNIT_STARTUP.end)
     }
 
-    async fn escape_since_start(&self, settings: &Settings, root: &str) -> Option<Escape> {
+    fn recent_baseline(&self, root: &str) -> Option<Snapshot> {
         let (since, baseline) = self.baselines().get(root).cloned()?;
         if since.elapsed() >= UNIT_STARTUP.start {
             self.baselines().remove(root);
         }
-        if since.elapsed() >= UNIT_STARTUP.end {
-            return None;
-        }
-        let snapshot = blocking(Snapshot::take).await;
-        snapshot.escape_since(&baseline, &running_resources(settings))
+        (since.elapsed() < UNIT_STARTUP.end).then_some(baseline)
     }
 
     pub(crate) fn stop_timeouts(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {

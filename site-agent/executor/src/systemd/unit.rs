@@ -66,6 +66,7 @@ properties!(UnitProperties {
     load_state: String,
     active_state: String,
     sub_state: String,
+    state_change_timestamp_monotonic: u64,
     inactive_exit_timestamp_monotonic: u64,
     active_enter_timestamp_monotonic: u64,
     active_exit_timestamp_monotonic: u64,
@@ -107,6 +108,8 @@ properties!(ExecProperties {
     pam_name: String,
     #[serde(rename = "PIDFile")]
     pid_file: String,
+    #[serde(rename = "TimeoutStartUSec")]
+    timeout_start_usec: u64,
     #[serde(rename = "TimeoutStopUSec")]
     timeout_stop_usec: u64,
     exec_main_code: i32,

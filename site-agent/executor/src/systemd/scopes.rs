@@ -1,0 +1,109 @@
+//! Follows the processes that leave a unit through `su` or `systemd-run --scope`.
+//!
+//! systemd's stop does not reach them, and their link to the unit ends with their parent. So each
+//! observation records their scopes on tmpfs, and the stop ends with these scopes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use tierce_sys::fs::AtomicWrite;
+
+use super::UnitError;
+use super::group::Group;
+use super::manager::Manager;
+use super::unit::{Unit, encode_name};
+
+const DIRECTORY: &str = "/run/tierce/scopes";
+const MAX_SCRIPT_BYTES: u64 = 64 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Ownership {
+    /// It has appeared during the unit's start. Tierce does not stop it, but waits for its end.
+    Likely,
+    /// It had a child of the unit.
+    Certain,
+}
+
+fn path(root: &str) -> PathBuf {
+    Path::new(DIRECTORY).join(encode_name(root))
+}
+
+fn read(root: &str) -> io::Result<BTreeMap<String, Ownership>> {
+    match fs::read(path(root)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
+        content => Ok(serde_json::from_slice(&content?)?),
+    }
+}
+
+/// Adds scopes to the record of a resource, and drops those that have ended.
+pub(super) async fn record(
+    manager: &Manager,
+    root: &str,
+    names: Vec<String>,
+    ownership: Ownership,
+) -> Result<(), UnitError> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut scopes: BTreeMap<_, _> = names.into_iter().map(|name| (name, ownership)).collect();
+    for (name, earlier) in read(root).map_err(UnitError::at(&path(root)))? {
+        if let Some(ownership) = scopes.get_mut(&name) {
+            *ownership = earlier.max(*ownership);
+        } else if manager.has_processes(&name).await? {
+            scopes.insert(name, earlier);
+        }
+    }
+    let write = || {
+        fs::create_dir_all(DIRECTORY)?;
+        AtomicWrite::volatile().write(&path(root), serde_json::to_vec(&scopes)?)
+    };
+    write().map_err(UnitError::at(&path(root)))
+}
+
+/// Why a resource whose units are down may still run, with the command that helps.
+pub(super) async fn remains(manager: &Manager, root: &str) -> zbus::Result<Option<String>> {
+    let path = path(root);
+    let Ok(scopes) = read(root) else {
+        return Ok(Some(format!("stop the scopes of {root} by hand, then: rm {}", path.display())));
+    };
+    for name in scopes.keys() {
+        if manager.has_processes(name).await? {
+            return Ok(Some(format!(
+                "{root} has left processes: systemctl stop {name}; if they are not its own: rm {}",
+                path.display()
+            )));
+        }
+    }
+    let _ = fs::remove_file(path); // most resources have no record
+    Ok(None)
+}
+
+/// Stops the scopes that are certainly the resource's.
+pub(super) async fn stop(manager: &Manager, root: &str) -> zbus::Result<()> {
+    for (name, ownership) in read(root).unwrap_or_default() {
+        if ownership == Ownership::Certain && manager.has_processes(&name).await? {
+            super::actions::tolerate_refusal(&name, manager.stop(&name).await)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a unit's command or its script calls `su`, and it has no stop command. It blocks.
+pub(super) fn may_abandon_session(group: &Group) -> bool {
+    let calls_su = |text: &str| {
+        let mut words = text.split(|c: char| !c.is_alphanumeric() && !"_-.".contains(c));
+        words.any(|word| matches!(word, "su" | "runuser"))
+    };
+    let script = |program: &String| {
+        let directories = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"];
+        let paths = directories.map(|directory| Path::new(directory).join(program));
+        let file = fs::File::open(paths.iter().find(|path| path.is_file())?).ok()?;
+        io::read_to_string(file.take(MAX_SCRIPT_BYTES)).ok()
+    };
+    let units = group.units().filter(|unit| unit.exec.exec_stop.is_empty());
+    let mut words = units.flat_map(Unit::commands).flat_map(|command| &command.argv);
+    words.any(|word| calls_su(word) || script(word).is_some_and(|text| calls_su(&text)))
+}

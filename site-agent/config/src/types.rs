@@ -314,7 +314,7 @@ pub struct ResourceConfig {
     /// The parameters of the resource agent.
     #[serde(default)]
     pub params: BTreeMap<String, String>,
-    /// How long a start may take. Default: 20s.
+    /// How long a start may take. Default: 20s, or 10s more than a unit's `TimeoutStartSec`.
     pub start_timeout: Option<Span>,
     /// How long a stop may take while the site renews its lease. Default: 100s, or more for a unit
     /// with a longer `TimeoutStopSec`.

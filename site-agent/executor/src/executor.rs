@@ -20,7 +20,10 @@ use tierce_sys::process::{Keep, ProcessGroup, Runner};
 use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore, oneshot, watch};
 
 use crate::containment::Containment;
-use crate::limits::{KILL_WAIT, MAX_METADATA_BYTES, MAX_OUTPUT_BYTES, UNIT_POLL};
+use crate::limits::{
+    KILL_WAIT, MAX_METADATA_BYTES, MAX_OUTPUT_BYTES, MAX_UNIT_TIMEOUT, UNIT_POLL,
+    UNIT_TIMEOUT_MARGIN,
+};
 use crate::membership::Membership;
 use crate::metadata::Metadata;
 use crate::orphan::{Mark, Orphan};
@@ -186,10 +189,17 @@ impl Executor {
         Registry::new(&self.0.settings.owner).is_contained(resource)
     }
 
-    /// The longest `TimeoutStopSec` of the resource's units; `infinity` is many centuries. `None`
+    /// The total `TimeoutStopSec` of the resource's units; `infinity` is many centuries. `None`
     /// for a program, and before the first action on a unit.
     pub fn unit_stop_timeout(&self, spec: &ResourceSpec) -> Option<Duration> {
-        self.0.systemd.stop_timeouts().get(&self.settings().unit(&spec.agent)?).copied()
+        self.0.systemd.timeouts().get(&self.settings().unit(&spec.agent)?).map(|all| all.stop)
+    }
+
+    /// A timeout for a unit's start or stop that lets systemd's own come first. `None` as above.
+    pub fn unit_action_timeout(&self, spec: &ResourceSpec, action: Action) -> Option<Duration> {
+        let timeouts = *self.0.systemd.timeouts().get(&self.settings().unit(&spec.agent)?)?;
+        let own = if action == Action::Start { timeouts.start } else { timeouts.stop };
+        Some((own + UNIT_TIMEOUT_MARGIN).min(MAX_UNIT_TIMEOUT))
     }
 
     /// Ends whatever runs or waits for this resource; the outcomes say so.

@@ -211,10 +211,10 @@ fn add_address(doc: &mut Document, group: NodeId, owner: &str, (ip, prefix): (Ip
     primitive(doc, group, &format!("{owner}-address"), &agent, parameters, "10s");
 }
 
-fn set_timeout(doc: &mut Document, own: NodeId, name: &str, action: &str, timeout: &str) {
+fn start_timeout(doc: &mut Document, own: NodeId, name: &str, timeout: &str) {
     if let Some(operations) = doc.element(own).child("operations").map(Element::node_id) {
-        let operation = [("name", action), ("interval", "0"), ("timeout", timeout)];
-        element(doc, operations, "op", &format!("{name}-{action}"), &operation);
+        let start = [("name", "start"), ("interval", "0"), ("timeout", timeout)];
+        element(doc, operations, "op", &format!("{name}-start"), &start);
     }
 }
 
@@ -237,7 +237,7 @@ impl Primary {
         // A copy that was refused catches up. A better rank elsewhere must not move the primary.
         let meta = [("failure-timeout", "60s"), ("resource-stickiness", "10000")];
         pairs(doc, own, "meta_attributes", &name, meta);
-        set_timeout(doc, own, &name, "start", "60s");
+        start_timeout(doc, own, &name, "60s");
         if let Some(address) = self.address {
             add_address(doc, group, &name, address);
         }
@@ -295,12 +295,8 @@ impl Service {
         let parameters = self.parameters.iter().map(|(name, value)| (&**name, &**value));
         let every = if is_ctdb { "2s" } else { "10s" };
         let own = primitive(doc, parent, &self.name, &agent, parameters, every);
-        // The CIB's default of 20 s would kill a service for which systemd waits 90 s.
-        if self.contained || agent.contains(&("class", "systemd")) {
-            set_timeout(doc, own, &self.name, "stop", "100s");
-        }
         if is_ctdb {
-            set_timeout(doc, own, &self.name, "start", "90s");
+            start_timeout(doc, own, &self.name, "90s");
             // A stall during the start fails it. That must not bar the node for ever.
             pairs(doc, own, "meta_attributes", &self.name, [("failure-timeout", "60s")]);
         } else if self.contained {
@@ -489,12 +485,6 @@ mod tests {
         }
         assert_eq!(verify(&doc).unwrap().refused().count(), 0, "{}", doc.write());
         Ok(doc)
-    }
-
-    #[test]
-    fn a_unit_may_take_as_long_to_stop_as_systemd_allows_by_default() {
-        let doc = added("add service w systemd:x", Some("web")).unwrap();
-        assert_eq!(tierce_cib::views::endings::endings(&doc)["web"].time.as_secs(), 100);
     }
 
     #[test]

@@ -1,12 +1,15 @@
 //! Reads from a CIB which resources end with each ticket, and whether they are contained.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tierce_cib::ids::Ids;
 use tierce_cib::nvset::Pairs;
 use tierce_cib::rules::{Agent, Situation};
 use tierce_cib::values::{boolean, duration_ms};
-use tierce_cib::views::endings::weighted_endings;
+use tierce_cib::views::endings::{
+    DEFAULT_TIMEOUT, SERVICE_TIMEOUT, TIMEOUT_ATTRIBUTE, has_service_timeout, weighted_endings,
+};
 use tierce_cib::views::resources::Resource as CibResource;
 use tierce_cib::views::ties::{CONTAINED, Hold, ties};
 use tierce_cib::xml::Document;
@@ -72,6 +75,33 @@ pub(crate) fn contained_resources(doc: &Document) -> Vec<ResourceSpec> {
         expected_containment(&agent, contained).is_contained().then_some(spec)
     })
     .collect()
+}
+
+/// The resources that systemd runs on this machine, without their parameters.
+pub(crate) fn units(doc: &Document) -> Vec<ResourceSpec> {
+    let ids = Ids::of(doc);
+    let primitives = doc.root().descendants().filter(|element| element.name() == "primitive");
+    let units = primitives.filter_map(|element| {
+        let (agent, _) = declaration(doc, &ids, element.id()?)?;
+        ResourceSpec::new(element.id()?, &agent).ok().filter(|_| is_unit(&agent))
+    });
+    units.collect()
+}
+
+/// How long Tierce's nodes may take for the planned stop of each ticket.
+pub(crate) fn stop_timeouts(doc: &Document) -> BTreeMap<String, Duration> {
+    let (ids, reports) = (Ids::of(doc), reported(doc, &format!("{TIMEOUT_ATTRIBUTE}stop-")));
+    let default = |id: &str| {
+        let (agent, contained) = declaration(doc, &ids, id)?;
+        let own = reports.iter().filter(|[_, resource, _]| *resource == id);
+        let longest = own.flat_map(|[_, _, value]| value.parse()).map(Duration::from_millis).max();
+        has_service_timeout(agent.split(':').next()?, contained)
+            .then_some(longest.unwrap_or(SERVICE_TIMEOUT))
+    };
+    let endings = weighted_endings(doc, |_, id, timeout| {
+        timeout.or_else(|| default(id)).unwrap_or(DEFAULT_TIMEOUT)
+    });
+    endings.into_iter().map(|(ticket, ending)| (ticket.to_owned(), ending.time)).collect()
 }
 
 fn build_inventories(

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use tierce_cib::values::INFINITY;
+use tierce_cib::views::endings::{SERVICE_TIMEOUT, TIMEOUT_ATTRIBUTE, has_service_timeout};
 use tierce_cib::views::ties::CONTAINED;
 
 use crate::action::{Action, Task};
@@ -209,12 +210,27 @@ impl Transition<'_> {
                 record: self.record(ix, a.target_rc.unwrap_or(0)),
                 parameters: self.attributes(a),
                 reload: a.task == Task::Reload,
-                timeout: self.options_of(a).map_or(20_000, |o| o.timeout),
+                timeout: self.timeout(a),
                 failure: self.counts(a),
                 tickets: self.constraints.tickets_for(self, a.rsc, a.task),
                 contained: a.rsc.and_then(|rsc| self.declared_containment(rsc)),
             })),
         }
+    }
+
+    /// Milliseconds.
+    fn timeout(&self, action: &Action<'_>) -> u64 {
+        let Some(rsc) = action.rsc else { return 20_000 };
+        let options = self.op_options(rsc, action.task.word(), action.interval);
+        if options.has_timeout
+            || !matches!(action.task, Task::Start | Task::Stop)
+            || !has_service_timeout(self.rscs[rsc].class, self.declared_containment(rsc))
+        {
+            return options.timeout;
+        }
+        let name = format!("{TIMEOUT_ATTRIBUTE}{}-{}", action.task.word(), self.rscs[rsc].base);
+        let reported = action.node.and_then(|node| self.nodes[node].attributes.get(name.as_str()));
+        reported.and_then(|value| value.parse().ok()).unwrap_or(SERVICE_TIMEOUT.as_secs() * 1000)
     }
 
     fn declared_containment(&self, rsc: RscIx) -> Option<bool> {

@@ -107,6 +107,15 @@ impl Service {
         }
         let (probe, behind_mount) = (action == Action::Probe, full.setting.is_behind_mount(part));
         let tickets = vec![name.clone()];
+        let timeout = match (&work, action) {
+            (Work::Resource(spec), Action::Start)
+                if !full.setting.explicit_start_timeouts.contains(&spec.id) =>
+            {
+                let unit = self.executor.unit_action_timeout(spec, tierce_executor::Action::Start);
+                timeout.max(unit.unwrap_or_default())
+            }
+            _ => timeout,
+        };
         let context = Context { env, tickets, probe, timeout: Some(timeout), ..Context::default() };
         let (cancel, cancelled) = oneshot::channel::<()>();
         full.cancels[part] = Some(cancel);
@@ -519,7 +528,10 @@ fn verdict(action: Action, outcome: &Outcome) -> Verdict {
     match outcome.status {
         _ if outcome.cancelled => Verdict::Cancelled,
         // Each restart would cost the whole timeout again, while another site could serve.
-        _ if outcome.timed_out && action == Action::Start => failed(true),
+        _ if outcome.timed_out && action == Action::Start => {
+            let why = format!("{}; a slow start needs a longer start-timeout", outcome.summary());
+            Verdict::Failed { why, fatal: true }
+        }
         status if monitor && status.is_running() => Verdict::Ok,
         Status::Ok => Verdict::Ok,
         Status::NotRunning => Verdict::NotRunning,

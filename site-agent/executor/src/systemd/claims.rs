@@ -239,6 +239,7 @@ impl Systemd {
             })
             .await?;
 
+        self.timeouts().insert(root.to_owned(), group.timeouts());
         state.needs_reload |= group.units().any(|unit| {
             let mut paths = unit.properties.drop_in_paths.iter();
             unit.is_loaded() && !paths.any(|path| path.ends_with(drop_in::FILE_NAME))

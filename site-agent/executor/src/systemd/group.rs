@@ -5,6 +5,7 @@
 //! the units that only a member target pulls in. It never has system units or another resource's.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::manager::Manager;
 use super::permit;
@@ -58,6 +59,13 @@ pub(super) struct Group {
     pub(super) has_shared_service: bool,
 }
 
+/// What a group's `TimeoutStartSec` and `TimeoutStopSec` add up to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UnitTimeouts {
+    pub(crate) start: Duration,
+    pub(crate) stop: Duration,
+}
+
 /// The input of a search for a group.
 pub(super) struct Discovery<'a> {
     pub(super) manager: &'a Manager,
@@ -86,6 +94,21 @@ impl Group {
 
     pub(super) fn contains(&self, name: &str) -> bool {
         self.units().any(|unit| unit.name == name)
+    }
+
+    /// How long systemd may take to start or stop the members one after the other.
+    pub(super) fn timeouts(&self) -> UnitTimeouts {
+        let (mut start, mut stop) = (Duration::ZERO, Duration::ZERO);
+        for Member { unit, role } in self.members.iter().filter(|member| member.unit.is_worker()) {
+            let (exec, is_awaited) = (&unit.exec, matches!(role, Role::Root | Role::Essential));
+            // A oneshot has no limit by default, but a start that hangs must move the ticket.
+            if is_awaited && exec.timeout_start_usec != u64::MAX {
+                start += Duration::from_micros(exec.timeout_start_usec);
+            }
+            let own = Duration::from_micros(exec.timeout_stop_usec);
+            stop = if is_awaited { stop + own } else { stop.max(own) };
+        }
+        UnitTimeouts { start, stop }
     }
 
     /// Whether a target outside the group pulls the unit in, as it would at boot.

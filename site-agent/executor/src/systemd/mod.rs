@@ -49,7 +49,7 @@ use crate::spec::{Action, Context, ResourceSpec};
 use claims::{Claims, Reconciler};
 use cleanup::Cleanup;
 use escape::Snapshot;
-use group::{Discovery, Group};
+use group::{Discovery, Group, UnitTimeouts};
 use manager::{Manager, error_outcome, is_transient};
 use scopes::Ownership;
 use unit::{Unit, split_name};
@@ -130,8 +130,8 @@ pub(crate) struct Systemd {
     manager: AsyncMutex<Option<Manager>>,
     claims: Mutex<Claims>,
     reconciler: AsyncMutex<Reconciler>,
-    /// For each root: the longest `TimeoutStopSec` in its group, as of the last action.
-    stop_timeouts: Mutex<BTreeMap<String, Duration>>,
+    /// For each root: the timeouts of its group, as of the last action or discovery.
+    timeouts: Mutex<BTreeMap<String, UnitTimeouts>>,
     /// For each unit that has just started: the time, and the machine before the start.
     baselines: Mutex<BTreeMap<String, (Instant, Snapshot)>>,
 }
@@ -144,7 +144,7 @@ impl Systemd {
             claims: Mutex::default(),
             reconciler: AsyncMutex::default(),
             baselines: Mutex::default(),
-            stop_timeouts: Mutex::default(),
+            timeouts: Mutex::default(),
         }
     }
 
@@ -259,8 +259,7 @@ impl Systemd {
         // A unit without a ticket stands alone, because its socket may be a resource too.
         let mut group =
             if has_ticket { self.group(&manager, unit, root).await? } else { Group::alone(root) };
-        let longest = group.units().map(|member| member.exec.timeout_stop_usec).max();
-        self.stop_timeouts().insert(unit.to_owned(), Duration::from_micros(longest.unwrap_or(0)));
+        self.timeouts().insert(unit.to_owned(), group.timeouts());
         let cleanup = Cleanup { settings, root: unit, containment };
         match action {
             Action::Start => actions::start(&manager, &group).await,
@@ -404,8 +403,8 @@ impl Systemd {
         (since.elapsed() < UNIT_STARTUP.end).then_some(baseline)
     }
 
-    pub(crate) fn stop_timeouts(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {
-        self.stop_timeouts.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn timeouts(&self) -> MutexGuard<'_, BTreeMap<String, UnitTimeouts>> {
+        self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn baselines(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, Snapshot)>> {

@@ -17,7 +17,18 @@ use crate::values::{boolean, duration_ms};
 use crate::xml::{Document, Element};
 
 /// Pacemaker's time for an operation that has none, or 0.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
+/// At Tierce's nodes, the default for the start and the stop of a unit or a contained resource. A
+/// timeout kills these, so it exceeds systemd's 90 s.
+pub const SERVICE_TIMEOUT: Duration = Duration::from_secs(100);
+/// Followed by `start-` or `stop-` and a resource's id, it names a node attribute. Its value, in
+/// milliseconds, replaces [`SERVICE_TIMEOUT`] for a unit that has a longer timeout of its own.
+pub const TIMEOUT_ATTRIBUTE: &str = "tierce-timeout-";
+
+/// Whether [`SERVICE_TIMEOUT`] applies to a resource with this class and this declaration.
+pub fn has_service_timeout(class: &str, contained: Option<bool>) -> bool {
+    matches!(class, "systemd" | "service" | "lsb") || contained == Some(true)
+}
 
 /// What ends with a ticket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

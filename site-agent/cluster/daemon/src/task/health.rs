@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use tierce_cib::views::endings::TIMEOUT_ATTRIBUTE;
 use tierce_coordinator::Role;
 use tierce_fencing::FailureKind;
 use tierce_scheduler::history::Change;
@@ -50,6 +51,7 @@ impl Task {
         faults.extend(unrepaired.map(|json| (REPAIR_FAULT.to_owned(), json)));
         faults.extend(self.alerts.faults());
         faults.extend(self.protection_faults());
+        faults.extend(self.unit_timeouts());
         faults.extend(self.keep_dumps().await.map(|why| (DUMP_FAULT.to_owned(), why)));
         let (now, health) = (clock(), &mut self.health);
         let lacks = self.agent.is_none() && self.node.acting().is_some();
@@ -70,7 +72,11 @@ impl Task {
         }
         faults.extend(self.own_boot().map(|boot| (BOOT.to_owned(), boot)));
         let told = attributes(self.node.cib(), &self.file.node);
-        let ours = |name: &str| name.starts_with(FAULT) || [BOOT, LAST_RESORT].contains(&name);
+        let ours = |name: &str| {
+            name.starts_with(FAULT)
+                || name.starts_with(TIMEOUT_ATTRIBUTE)
+                || [BOOT, LAST_RESORT].contains(&name)
+        };
         let over = told.keys().filter(|name| ours(name) && !faults.contains_key(**name));
         let new =
             faults.iter().filter(|(name, how)| told.get(name.as_str()) != Some(&how.as_str()));

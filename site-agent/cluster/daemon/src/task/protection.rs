@@ -2,16 +2,17 @@
 
 use tierce_cib::patch::apply;
 use tierce_cib::version::Version;
+use tierce_cib::views::endings::{SERVICE_TIMEOUT, TIMEOUT_ATTRIBUTE};
 use tierce_cib::xml::Document;
 use tierce_containment::Registry;
 use tierce_coordinator::{Consequence, Refused};
-use tierce_executor::ResourceSpec;
 use tierce_executor::containment::{Containment, Reason};
 use tierce_executor::protection::Assessment;
+use tierce_executor::{Action, ResourceSpec};
 
 use super::Task;
 use crate::concerns::{BPF_FAULT, CHOICE_FAULT, LAST_RESORT, Manager, UNCONTAINED_FAULT};
-use crate::inventory::{assess, contained_resources};
+use crate::inventory::{assess, contained_resources, units};
 
 /// What follows from one configuration under this node's file.
 #[derive(Default)]
@@ -20,6 +21,7 @@ pub(super) struct ProtectionCache {
     epochs: Option<(u64, u64)>,
     assessments: Vec<Assessment>,
     contained: Vec<ResourceSpec>,
+    units: Vec<ResourceSpec>,
 }
 
 impl Task {
@@ -50,13 +52,25 @@ impl Task {
         new.map_or(Ok(()), |new| self.check_push(&new))
     }
 
+    /// The node attributes that tell the scheduler which units need more than its default timeout.
+    pub(super) fn unit_timeouts(&self) -> Vec<(String, String)> {
+        let attribute = |spec: &ResourceSpec, action: Action| {
+            let timeout = self.agents.executor.unit_action_timeout(spec, action)?;
+            let name = format!("{TIMEOUT_ATTRIBUTE}{action}-{}", spec.id);
+            (timeout > SERVICE_TIMEOUT).then(|| (name, timeout.as_millis().to_string()))
+        };
+        let both = |spec| [attribute(spec, Action::Start), attribute(spec, Action::Stop)];
+        self.health.protection.units.iter().flat_map(both).flatten().collect()
+    }
+
     /// The node attributes that tell the acting agent what only this node knows.
     pub(super) fn protection_faults(&mut self) -> Vec<(String, String)> {
         let cib = self.node.cib();
         let epochs = Version::of(cib.root()).ok().map(|now| (now.admin_epoch, now.epoch));
         if self.health.protection.epochs != epochs && !self.file.tickets.is_empty() {
             let (assessments, contained) = (self.assess(cib), contained_resources(cib));
-            self.health.protection = ProtectionCache { epochs, assessments, contained };
+            self.health.protection =
+                ProtectionCache { epochs, assessments, contained, units: units(cib) };
         }
         let cache = &self.health.protection;
         let registry = Registry::new(&self.agents.executor.settings().owner);

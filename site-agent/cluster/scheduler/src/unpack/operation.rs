@@ -17,6 +17,8 @@ pub(crate) struct OpOptions<'a> {
     pub on_fail: OnFail,
     /// Milliseconds.
     pub timeout: u64,
+    /// The operation or its defaults set a timeout.
+    pub has_timeout: bool,
     /// The element, if it is configured.
     pub xml: Option<Element<'a>>,
 }
@@ -56,7 +58,12 @@ impl<'a> Facts<'a> {
             timeout = values::duration_ms(word).unwrap_or(20_000);
         }
         let on_fail = self.on_fail(rsc, task, interval, &meta);
-        OpOptions { on_fail, timeout, xml: config.map(|c| c.xml) }
+        OpOptions {
+            on_fail,
+            timeout,
+            has_timeout: meta.get("timeout").is_some(),
+            xml: config.map(|c| c.xml),
+        }
     }
 
     fn op_meta(

@@ -130,11 +130,11 @@ impl History {
     }
 
     /// Notes a repair at this site, after the newest entry.
-    pub(crate) fn repaired(&self, site: &str, repair: &tierce_reconciler::Repair) {
+    pub(crate) fn repaired(&self, event: tierce_cluster::repairs::RepairEvent) {
         let row = Row {
-            wall_ms: tierce_sys::clock::unix_time().as_millis() as u64,
-            ticket: repair.tickets.first().cloned(),
-            source: Source::Repair(format!("at {site}, {repair}")),
+            wall_ms: event.wall_ms,
+            ticket: event.ticket,
+            source: Source::Repair(event.text),
         };
         if self.jobs.try_send(Job::Append(row)).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
@@ -244,7 +244,12 @@ fn work(index: &Index, queue: &mpsc::Receiver<Job>) {
 }
 
 fn append(index: &Index, row: &Row) -> Result<(), HistoryError> {
-    Ok(index.append(&serde_json::to_vec(row)?)?)
+    let row = serde_json::to_vec(row)?;
+    // The nodes report their newest repairs to each agent that starts.
+    if index.newest(None, PAGE)?.iter().all(|(_, known)| *known != row) {
+        index.append(&row)?;
+    }
+    Ok(())
 }
 
 fn write(index: &Index, at: u64, rows: &[Row]) -> Result<(), HistoryError> {

@@ -44,6 +44,7 @@ pub mod limits;
 pub mod links;
 pub mod metrics;
 pub mod observation;
+pub mod repairs;
 pub mod request;
 pub mod settings;
 pub mod store;

@@ -178,6 +178,7 @@ impl Task {
                 Some(result) = self.cib_writer.completion() => self.cib_written(result).await,
                 repairs = self.reconciler.changed() => for repair in repairs {
                     self.keep_alarm(repair.to_string());
+                    self.record_repair(repair);
                 },
                 verdict = self.arbitrator.next() => drop(self.membership.tell(verdict).await),
                 _ = news.tick(), if self.node.acts() => self.prolong().await,

@@ -198,7 +198,7 @@ impl Agent {
             RunnerEvent::GuardBack => self.shared.alarm("the node guard is back"),
             RunnerEvent::Reconciled(repairs) => {
                 for repair in repairs {
-                    self.shared.history.repaired(self.shared.name.as_str(), &repair);
+                    self.shared.history.repaired(repair);
                 }
             }
             RunnerEvent::Resource { name, resource, what } => {

@@ -195,8 +195,8 @@ pub enum RunnerEvent {
     GuardLost(String),
     /// It is back, and knows every ticket again.
     GuardBack,
-    /// The reconciler has made these repairs, or its findings have changed.
-    Reconciled(Vec<tierce_reconciler::Repair>),
+    /// A reconciler has made these repairs, or its findings have changed.
+    Reconciled(Vec<tierce_cluster::repairs::RepairEvent>),
     /// A line for the history.
     Resource {
         /// Which ticket, by name.

@@ -1,5 +1,6 @@
 //! Tells the reconciler what is configured, and passes its repairs on to the history.
 
+use tierce_cluster::repairs::RepairEvent;
 use tierce_executor::{Executor, ManagedUnit, Settings};
 use tierce_reconciler::{Gates, Reconciler, Repair, Subject};
 
@@ -41,6 +42,8 @@ impl Service {
             let owners = settings.filter(|s| s.address.as_ref().is_some_and(|a| a.ip == ip));
             repair.tickets.extend(owners.map(|setting| setting.name.clone()));
         }
-        self.tell(RunnerEvent::Reconciled(repairs));
+        let site = &self.options.config.site;
+        let events = repairs.iter().map(|repair| RepairEvent::new(site, repair)).collect();
+        self.tell(RunnerEvent::Reconciled(events));
     }
 }

@@ -250,6 +250,11 @@ impl Service {
         self.monitor.looking = false;
         let trouble = match found {
             Ok(look) => {
+                let mut repairs = look.repairs.clone();
+                repairs.retain(|event| !self.monitor.look.repairs.contains(event));
+                if !repairs.is_empty() {
+                    self.tell(super::RunnerEvent::Reconciled(repairs));
+                }
                 (self.monitor.look, self.monitor.as_of) = (look, self.monitor.begun);
                 None
             }

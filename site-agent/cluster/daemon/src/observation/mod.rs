@@ -31,6 +31,8 @@ pub struct SiteObservation {
     pub inventories: BTreeMap<String, Inventory>,
     /// What is wrong in the cluster, and what helps.
     pub concerns: Vec<Finding>,
+    /// The newest repairs on Tierce's own nodes.
+    pub repairs: Vec<RepairEvent>,
     /// The names of all nodes and resources.
     pub names: Vec<String>,
     /// How many resources the primary of each ticket has.
@@ -88,6 +90,7 @@ pub(crate) fn observe(
         primaries,
         samba,
         in_service,
+        repairs: repairs::events(&doc),
         inventories,
         ..SiteObservation::default()
     })

@@ -19,6 +19,7 @@ use crate::concerns::{
 };
 use crate::limits::{AGENT_AWAY, LINK_AWAY, SBD_SETTLES};
 use crate::links;
+use crate::repairs::{self, RepairEvent};
 use crate::view::{MembershipView, PathCondition};
 
 #[derive(Default)]
@@ -26,6 +27,8 @@ pub(super) struct Health {
     /// When the agent here last acted for the site.
     pub(super) acted_at: Option<Duration>,
     pub(super) protection: ProtectionCache,
+    /// The newest repairs on this node.
+    repairs: Vec<RepairEvent>,
     no_agent_since: Option<Duration>,
     sbd_fault_since: Option<Duration>,
     /// The fence devices whose last check failed, and how.
@@ -38,6 +41,14 @@ pub(super) struct Health {
 }
 
 impl Task {
+    pub(super) fn record_repair(&mut self, mut repair: tierce_reconciler::Repair) {
+        let ticket = repairs::gate_ticket(self.node.cib(), &repair);
+        repair.tickets.extend(ticket);
+        let events = &mut self.health.repairs;
+        events.push(RepairEvent::new(&self.file.node, &repair));
+        events.drain(..events.len().saturating_sub(repairs::MAX_EVENTS));
+    }
+
     /// Makes this node's attributes say what is so.
     pub(super) async fn tell_health(&mut self) {
         if self.leaving.is_some() || self.view.is_none() || self.node.role() == Role::Joining {
@@ -49,6 +60,11 @@ impl Task {
         faults.extend(unreadable.map(|path| (NOTE_FAULT.to_owned(), path.display().to_string())));
         let unrepaired = self.reconciler.findings().find_map(|f| serde_json::to_string(f).ok());
         faults.extend(unrepaired.map(|json| (REPAIR_FAULT.to_owned(), json)));
+        if !self.health.repairs.is_empty()
+            && let Ok(json) = serde_json::to_string(&self.health.repairs)
+        {
+            faults.insert(repairs::ATTRIBUTE.to_owned(), json);
+        }
         faults.extend(self.alerts.faults());
         faults.extend(self.protection_faults());
         faults.extend(self.unit_timeouts());

@@ -71,6 +71,8 @@ pub(crate) struct Setting {
     pub(crate) name: String,
     pub(crate) plan: Plan,
     pub(crate) specs: Vec<Work>,
+    /// The ids of the resources whose start timeout the operator has set.
+    pub(crate) explicit_start_timeouts: Vec<String>,
     /// The copies of its data, at all sites.
     pub(crate) copies: Vec<CopyName>,
     pub(crate) loss: Loss,
@@ -111,6 +113,7 @@ impl Setting {
             name: name.to_owned(),
             plan: Plan::default(),
             specs: Vec::new(),
+            explicit_start_timeouts: Vec::new(),
             copies: Vec::new(),
             loss: Loss::Stop,
             gates: Vec::new(),
@@ -210,6 +213,11 @@ impl Setting {
             name: ticket.name.clone(),
             plan,
             specs,
+            explicit_start_timeouts: ticket
+                .resources
+                .iter()
+                .filter_map(|r| r.start_timeout.and(Some(r.id.clone())))
+                .collect(),
             copies: ticket
                 .data
                 .iter()

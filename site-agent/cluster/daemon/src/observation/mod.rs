@@ -18,7 +18,8 @@ use tierce_scheduler::history::{self, Change};
 
 use self::tickets::ServiceState;
 use crate::concerns::{self, Manager};
-use crate::inventory::{ends_with_lease, inventories};
+use crate::inventory::{ends_with_lease, inventories, stop_timeouts};
+use crate::repairs::{self, RepairEvent};
 
 /// The state of a site's cluster at one moment.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -75,6 +76,9 @@ pub(crate) fn observe(
     let inventories = inventories(&doc, Manager::Tierce);
     for (name, state) in &mut tickets {
         state.ends_with_lease = inventories.get(name).is_some_and(|all| ends_with_lease(&doc, all));
+    }
+    for (ticket, timeout) in stop_timeouts(&doc) {
+        tickets.entry(ticket).and_modify(|state| state.stop_timeout = timeout);
     }
     let elsewhere = tickets.iter().filter(|(_, state)| state.has_dependents && !state.granted);
     let elsewhere: Vec<String> = elsewhere.map(|(name, _)| name.clone()).collect();

@@ -437,6 +437,13 @@ async fn run_program_in(
     process::run(command, runner, read_code, interrupted).await
 }
 
+/// The settings and the context with which an init script does not ask systemd.
+fn bypass_unit(settings: &Settings, context: &Context) -> (Settings, Context) {
+    let mut context = context.clone();
+    context.env.insert("SYSTEMCTL_SKIP_REDIRECT".to_owned(), "true".to_owned());
+    (Settings { runtime_unit_dir: None, ..settings.clone() }, context)
+}
+
 /// Checks the outcome of a generated unit with its script's `status`. Such a unit stays active
 /// after a crash, and inactive if somebody has run the script directly.
 async fn verify_with_script(
@@ -452,9 +459,7 @@ async fn verify_with_script(
         (Action::Monitor, Status::NotRunning) | (Action::Stop, Status::Ok) => Status::NotRunning,
         _ => return unit_outcome,
     };
-    let direct = Settings { runtime_unit_dir: None, ..settings.clone() };
-    let mut context = context.clone();
-    context.env.insert("SYSTEMCTL_SKIP_REDIRECT".to_owned(), "true".to_owned());
+    let (direct, context) = bypass_unit(settings, context);
     let (started, mut has_stopped) = (Instant::now(), false);
     let remaining = || timeout.saturating_sub(started.elapsed());
     loop {

@@ -213,3 +213,31 @@ async fn queued_writes_do_not_outlive_a_stop() {
     let error = io::copy(&mut peer, &mut io::sink()).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::WouldBlock), "{error}");
 }
+
+#[tokio::test]
+async fn a_cgroup_that_has_emptied_by_itself_proves_a_crash_but_no_restart_by_hand() {
+    for has_crashed in [true, false] {
+        let Some(holder) = Holder::new() else { return };
+        let spec = holder.daemon("db", Some(true), "stop) exit 1;;");
+        holder.start(&spec).await;
+        let cgroup = holder.registry.cgroup("db").unwrap();
+        assert!(cgroup.kill().and_then(|()| cgroup.wait_empty(TIMEOUT)).unwrap());
+        if !has_crashed {
+            fs::write(holder.node.path("db"), std::process::id().to_string()).unwrap();
+        }
+        holder.registry.ticket("web").kill_contained();
+        assert!(!holder.guard_has_proof());
+        let outcome = holder.run(&spec, Action::Stop).await;
+        assert_eq!([outcome.is_ok(), holder.guard_has_proof()], [has_crashed; 2], "{outcome}");
+    }
+}
+
+#[tokio::test]
+async fn the_kill_of_a_live_daemon_needs_no_probe() {
+    let Some(holder) = Holder::new() else { return };
+    let spec = holder.daemon("db", Some(true), "stop) exit 1;; monitor) ;;");
+    holder.start(&spec).await;
+    holder.registry.ticket("web").kill_contained();
+    assert!(holder.registry.cgroup("db").unwrap().wait_empty(TIMEOUT).unwrap());
+    assert!(holder.guard_has_proof() && holder.run(&spec, Action::Stop).await.killed);
+}

@@ -138,6 +138,11 @@ impl Executor {
                 let mut member = membership.describe(tickets, Some(cgroup), observation);
                 // Tierce assumes nothing of a unit that it has not observed yet.
                 member.contained &= spec.contained.is_some();
+                let settings = self.settings();
+                let is_script = settings
+                    .unit(&spec.agent)
+                    .is_none_or(|unit| settings.wraps_init_script(&spec.agent, &unit));
+                membership.registry.set_verified(&spec.id, !(is_script && member.contained))?;
                 Ok(membership.enroll(&member, observation)?)
             });
             match enrolled {

@@ -16,7 +16,7 @@ use tierce_enforcement::stop::{Attempt, CgroupState, FollowUp, yields_to_kill};
 use tierce_sys::clock::boottime;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Executor;
+use super::{Executor, bypass_unit, run_program};
 use crate::limits::{
     CGROUP_POLL, DRAIN, KILL_WAIT, LEASE_POLL, MAX_CLEANUP, MIN_CLEANUP, OBSERVATION_BEFORE_STOP,
     SYSTEMD_ANSWER,
@@ -73,9 +73,12 @@ impl Executor {
         mut interrupted: Pin<&mut impl Future<Output = ()>>,
     ) -> Outcome {
         let (began, membership) = (Instant::now(), Membership::new(self.settings(), spec));
+        let runs_outside = Box::pin(self.may_run_outside(spec, context)).await;
         // A unit may have reached a container manager since its last monitor.
-        let is_recorded = self.reclassify(spec, false, OBSERVATION_BEFORE_STOP).await.is_ok();
-        let is_contained = is_recorded && membership.registry.is_contained(&spec.id);
+        let is_recorded =
+            self.reclassify(spec, runs_outside, OBSERVATION_BEFORE_STOP).await.is_ok();
+        let is_contained =
+            is_recorded && !runs_outside && membership.registry.is_contained(&spec.id);
         let Some(member) = membership.member() else {
             if membership.has_kill_proof() {
                 return killed("another stop");
@@ -108,6 +111,31 @@ impl Executor {
             tracing::warn!(resource = spec.id, "{}", outcome.reason);
         }
         Outcome { duration: began.elapsed(), ..outcome }
+    }
+
+    /// Whether somebody may have restarted a contained script's daemon since its last monitor.
+    async fn may_run_outside(&self, spec: &ResourceSpec, context: &Context) -> bool {
+        let membership = Membership::new(self.settings(), spec);
+        let Some(Member { cgroup: Some(cgroup), tickets, contained: true, .. }) =
+            membership.member()
+        else {
+            return false;
+        };
+        let registry = membership.registry;
+        // A kill verifies the member before it empties the cgroup, so the order matters.
+        if !cgroup.is_populated().unwrap_or(false) && !registry.is_verified(&spec.id) {
+            let share = Leases { registry, tickets: &tickets }.time_until(|lease| lease.cut_at) / 2;
+            let limit = share.max(MIN_CLEANUP).min(spec.timeouts.monitor);
+            let (settings, context) = bypass_unit(self.settings(), context);
+            let (context, never) = (Context { probe: true, ..context }, std::pin::pin!(pending()));
+            let probe = run_program(&settings, spec, Action::Monitor, &context, limit, never).await;
+            // After a crash, many scripts report an error because of their old pid file.
+            if probe.exit_code.is_none() || probe.timed_out || probe.status.is_running() {
+                return true;
+            }
+        }
+        let _ = registry.set_verified(&spec.id, true); // otherwise the guard lacks one proof
+        false
     }
 
     /// Keeps killing a unit that would be contained if Tierce had started it. That proves nothing,

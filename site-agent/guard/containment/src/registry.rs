@@ -3,6 +3,7 @@
 //! ```text
 //! /run/tierce/containment/OWNER/
 //!     resources/RESOURCE         lines: flags, cgroup, id, and each ticket
+//!     unverified/RESOURCE        exists while its daemon could have moved out of its cgroup
 //!     TICKET/lease
 //!     TICKET/members/RESOURCE    a link to the first file
 //! ```
@@ -184,7 +185,9 @@ impl Registry {
             cgroup.remove().map_err(Error::at(cgroup.path()))?;
         }
         let links = member.tickets.iter().map(|ticket| self.link_path(ticket, resource));
-        links.chain([self.record_path(resource)]).try_for_each(|path| remove_file(&path))
+        links
+            .chain([self.record_path(resource), self.unverified_path(resource)])
+            .try_for_each(|path| remove_file(&path))
     }
 
     /// Kills all members and deletes the registry, for an owner that is gone for good.
@@ -219,6 +222,22 @@ impl Registry {
     pub fn is_contained(self, resource: &str) -> bool {
         let record = fs::read(self.record_path(resource)).unwrap_or_default();
         Summary::parse(&record).is_some_and(|summary| summary.is_contained)
+    }
+
+    /// Anybody can restart a script's daemon outside its cgroup. So the empty cgroup of an
+    /// *unverified* member proves nothing. A kill that finds a process there verifies the member.
+    pub fn set_verified(self, resource: &str, is_verified: bool) -> Result<(), Error> {
+        let path = self.unverified_path(resource);
+        if is_verified {
+            return remove_file(&path);
+        }
+        create_private_directory(&path.with_file_name(""))?;
+        AtomicWrite::volatile().write(&path, "").map_err(Error::at(&path))
+    }
+
+    /// See [`Self::set_verified`]. A new member is verified.
+    pub fn is_verified(self, resource: &str) -> bool {
+        matches!(self.unverified_path(resource).try_exists(), Ok(false))
     }
 
     /// Enrolls each member again. Returns those that were repaired, have lost their rule, or have
@@ -311,6 +330,10 @@ impl Registry {
 
     fn record_path(self, resource: &str) -> PathBuf {
         self.records().join(self.file_name(resource))
+    }
+
+    fn unverified_path(self, resource: &str) -> PathBuf {
+        self.records().with_file_name("unverified").join(self.file_name(resource))
     }
 
     fn record_paths(self) -> Result<Vec<PathBuf>, Error> {

@@ -1,11 +1,13 @@
 //! One ticket's part of the registry.
 
+use std::ffi::CStr;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 use nix::fcntl::OFlag;
+use nix::unistd::{UnlinkatFlags, unlinkat};
 use tierce_enforcement::stop::CgroupState;
 
 use crate::lease::LeaseFile;
@@ -43,17 +45,28 @@ impl TicketDirectory {
     /// anything is unreadable, or if the lease has another term.
     pub fn proves_stop(self, term: u64) -> bool {
         self.lease().is_some_and(|lease| lease.ends_with_members(term))
-            && self.all_members(|member| {
+            && self.all_members(|name, member| {
                 let is_populated = member.cgroup.and_then(|path| cgroup::is_populated(path).ok());
-                CgroupState { is_contained: member.is_contained, is_populated }.proves_stop()
+                let is_contained = member.is_contained && self.is_verified(name);
+                CgroupState { is_contained, is_populated }.proves_stop()
             })
+    }
+
+    /// See [`crate::Registry::set_verified`].
+    fn is_verified(self, name: &CStr) -> bool {
+        let marks = self.open("../unverified", OFlag::O_PATH);
+        let mark = marks.and_then(|marks| open_at(marks, name, OFlag::O_PATH));
+        mark.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
     fn kill(self, is_selected: impl Fn(&Summary<'_>) -> bool) -> usize {
         let mut count = 0;
-        self.all_members(|member| {
+        self.all_members(|name, member| {
             if let Some(path) = member.cgroup.filter(|_| is_selected(member)) {
                 let is_populated = cgroup::is_populated(path).unwrap_or(true);
+                if is_populated && let Ok(marks) = self.open("../unverified", OFlag::O_PATH) {
+                    let _ = unlinkat(marks, name, UnlinkatFlags::NoRemoveDir); // units have none
+                }
                 count += usize::from(is_populated && cgroup::kill(path).is_ok());
             }
             true
@@ -62,14 +75,14 @@ impl TicketDirectory {
     }
 
     /// Visits each readable member. Returns whether all are readable and satisfy `visit`.
-    fn all_members(self, mut visit: impl FnMut(&Summary<'_>) -> bool) -> bool {
+    fn all_members(self, mut visit: impl FnMut(&CStr, &Summary<'_>) -> bool) -> bool {
         let Ok(members) = self.open("members", OFlag::O_DIRECTORY) else { return false };
         let mut all = true;
         let listing = for_each_entry(&members, |name| {
             let mut record = [0; 1024];
             let file = open_at(&members, name, OFlag::O_RDONLY);
             let size = file.and_then(|file| file.read_at(&mut record, 0)).unwrap_or(0);
-            all &= Summary::parse(&record[..size]).is_some_and(|member| visit(&member));
+            all &= Summary::parse(&record[..size]).is_some_and(|member| visit(name, &member));
         });
         all && listing.is_ok()
     }

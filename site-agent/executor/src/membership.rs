@@ -95,6 +95,13 @@ impl<'a> Membership<'a> {
         classify(&self.spec.agent, self.spec.contained, &observation)
     }
 
+    /// Whether nothing shows that a late stop of this uncontained resource needs the network.
+    pub(crate) fn tolerates_rule(self, observation: Observation) -> bool {
+        self.spec.contained != Some(false)
+            && self.spec.agent.agent_type != "Filesystem"
+            && observation.escape != Some(Escape::Mount)
+    }
+
     /// The entry that follows from an observation.
     pub(crate) fn describe(
         self,
@@ -104,12 +111,15 @@ impl<'a> Membership<'a> {
     ) -> Member {
         let ResourceSpec { id, agent, contained: declared, .. } = self.spec;
         let contained = cgroup.is_some() && classify(agent, *declared, &observation).is_contained();
+        // The connections of a socket unit stay in its cgroup, whichever resource serves them.
+        let is_socket =
+            observation.is_unit && agent.agent_type.rsplit('.').next() == Some("socket");
         // The sockets of a mount or of DRBD inherit the cgroup, and a late stop needs them. So an
         // uncontained resource gets the egress rule only if it looks like a daemon.
-        let is_daemon = *declared != Some(false)
-            && agent.agent_type != "Filesystem"
-            && observation.escape != Some(Escape::Mount)
-            && cgroup.as_ref().is_some_and(|cgroup| cgroup.is_populated().unwrap_or(false));
+        let is_daemon = self.tolerates_rule(observation)
+            && cgroup
+                .as_ref()
+                .is_some_and(|cgroup| is_socket || cgroup.is_populated().unwrap_or(false));
         let (resource, confined) = (id.clone(), contained || is_daemon);
         // systemd never repeats a killed stop command, such as `docker stop`.
         let needs_stop_commands = match observation.escape {

@@ -241,3 +241,16 @@ async fn the_kill_of_a_live_daemon_needs_no_probe() {
     assert!(holder.registry.cgroup("db").unwrap().wait_empty(TIMEOUT).unwrap());
     assert!(holder.guard_has_proof() && holder.run(&spec, Action::Stop).await.killed);
 }
+
+#[tokio::test]
+async fn a_start_has_the_egress_rule_but_a_mount_does_not_keep_it() {
+    for code in [0, 1] {
+        let Some(holder) = Holder::new() else { return };
+        let spec = holder.daemon("fs", None, &format!("start) exit {code};; stop) exit 1;;"));
+        let has_rule = || holder.registry.member("fs").unwrap().unwrap().confined;
+        holder.run(&spec, Action::Start).await;
+        assert_eq!(has_rule(), code != 0);
+        holder.run(&spec, Action::Stop).await;
+        assert!(!has_rule());
+    }
+}

@@ -16,6 +16,7 @@ use crate::limits::{DEFAULT_TIMEOUT, SYSTEMD_ANSWER};
 use crate::membership::Membership;
 use crate::outcome::{Outcome, Status};
 use crate::spec::{Action, Context, ResourceSpec};
+use crate::systemd::permitted_tickets;
 
 #[derive(Debug, thiserror::Error)]
 enum CgroupError {
@@ -136,6 +137,8 @@ impl Executor {
         if !is_self_protected(&spec.agent) && !has_opted_out {
             let enrolled = self.parent_cgroup(spec, tickets).await.and_then(|cgroup| {
                 let mut member = membership.describe(tickets, Some(cgroup), observation);
+                // The lease can end before the start shows whether it leaves a daemon.
+                member.confined |= membership.tolerates_rule(observation);
                 // Tierce assumes nothing of a unit that it has not observed yet.
                 member.contained &= spec.contained.is_some();
                 let settings = self.settings();
@@ -203,6 +206,19 @@ impl Executor {
             _ if outcome.cancelled || !membership.is_eligible() => {}
             (Action::Stop | Action::Demote, Status::Ok | Status::NotRunning) => {
                 membership.set_promotion_tickets(&[])?;
+            }
+            // An unfinished start may have mounted, and the next stop then needs the network.
+            (Action::Stop, _)
+                if !membership.blank_observation().is_unit && spec.contained.is_none() =>
+            {
+                self.reclassify(spec, true, SYSTEMD_ANSWER).await?;
+            }
+            // An operator's start names no tickets, but the guard must know of it.
+            (Action::Start, _) if context.tickets.is_empty() && membership.member().is_none() => {
+                let unit = self.settings().unit(&spec.agent);
+                membership.set_tickets(
+                    &unit.and_then(|unit| permitted_tickets(&unit)).unwrap_or_default(),
+                )?;
             }
             (Action::Monitor, Status::NotRunning) if context.probe => {
                 // Only the resource's manager passes tickets. It has no start under way.

@@ -37,7 +37,7 @@ use tokio::time::{sleep, timeout};
 pub use claims::{ManagedUnit, UnitRepair, UnitReport};
 pub use drop_in::release_units;
 pub use permit::revoke_expired_permits;
-pub(crate) use permit::revoke_permit;
+pub(crate) use permit::{permitted_tickets, revoke_permit};
 pub use unit::unit_name;
 
 use crate::containment::{Containment, Escape};
@@ -220,6 +220,9 @@ impl Systemd {
             // An operator's command names no tickets, but needs their leases too.
             let installed = blocking(drop_in::Installed::list).await;
             let own = installed.iter().find(|file| file.root == unit);
+            if own.is_none() {
+                revoke_permit(unit);
+            }
             return own.map_or(Ok(()), |file| permit::grant(unit, &file.owner, &file.tickets));
         }
         if let Err(error) = self.ensure_claim(settings, unit, tickets).await {

@@ -52,6 +52,11 @@ pub(super) fn grant(root: &str, owner: &str, tickets: &[String]) -> Result<(), U
     write().map_err(UnitError::at(&path(root)))
 }
 
+/// The tickets of the permit of the resource whose unit is `root`, if it has one.
+pub(crate) fn permitted_tickets(root: &str) -> Option<Vec<String>> {
+    Some(serde_json::from_slice::<Permit>(&fs::read(path(root)).ok()?).ok()?.tickets)
+}
+
 /// Makes systemd skip each further start of the units of the resource whose unit is `root`.
 pub(crate) fn revoke_permit(root: &str) {
     if path(root).exists()

@@ -35,6 +35,10 @@ pub const UNIT_CLAIM_WAIT: Duration = Duration::from_secs(2);
 pub const UNIT_RELEASE: Duration = Duration::from_secs(100);
 /// New mounts and addresses count as a unit's until its first monitor this long after its start.
 pub const UNIT_STARTUP: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(35);
+/// A service that exits sooner has failed, whatever its exit code.
+pub const MIN_UPTIME: Duration = Duration::from_secs(2);
+/// systemd may be unreachable for this many discoveries, as during an upgrade.
+pub const MAX_FAILED_DISCOVERIES: u32 = 5;
 /// How long the processes that a unit's stop has left may end by themselves, before SIGTERM.
 pub const LEFTOVER_GRACE: Duration = Duration::from_secs(1);
 /// The default timeout of an action on a unit exceeds systemd's by this, so systemd acts first.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tierce_api::finding::Finding;
 use tierce_containment::Registry;
-use tierce_executor::{Executor, ManagedUnit};
+use tierce_executor::{Executor, ManagedUnit, UnitError};
 use tierce_gate::{Intents, Repairer};
 use tierce_remedy::{Tierce, remedy};
 use tokio::sync::watch;
@@ -117,6 +117,12 @@ impl Target for DropIns {
         let repairs =
             repairs.map(|r| Repair { subject: Subject::DropIn(r.unit), tickets: r.tickets });
         let faults = report.faults.iter().map(|(unit, error)| {
+            if matches!(**error, UnitError::Bus(_) | UnitError::Timeout) {
+                return Finding::site(
+                    format!("{unit} cannot be monitored or controlled: {error}"),
+                    remedy!("systemctl start dbus"),
+                );
+            }
             Finding::site(
                 format!("{unit} is not bound to its ticket: {error}"),
                 remedy!("systemctl cat {unit}"),

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::cleanup::{Cleanup, is_prepared};
 use super::group::{Group, Member, Role};
 use super::manager::{Manager, is_transient};
-use super::unit::{ExecCommand, Unit};
+use super::unit::{ExecCommand, Unit, mount_point};
 use super::{escape, permit, scopes};
 use crate::containment::{Containment, Escape, Reason};
 use crate::limits::{LEFTOVER_GRACE, MAX_UNIT_TIMEOUT, UNIT_POLL};
@@ -97,6 +97,10 @@ pub(super) async fn stop(
     let has_stopped =
         job == "canceled" || job == "done" && matches!(state.as_str(), "inactive" | "failed");
     if has_stopped && let Some(reason) = complete_stop(manager, group, cleanup).await? {
+        return Ok(Outcome::told(Status::Error, reason));
+    }
+    if !has_stopped && let Some(directory) = mount_point(root) {
+        let reason = format!("{root} is still mounted; see who uses it: fuser -vm {directory}");
         return Ok(Outcome::told(Status::Error, reason));
     }
     Ok(job_outcome(has_stopped, root, &job, &state))

@@ -9,8 +9,10 @@ use std::time::Instant;
 use super::drop_in::{self, DropIns, Installed};
 use super::group::Discovery;
 use super::unit::split_name;
-use super::{Systemd, UnitError, blocking, permit};
-use crate::limits::{UNIT_CLAIM_WAIT, UNIT_POLL, UNIT_REDISCOVERY, UNIT_RETRY};
+use super::{Systemd, UnitError, blocking, has_exited, permit};
+use crate::limits::{
+    MAX_FAILED_DISCOVERIES, UNIT_CLAIM_WAIT, UNIT_POLL, UNIT_REDISCOVERY, UNIT_RETRY,
+};
 use crate::ran::Ran;
 use crate::settings::Settings;
 use crate::spec::AgentName;
@@ -80,6 +82,8 @@ pub(super) struct Reconciler {
     retired: BTreeSet<String>,
     next_discovery: Option<Instant>,
     discovery_faults: BTreeMap<String, Arc<UnitError>>,
+    /// The number of incomplete discoveries in a row.
+    failed_discoveries: u32,
     needs_reload: bool,
 }
 
@@ -103,11 +107,22 @@ impl Systemd {
             state.resources = resources.to_vec();
             state.discovery_faults.clear();
             let is_complete = self.rediscover(settings, &mut state).await;
+            state.failed_discoveries = if is_complete { 0 } else { state.failed_discoveries + 1 };
             let pause = if is_complete { UNIT_REDISCOVERY } else { UNIT_RETRY };
             state.next_discovery = Some(Instant::now() + pause);
         }
         let mut report = self.install(&mut state).await;
         report.faults.extend(state.discovery_faults.clone());
+        for (root, claim) in &state.claims {
+            if claim.drop_ins.recycled.as_deref().is_some_and(has_exited)
+                && permit::path(root).exists()
+            {
+                let restart = self.with_manager(|manager| async move {
+                    self.recycle(&manager, root, &manager.load(root).await?).await
+                });
+                let _ = restart.await; // the next monitor does the same, and reports a failure
+            }
+        }
         report
     }
 
@@ -163,7 +178,9 @@ impl Systemd {
                 state.claims.remove(root);
             } else if let Err(error) = self.claim(settings, state, root, tickets, &files).await {
                 // An earlier claim stays in force while systemd or the bus restarts.
-                if !state.claims.contains_key(root) {
+                if !state.claims.contains_key(root)
+                    || state.failed_discoveries >= MAX_FAILED_DISCOVERIES
+                {
                     state.discovery_faults.insert(root.clone(), error.into());
                 }
                 is_complete = false;

@@ -33,6 +33,8 @@ pub(super) struct DropIns {
     pub(super) texts: BTreeMap<String, String>,
     /// The values of `Restart=` that the texts override, by unit.
     pub(super) restart_policies: BTreeMap<String, String>,
+    /// The root's main name, if it wants a restart after an exit without an error.
+    pub(super) recycled: Option<String>,
 }
 
 impl DropIns {
@@ -55,7 +57,14 @@ impl DropIns {
              [Unit]\nX-TierceOwner={owner}\nX-TierceRoot={root}\nX-TierceTickets={tickets}\n"
         );
         let shares = workers.first().map(|unit| shares(unit)).unwrap_or_default();
-        let mut texts = BTreeMap::from([(slice.clone(), format!("{header}[Slice]\n{shares}"))]);
+        let restart = configured_value(group.root(), "Restart");
+        let recycled = matches!(restart.as_deref(), Some("always" | "on-success"))
+            .then(|| group.root().name.clone());
+        // Without a reference, systemd would unload the inactive unit, and forget its exit.
+        let reference =
+            recycled.as_ref().map(|name| format!("Before={name}\n")).unwrap_or_default();
+        let mut texts =
+            BTreeMap::from([(slice.clone(), format!("{header}{reference}[Slice]\n{shares}"))]);
         for member in &group.members {
             let name = match (member.role, member.unit.name.split_once('@')) {
                 (Role::Connection, Some((prefix, _))) => format!("{prefix}@.service"),
@@ -66,7 +75,12 @@ impl DropIns {
             texts.insert(name, format!("{header}{settings}"));
         }
         let policy = |unit: &Unit| Some((unit.name.clone(), configured_value(unit, "Restart")?));
-        Self { slice, texts, restart_policies: group.units().filter_map(policy).collect() }
+        Self {
+            slice,
+            texts,
+            recycled,
+            restart_policies: group.units().filter_map(policy).collect(),
+        }
     }
 }
 

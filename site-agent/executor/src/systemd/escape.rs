@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::group::Group;
 use super::manager::ProcessInfo;
-use super::unit::{Unit, split_name};
+use super::unit::{Unit, mount_point, split_name};
 use crate::containment::Escape;
 use crate::spec::ResourceSpec;
 
@@ -174,10 +174,7 @@ impl Snapshot {
         resources: &[ResourceSpec],
     ) -> Option<Escape> {
         let values = || resources.iter().flat_map(|spec| spec.params.values());
-        let mount_units = || {
-            let stems = resources.iter().filter_map(|r| r.agent.agent_type.strip_suffix(".mount"));
-            stems.map(|stem| format!("/{}", stem.replace('-', "/").replace("\\x2d", "-")))
-        };
+        let mount_units = || resources.iter().filter_map(|r| mount_point(&r.agent.agent_type));
         let is_known_mount =
             |at: &PathBuf| values().cloned().chain(mount_units()).any(|v| Path::new(&v) == at);
         let is_known_address = |ip: &IpAddr| values().any(|value| value.parse() == Ok(*ip));

@@ -160,6 +160,7 @@ impl Systemd {
             revoke_permit(unit);
             self.baselines().remove(unit);
         }
+        let mut is_unreachable = false;
         // An upgrade restarts systemd or the bus, which says nothing about the unit.
         let attempts = Box::pin(async {
             if action == Action::Start
@@ -180,6 +181,7 @@ impl Systemd {
                 match result {
                     Err(error) if (has_connected || awaits_bus) && is_transient(&error) => {
                         tracing::debug!(unit, %error, "systemd is unreachable; retrying");
+                        is_unreachable = self.connect().await.is_err();
                     }
                     result => return result,
                 }
@@ -202,7 +204,14 @@ impl Systemd {
         if action == Action::Stop && outcome.is_ok() {
             let _ = std::fs::remove_file(cleanup::baseline_path(unit)); // it may have had no start
         }
-        if outcome.timed_out {
+        if outcome.timed_out && is_unreachable {
+            let reason = "D-Bus does not answer; type: systemctl start dbus";
+            reason.clone_into(&mut outcome.reason);
+            // A failure would restart a healthy service. The reconciler reports the bus.
+            if action == Action::Monitor && !request.context.probe && !has_exited(unit) {
+                outcome = Outcome::told(Status::Ok, reason);
+            }
+        } else if outcome.timed_out {
             outcome.reason = format!("{}; see: systemctl status {unit}", outcome.reason);
         }
         outcome.duration = started.elapsed();
@@ -244,6 +253,12 @@ impl Systemd {
             }
             sleep(UNIT_POLL).await;
             root = manager.load(unit).await?;
+        }
+        if action == Action::Monitor
+            && !context.probe
+            && self.recycle(&manager, unit, &root).await?
+        {
+            return Ok(Outcome::told(Status::Ok, format!("{unit} has exited, and starts again")));
         }
         if let Some(outcome) = actions::check_loaded(&manager, &root, action).await? {
             return Ok(outcome);
@@ -298,6 +313,17 @@ impl Systemd {
         Discovery { manager, root, reserved, retired: BTreeSet::new(), hints: BTreeSet::new() }
             .run(unit)
             .await
+    }
+
+    /// Applies a root's `Restart=` after an exit without an error. Returns whether it was due.
+    async fn recycle(&self, manager: &Manager, root: &str, unit: &Unit) -> zbus::Result<bool> {
+        let is_wanted =
+            self.claims().loaded.get(root).is_some_and(|c| c.drop_ins.recycled.is_some());
+        let is_due = is_wanted && unit.has_finished_its_work() && permit::path(root).exists();
+        if is_due {
+            manager.queue_start(root).await?;
+        }
+        Ok(is_due)
     }
 
     /// Recurring monitors run only where the resource should run.
@@ -437,6 +463,12 @@ impl Systemd {
             .map_err(|_| zbus::Error::Failure(format!("no answer in {BUS_CONNECT:?}")))??;
         Ok(current.insert(Manager::new(&connection).await?).clone())
     }
+}
+
+/// Whether a service is down, as far as systemd's files on tmpfs show. That is no proof of a stop.
+fn has_exited(unit: &str) -> bool {
+    let link = format!("/run/systemd/units/invocation:{unit}");
+    split_name(unit).1 == "service" && !Path::new(&link).is_symlink()
 }
 
 fn running_resources(settings: &Settings) -> Vec<ResourceSpec> {

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use zbus::{OwnedObjectPath, OwnedVariant, Signature, Type};
 
+use crate::limits::MIN_UPTIME;
+
 const UNIT_TYPES: [&str; 11] = [
     "automount",
     "device",
@@ -29,6 +31,11 @@ pub fn unit_name(name: &str) -> String {
 /// Splits a full name into its stem and its type.
 pub(super) fn split_name(name: &str) -> (&str, &str) {
     name.rsplit_once('.').unwrap_or((name, ""))
+}
+
+/// The directory of a mount unit. `None` for other units.
+pub(super) fn mount_point(name: &str) -> Option<String> {
+    Some(format!("/{}", name.strip_suffix(".mount")?.replace('-', "/").replace("\\x2d", "-")))
 }
 
 /// Whether the name alone shows that the machine itself needs the unit.
@@ -181,6 +188,16 @@ impl Unit {
     pub(super) fn has_completed_start(&self) -> bool {
         let began = self.properties.inactive_exit_timestamp_monotonic;
         (1..=self.properties.active_enter_timestamp_monotonic).contains(&began)
+    }
+
+    /// Whether its main process has run for a while, and has exited by itself without an error.
+    pub(super) fn has_finished_its_work(&self) -> bool {
+        let earliest =
+            self.properties.active_enter_timestamp_monotonic + MIN_UPTIME.as_micros() as u64;
+        let while_active = earliest..=self.properties.active_exit_timestamp_monotonic;
+        self.state() == "inactive"
+            && self.exec.exec_main_code == nix::libc::CLD_EXITED
+            && while_active.contains(&self.exec.exec_main_exit_timestamp_monotonic)
     }
 
     pub(super) fn has_job(&self) -> bool {

@@ -11,7 +11,8 @@ use crate::page::Page;
 /// The scenario that runs without systemd.
 const LSB: &str = "tutorial-lsb";
 /// The scenarios that run only if they are named.
-const LONG: &[&str] = &["kinds-faults", "guests-kinds", "guests-limits"];
+const LONG: &[&str] =
+    &["kinds-faults", "unit-lifecycle", "unit-nodes", "guests-kinds", "guests-limits"];
 
 /// Names and files, with the slowest first.
 const SCENARIOS: &[(&str, &[&str])] = &[
@@ -44,6 +45,12 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("no-bpf", &["tests/machines/pages/no-bpf.md"]),
     ("frozen", &["tests/machines/pages/frozen.md"]),
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
+    ("unit-failures", &["tests/machines/pages/unit-failures.md"]),
+    (
+        "unit-lifecycle",
+        &["tests/machines/pages/unit-failures.md", "tests/machines/pages/unit-lifecycle.md"],
+    ),
+    ("unit-nodes", &["tests/machines/pages/unit-nodes.md"]),
     ("units", &["tests/machines/pages/units.md"]),
     ("kinds", &["tests/machines/pages/kinds.md", "tests/machines/pages/kinds-starts.md"]),
     ("guests-kinds", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-faults.md"]),

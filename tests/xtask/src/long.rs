@@ -37,6 +37,10 @@ pub(crate) const PIECES: &[Part] = &[
         parts::machines(cx, &["pages", "kinds-faults"])
     })
     .after(FOR_MACHINES),
+    root_piece("unit-lifecycle", "tests units during upgrades, slow jobs and shutdowns", |cx| {
+        parts::machines(cx, &["pages", "unit-lifecycle", "unit-nodes"])
+    })
+    .after(FOR_MACHINES),
     guest_page("guests-kinds", "tests uncontained resources under each fault"),
     guest_page("guests-limits", "tests a lack of memory, and stops that hang"),
     test_piece("guests-resets", "tests watchdogs, SBD and crash dumps", |cx| {

@@ -82,7 +82,7 @@ needs) echo /usr/sbin/mariadbd /usr/bin/mariadb-dump /usr/bin/mariadb-binlog ;;
 create | table | write) "$1" ;;
 boot) ;; # the agent starts the server
 unit) # starts the server without Tierce
-	setsid "$0" server </dev/null &>/dev/null &
+	setsid "${0%/*}/service.sh" mariadb "$0" server </dev/null &>/dev/null &
 	await
 	;;
 server) server ;;

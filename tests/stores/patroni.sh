@@ -83,7 +83,8 @@ boot() {
 	until curl -fs --noproxy '*' "$etcd/health" >/dev/null; do sleep 0.2; done
 	# Patroni exits if it cannot make its first copy.
 	until [ -e "$DATA" ] || pg_isready -q -h "$OTHER_ADDRESS"; do sleep 0.2; done
-	daemon patroni setpriv --reuid postgres --regid postgres --init-groups patroni "$DATA.yml"
+	daemon patroni "${0%/*}/service.sh" patroni \
+		setpriv --reuid postgres --regid postgres --init-groups patroni "$DATA.yml"
 }
 
 member() {

@@ -18,7 +18,7 @@ cd /
 cli() { "$programs/$product-cli" "$@"; }
 
 serve() {
-	setpriv --reuid $user --regid $user --init-groups \
+	"${0%/*}/service.sh" "$product" setpriv --reuid $user --regid $user --init-groups \
 		"$programs/$product-server" "$DATA.conf" --daemonize yes "$@"
 	for _ in {1..500}; do
 		[ "$(cli ping 2>&1)" != PONG ] || return 0

@@ -1,6 +1,7 @@
 //! The table `[ticket.data]`: its values, and what is wrong with it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
 use tierce_ticket::configuration::Role;
@@ -10,7 +11,7 @@ use tierce_ticket::limits::MAX_SITE_COPIES;
 use tierce_ticket::timing::show;
 
 use crate::drivers::{DataDriver, Shipped, Waits};
-use crate::limits::{LOSS_TIME_LONGEST, LOSS_TIME_MARGIN};
+use crate::limits::{DEMOTE_TIMEOUT, LOSS_TIME_LONGEST, LOSS_TIME_MARGIN};
 use crate::types::{Config, DataConfig, MemberConfig, TicketConfig};
 use crate::values::LossLimit;
 
@@ -62,6 +63,11 @@ impl DataConfig {
         }
     }
 
+    /// The time for a planned demotion.
+    pub fn demote_timeout(&self) -> Duration {
+        self.stop_timeout.map_or(DEMOTE_TIMEOUT, Duration::from)
+    }
+
     /// What the driver's offsets count.
     fn unit(&self) -> Unit {
         self.shipped().map_or(self.unit.unwrap_or_default(), |driver| driver.unit)
@@ -91,6 +97,9 @@ impl DataConfig {
         if c.cluster.is_some() && c.own_nodes().is_empty() {
             let what = "[ticket.data] needs Tierce's own nodes, listed in this site's `nodes`";
             error("driver", what, "with Pacemaker, use a promotable clone with an rsc_ticket");
+        }
+        if self.demote_timeout().is_zero() {
+            error("stop-timeout", "no demotion can succeed in no time", "raise or remove it");
         }
         if t.freezes() {
             let what = "with loss policy freeze, a primary would accept writes without the ticket";

@@ -14,3 +14,5 @@ pub const BGP_HOLD: Duration = Duration::from_secs(9);
 pub const LOSS_TIME_MARGIN: Duration = Duration::from_secs(4);
 /// The longest `max-loss` in time. The primary's agent keeps a sample for each second of it.
 pub const LOSS_TIME_LONGEST: Duration = Duration::from_hours(1);
+/// The default time for a planned demotion. Clients may be unable to write meanwhile.
+pub(crate) const DEMOTE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -293,6 +293,8 @@ pub struct DataConfig {
     pub rejoin: Rejoin,
     /// How long the replay of the log and the promotion may take. Default: 1m.
     pub start_timeout: Option<Span>,
+    /// How long a planned demotion may take while the site renews its lease. Default: 20s.
+    pub stop_timeout: Option<Span>,
     /// The parameters of the driver.
     #[serde(default)]
     pub params: BTreeMap<String, String>,

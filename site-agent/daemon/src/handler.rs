@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use tierce_executor::tag::Tag;
 use tierce_sys::process::{Keep, Runner, Termination};
 use tokio::time::{Instant, timeout_at};
 
@@ -59,7 +58,7 @@ pub(crate) async fn run(
     };
     let mut printed = String::new();
     for program in programs(Path::new(program))? {
-        printed = match timeout_at(deadline, one(&program, arguments, &env, None)).await {
+        printed = match timeout_at(deadline, one(Command::new(&program), arguments, &env)).await {
             Ok(ended) => ended.map_err(|why| HandlerError::Failed(program.clone(), why))?,
             Err(_) => {
                 return Err(HandlerError::Timeout(program.clone(), time));
@@ -89,15 +88,10 @@ fn programs(path: &Path) -> Result<Vec<PathBuf>, HandlerError> {
 
 /// Runs one program without a time limit. Dropping the future kills it.
 pub(crate) async fn one(
-    program: &Path,
+    mut command: Command,
     arguments: &[String],
     env: &BTreeMap<String, String>,
-    tag: Option<Tag>,
 ) -> Result<String, ProgramError> {
-    let mut command = Command::new(program);
-    if let Some(tag) = tag {
-        tag.give(&mut command);
-    }
     command.args(arguments).env_clear().envs(env);
     let head = Keep::Head(MAX_HANDLER_OUTPUT);
     let runner = Runner { stdout: head, stderr: head, ..Runner::new(Duration::MAX) };

@@ -1,6 +1,6 @@
 //! Which processes belong to a ticket at this site (R18).
 //!
-//! This is for stores, and for resources without a cgroup. Their processes inherit the ticket's tag
+//! This is for stores and resources that have no cgroup. Their processes inherit the ticket's tag
 //! (`tierce_executor::tag`) and its marks in the environment. Either one identifies a process, even
 //! after the agent restarts.
 
@@ -12,7 +12,7 @@ use tierce_executor::Settings;
 pub(crate) use tierce_executor::tag::Process;
 use tierce_executor::tag::{self, Tag, pids};
 
-/// Set in the environment of handlers, which are no dependents.
+/// Set in the environment of what a search must skip: handlers, and stores in their cgroups.
 pub(crate) const HANDLER_MARK: &str = "TIERCE_HANDLER";
 
 /// The owner of processes. Several clusters, such as a lab, may have agents on one machine and use

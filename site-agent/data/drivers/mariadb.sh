@@ -654,7 +654,7 @@ rewind() {
 [[ ! -v TIERCE_ADDRESS ]] || read_secret "$credentials"
 case ${1:-} in
 start | rewind | seed) ;;
-position | demote | promote | follow | detach | synchronize | snapshot) ;&
+position | demote | promote | follow | detach | synchronize | snapshot | processes) ;&
 start_server | check_seed | fill_new_copy | print_location | save_transactions)
 	drop_privileges "$@"
 	;;

@@ -127,7 +127,7 @@ fn ocf_environment(
 
 /// Keeps our umask, priority and protection from the OOM killer away from services. Stops and
 /// monitors keep the last two, because they must work on an overloaded machine.
-fn reset_attributes(command: &mut Command, action: Action) {
+pub(crate) fn reset_attributes(command: &mut Command, action: Action) {
     // SAFETY: runs in the child between fork and exec; all calls are plain system calls that
     // neither allocate nor take locks.
     unsafe {

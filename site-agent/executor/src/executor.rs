@@ -8,6 +8,8 @@
 mod confine;
 mod stop;
 
+pub use confine::Admission;
+
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::pin::Pin;

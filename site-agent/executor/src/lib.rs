@@ -49,7 +49,7 @@ mod systemd;
 mod turn;
 
 pub use error::Error;
-pub use executor::Executor;
+pub use executor::{Admission, Executor};
 pub use metadata::{ActionDefaults, Metadata, MetadataError, Parameter, Reload};
 pub use outcome::{Outcome, Status};
 pub use process::run_program;

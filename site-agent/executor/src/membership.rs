@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_containment::{Cgroup, Error, Member, Registry};
+use tierce_containment::{Cgroup, Error, Member, Registry, Replica};
 use tierce_sys::clock::boottime;
 use tierce_sys::fs::AtomicWrite;
 
@@ -149,24 +149,28 @@ impl<'a> Membership<'a> {
         }
     }
 
-    /// A ticket that covers only the promotion must not end the cgroup. It gets a member of its
-    /// own, which is never contained.
+    pub(crate) fn replica(self) -> Replica {
+        Replica::new(self.registry, &self.spec.id)
+    }
+
+    /// Whether it is an instance of a promotable clone that gets a cgroup without a ticket.
+    pub(crate) fn is_replica(self) -> bool {
+        self.spec.params.contains_key("CRM_meta_promoted_max")
+            && self.spec.contained != Some(false)
+            && self.settings.unit(&self.spec.agent).is_none()
+            && self.member().is_none()
+    }
+
+    /// Sets the tickets that cover only the promotion.
     pub(crate) fn set_promotion_tickets(self, tickets: &[String]) -> Result<(), Error> {
-        let resource = format!("{}:promoted", self.spec.id);
-        let covered = self.member().map(|member| member.tickets).unwrap_or_default();
+        let (replica, member) = (self.replica(), self.member());
+        let covered = member.as_ref().map_or(&[][..], |member| &member.tickets);
         let tickets: Vec<_> = tickets.iter().filter(|t| !covered.contains(t)).cloned().collect();
         if tickets.is_empty() {
-            return self.registry.withdraw(&resource);
+            return replica.disarm();
         }
-        let member = Member {
-            resource,
-            tickets,
-            cgroup: None,
-            confined: false,
-            contained: false,
-            spared: false,
-        };
-        self.registry.enroll(&member).map(drop)
+        // A cgroup has the rules of only one member. DRBD has no process, so it gets none.
+        replica.arm(&tickets, replica.locate(&[]).filter(|_| member.is_none())).map(drop)
     }
 
     /// Ends the membership after the proof of a stop.

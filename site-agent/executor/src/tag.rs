@@ -1,5 +1,5 @@
-//! Finds those processes of a ticket that no cgroup is known to hold: those of stores, of Tierce's
-//! own agents, and of uncontained scripts, whose daemon may leave its cgroup through `su`.
+//! Finds those processes of a ticket that no cgroup is known to hold: the keepers of Tierce's own
+//! agents, daemons of uncontained scripts, which may leave through `su`, and all without a cgroup.
 //!
 //! The environment does not show them all: nginx, Redis and PostgreSQL overwrite it with their
 //! process title. So their actions carry a number in its soft `RLIMIT_LOCKS`.
@@ -16,15 +16,24 @@ use std::os::unix::process::CommandExt as _;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tierce_containment::Registry;
 
+use crate::containment::is_self_protected;
 use crate::limits::MAX_PROCESSES;
 use crate::ran::Ran;
 use crate::settings::Settings;
+
+/// Tierce's own agents that leave no process. The store behind `primary` is a member itself.
+const AGENTS_WITHOUT_DAEMON: [&str; 4] = ["dns", "gate", "primary", "vip"];
 
 /// Whether a resource of this ticket may have processes that only a search finds.
 pub fn is_needed(settings: &Settings, ticket: &str) -> bool {
     let (started, unreadable) = Ran::all(settings);
     let registry = Registry::new(&settings.owner);
-    let Ok(members) = registry.members() else { return true };
+    let Ok(mut members) = registry.members() else { return true };
+    let (without_daemon, started): (Vec<_>, Vec<_>) = started.into_iter().partition(|one| {
+        let agent = &one.spec.agent;
+        is_self_protected(agent) && AGENTS_WITHOUT_DAEMON.contains(&&*agent.agent_type)
+    });
+    members.retain(|member| without_daemon.iter().all(|one| one.spec.id != member.resource));
     let mut programs = started.iter().filter(|one| {
         one.ticket.as_deref() == Some(ticket) && settings.unit(&one.spec.agent).is_none()
     });

@@ -96,6 +96,20 @@ async fn a_daemon_has_a_cgroup_and_no_tag_and_does_not_outlive_a_successful_stop
 }
 
 #[tokio::test]
+async fn the_guard_kills_a_clone_only_while_it_is_promoted() {
+    let Some(holder) = Holder::new() else { return };
+    let mut spec = holder.daemon("db", None, "");
+    spec.params.insert("CRM_meta_promoted_max".to_owned(), "1".to_owned());
+    assert!(holder.node.executor.run(&spec, Action::Start, &Context::default()).await.is_ok());
+    assert!(holder.run(&spec, Action::Promote).await.is_ok());
+    for (action, kills) in [(Action::Demote, 0), (Action::Promote, 1)] {
+        assert!(holder.run(&spec, action).await.is_ok());
+        assert_eq!(holder.registry.ticket("web").kill_all(), kills);
+    }
+    assert!(!holder.guard_has_proof());
+}
+
+#[tokio::test]
 async fn a_script_that_is_declared_uncontained_may_leave_a_shared_daemon() {
     let Some(holder) = Holder::new() else { return };
     let spec = holder.daemon("db", Some(false), "");

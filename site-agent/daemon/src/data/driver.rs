@@ -6,21 +6,25 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tierce_config::{Config, DataConfig};
+use tierce_containment::Registry;
 use tierce_executor::tag::Tag;
+use tierce_executor::{Admission, Executor, Settings};
 use tierce_ticket::data::{CopyRole, CopyStep, Observation, Rejoin};
 use tierce_ticket::limits::SYSTEM_BYTES;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
+use super::role::Registration;
 use super::{CopyError, DriverError};
 use crate::handler;
 use crate::limits::{COPY_REQUESTS, COPY_TASK_LOOK};
-use crate::processes::{Owner, executor_settings};
+use crate::processes::{HANDLER_MARK, Owner, executor_settings};
 
 /// A ticket's driver, ready to be called.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -30,9 +34,13 @@ pub(crate) struct Driver {
     /// They may have passwords, and a resource agent needs none of them.
     #[serde(skip)]
     addresses: BTreeMap<String, String>,
-    /// Lets the guard of a node find the store.
+    /// Lets the guard of a node find a store that has no cgroup.
     #[serde(skip)]
     tag: Option<Tag>,
+    /// For starting the server in its cgroup. A resource agent never starts it.
+    #[serde(skip)]
+    executor: Option<Box<Settings>>,
+    pub(super) registration: Option<Registration>,
 }
 
 impl Driver {
@@ -43,16 +51,38 @@ impl Driver {
         };
         let mut env = Owner::of(config).marks(ticket);
         let sites: Vec<&str> = data.sites.keys().map(String::as_str).collect();
-        env.insert("PATH".to_owned(), executor_settings(config).path);
+        let mut settings = Box::new(executor_settings(config));
+        env.insert("PATH".to_owned(), settings.path.clone());
         env.insert("TIERCE_SITES".to_owned(), sites.join(" "));
         for (name, value) in &data.params {
             env.insert(format!("TIERCE_PARAM_{}", name.replace('-', "_")), value.clone());
         }
         env.extend(data.own_copy(config).map(|copy| ("TIERCE_SITE".to_owned(), copy.into())));
         let node = config.node_settings().map(|node| node.folder.display().to_string());
-        let tag = node.map(|owner| Tag::new(&owner, ticket));
+        let tag = node.as_ref().map(|owner| Tag::new(owner, ticket));
+        settings.owner = node.unwrap_or(settings.owner);
+        let registration = Registry::is_available()
+            .then(|| Registration { owner: settings.owner.clone(), ticket: ticket.to_owned() });
         let words = words.into_iter().map(str::to_owned).collect();
-        Self { words, env, addresses: data.sites.clone(), tag }
+        Self {
+            words,
+            env,
+            addresses: data.sites.clone(),
+            tag,
+            executor: Some(settings),
+            registration,
+        }
+    }
+
+    /// The same for a trial, whose server must stay out of the store's cgroup.
+    pub(crate) fn unregistered(self) -> Self {
+        Self { registration: None, ..self }
+    }
+
+    /// The server's processes. The list is empty if the driver lacks this optional action.
+    pub(super) async fn processes(&self, time: Duration) -> Vec<i32> {
+        let output = self.call("processes", Vec::new(), None, time).await.unwrap_or_default();
+        output.split_whitespace().flat_map(str::parse).collect()
     }
 
     /// The same with further variables.
@@ -119,6 +149,30 @@ impl Driver {
         self.call(action, arguments, address.transpose()?, time).await
     }
 
+    /// Chooses the cgroup of an action. Returns the admission if that is the server's.
+    async fn confine(
+        &self,
+        action: &str,
+        command: &mut Command,
+        env: &mut BTreeMap<String, String>,
+    ) -> Option<Admission> {
+        let replica = self.replica()?;
+        let mut admission = None;
+        if matches!(action, "start" | "rewind" | "seed") {
+            let executor = Executor::new(self.executor.as_deref()?.clone()).ok()?;
+            admission = Some(executor.confine_replica(&replica, command).await?);
+            // A search for the ticket's processes must not find a follower.
+            env.insert(HANDLER_MARK.to_owned(), "1".to_owned());
+        } else if action == "promote" || replica.is_muted() {
+            Admission::direct(&replica.open_control_cgroup().ok()?).ok()?.apply(command);
+        }
+        let armed = replica.member().and_then(|member| member.cgroup);
+        if let Some(cgroup) = armed.or_else(|| replica.cgroup().ok()) {
+            env.insert("TIERCE_CGROUP".to_owned(), cgroup.path().display().to_string());
+        }
+        admission
+    }
+
     async fn call(
         &self,
         action: &'static str,
@@ -130,7 +184,12 @@ impl Driver {
         env.insert("TIERCE_TIMEOUT_MS".to_owned(), time.as_millis().to_string());
         env.extend(address.map(|address| ("TIERCE_ADDRESS".to_owned(), address.clone())));
         let arguments = [&self.words[1..], &[action.to_owned()], &arguments].concat();
-        let called = handler::one(Path::new(&self.words[0]), &arguments, &env, self.tag);
+        let mut command = Command::new(&self.words[0]);
+        let admission = self.confine(action, &mut command, &mut env).await;
+        if let Some(tag) = self.tag.filter(|_| admission.is_none()) {
+            tag.give(&mut command);
+        }
+        let called = handler::one(command, &arguments, &env);
         match timeout(time, called).await {
             Ok(done) => done.map_err(|why| DriverError::Failed(action, why)),
             Err(_) => Err(DriverError::Timeout(action, time)),

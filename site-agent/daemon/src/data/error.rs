@@ -24,6 +24,8 @@ pub(crate) enum DriverError {
     NoAddress(CopyName),
     #[error("the ledger is not the driver's")]
     LedgerStep,
+    #[error("cannot update the store's containment: {0}")]
+    Containment(#[from] tierce_containment::Error),
 }
 
 /// Why a copy's task has not carried a step or a request out.

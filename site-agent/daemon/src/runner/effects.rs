@@ -8,7 +8,7 @@ use tierce_dns::{Peer, Sight};
 use tierce_enforcement::runner::{Action, Effect, Input, Telling, Verdict};
 use tierce_executor::{self as executor, Context, Outcome, Status, turn};
 use tierce_guard_client::Watch;
-use tierce_ticket::data::{CopyRole, CopyStep};
+use tierce_ticket::data::CopyRole;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 use tokio::sync::oneshot;
@@ -123,9 +123,13 @@ impl Service {
         let stops = self.stops.clone();
         let lock_path = lock_path(executor.settings(), &name);
         let (backend, lease) = (self.backend.clone(), self.cluster_lease(index, term));
+        let budget = self.full[index].setting.plan.stop_budget;
+        let is_restart = self.full[index].machine.wanted_up();
         // The part's own timeout is the allowance for other work of the cluster.
         let timeout = match action {
             Action::Drain => timeout + self.monitor.stop_timeout(&name),
+            // Patience with a primary that has failed would only add to the outage.
+            Action::Stop if is_restart && matches!(work, Work::Data(_)) => timeout.min(budget),
             _ => timeout,
         };
         let (copies, phase) = (self.mailbox.copies.clone(), self.full[index].machine.phase());
@@ -149,7 +153,8 @@ impl Service {
                     // The copy's task watches a standby. It also tells the ledger what it finds.
                     (Work::Data(_), Some(driver)) if !probe || phase != RunPhase::Stopped => {
                         let permit = copies.ask(&name, CopyRequest::Promote);
-                        return act_on_copy(driver.with(context.env), action, permit, timeout)
+                        let driver = driver.with(context.env);
+                        return Box::pin(act_on_copy(driver, action, permit, timeout, budget))
                             .await;
                     }
                     (Work::Data(_), _) => return Verdict::NotRunning,
@@ -462,13 +467,14 @@ async fn act_on_copy(
     action: Action,
     copy: impl Future<Output = Result<Permit, CopyError>>,
     time: Duration,
+    stop_budget: Duration,
 ) -> Verdict {
     let result = match action {
         Action::Probe | Action::Monitor => driver.position(time).await.map(|copy| {
             if copy.role == CopyRole::Primary { Verdict::Ok } else { Verdict::NotRunning }
         }),
         Action::Stop | Action::Drain => {
-            driver.run(&CopyStep::Demote, time).await.map(|_| Verdict::Ok)
+            driver.demote(time, stop_budget).await.map(|()| Verdict::Ok)
         }
         Action::Start => {
             let until = Instant::now() + time;
@@ -478,9 +484,12 @@ async fn act_on_copy(
                 Err(error) => return Verdict::Failed { why: error.to_string(), fatal: true },
             };
             let left = until.saturating_duration_since(Instant::now());
-            driver.run(&CopyStep::Promote(permit.timeline), left).await.map(|_| Verdict::Ok)
+            driver.promote(permit.timeline, left).await.map(|()| Verdict::Ok)
         }
     };
+    if action == Action::Monitor && matches!(result, Ok(Verdict::Ok)) {
+        driver.rearm(time).await;
+    }
     result.unwrap_or_else(|error| Verdict::Failed { why: error.to_string(), fatal: false })
 }
 

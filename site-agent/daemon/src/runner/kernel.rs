@@ -14,17 +14,22 @@ fn is_member(work: &Work) -> bool {
     matches!(work, Work::Resource(_) | Work::Removed(Removed::Resource(_)))
 }
 
+/// A store needs the lease too, but only its driver proves its demotion.
+fn has_cgroup(work: &Work) -> bool {
+    is_member(work) || matches!(work, Work::Data(_))
+}
+
 impl Service {
     /// `None` if the ticket has no resource that could get a cgroup.
     pub(super) fn ticket_directory(&self, index: usize) -> Option<TicketDirectory> {
         let setting = &self.full[index].setting;
-        setting.specs.iter().any(is_member).then(|| self.kernel.directory(&setting.name))
+        setting.specs.iter().any(has_cgroup).then(|| self.kernel.directory(&setting.name))
     }
 
     /// An urgent stop keeps the last lease. So does a restarted agent that has no order yet.
     pub(super) fn publish_lease(&mut self, index: usize) {
         let (setting, machine) = (&self.full[index].setting, &self.full[index].machine);
-        if !setting.specs.iter().any(is_member) {
+        if !setting.specs.iter().any(has_cgroup) {
             return;
         }
         let term = machine.term().0;

@@ -200,11 +200,8 @@ impl Service {
         self.scanning = true;
         let mut names = std::mem::take(&mut self.scan_wanted);
         let (config, executor) = (self.options.config.clone(), self.executor.clone());
-        let settings = self.full.iter().map(|full| &full.setting);
-        let stores = settings.filter(|setting| !setting.copies.is_empty());
-        let stores: Vec<_> = stores.map(|setting| setting.name.clone()).collect();
         self.tasks.spawn_blocking(move || {
-            names.retain(|name| stores.contains(name) || tag::is_needed(executor.settings(), name));
+            names.retain(|name| tag::is_needed(executor.settings(), name));
             Done::Processes(processes::of_tickets(&config, &names))
         });
     }

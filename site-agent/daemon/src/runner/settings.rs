@@ -7,6 +7,7 @@ use tierce_config::{
     AddressConfig, DataConfig, DnsConfig, GateConfig, ResourceConfig, RouteConfig, Span,
     TicketConfig,
 };
+use tierce_containment::Registry;
 use tierce_enforcement::limits::STOP_TIMEOUT;
 use tierce_enforcement::runner::{PartPlan, Plan};
 use tierce_executor::{ResourceSpec, Settings as ExecutorSettings};
@@ -167,8 +168,12 @@ impl Setting {
             let plan = PartPlan {
                 name: "the primary".to_owned(),
                 start_timeout: data.start_timeout.map_or(limits::PROMOTE_TIMEOUT, Duration::from),
-                // A driver escalates within its timeout, so more time would only add to the outage.
-                stop_timeout: stop_budget,
+                // Only the registry tells a slow demotion that its lease runs out.
+                stop_timeout: if Registry::is_available() {
+                    data.demote_timeout()
+                } else {
+                    stop_budget
+                },
                 monitor_timeout: limits::MONITOR_TIMEOUT,
                 monitor_interval: Some(limits::PRIMARY_MONITOR),
                 is_cluster: false,

@@ -5,7 +5,7 @@
 //!
 //! 1. shuts the gate;
 //! 2. stops all resources in reverse order, and kills their cgroups halfway through the budget;
-//! 3. kills the ticket's remaining processes, except a demoted store that keeps its data in memory;
+//! 3. kills the processes that have no cgroup, except a demoted store with its data in memory;
 //! 4. repeats each stop that has failed, and probes every resource.
 //!
 //! It exits with 0 only if each stop has succeeded and no resource runs. The guard takes that as
@@ -100,7 +100,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
             // Also before the mount: a frozen agent may allow it when it wakes.
             Work::Root => return Err(still(work.id(), super::root::MOUNTED.to_owned())),
             Work::Data(data) => {
-                let demoted = Driver::new(config, name, data).run(&CopyStep::Demote, budget).await;
+                let demoted = Driver::new(config, name, data).demote(budget, budget).await;
                 not_demoted = demoted.err().map(|why| still(work.id(), why.to_string()));
             }
             Work::Removed(_) => {} // only a running agent has such parts
@@ -118,7 +118,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     // overtaken the demotion, so the store is demoted once more.
     let data = config.ticket(name).and_then(|ticket| ticket.data.as_ref());
     let demoted = data.filter(|_| not_demoted.is_none());
-    if (data.is_some() || has_tagged_resources)
+    if (not_demoted.is_some() || has_tagged_resources)
         && sweep(config, name, |pid| demoted.is_some() && processes::keeps_data(pid))
         && let Some(data) = demoted
         && let driver = Driver::new(config, name, data)

@@ -140,7 +140,8 @@ impl Trial {
                     return Err(TrialError::NoSnapshots(data.driver.to_string()));
                 }
                 Work::Data(data) => {
-                    let driver = Driver::new(config, &ticket.name, data).with(env.clone());
+                    let driver =
+                        Driver::new(config, &ticket.name, data).unregistered().with(env.clone());
                     trial.data = Some(TrialData { driver, timeout: plan.start_timeout });
                 }
                 Work::Resource(spec) => {

@@ -60,11 +60,38 @@ within() {
 # Sets `pids` to the server's processes. They all work in the data directory. If that was moved or
 # deleted, the first one still has its name as an argument. A file with a process number proves
 # nothing: it may be stale, and children can outlive that process.
+#
+# A directory has only one server. So /proc is searched only if the cgroup has none.
 running() {
+	local file members=()
+	if [[ -v candidates ]]; then
+		# shellcheck disable=SC2086 # a list of paths
+		find_server $candidates && return 0
+		return 1
+	fi
+	if [[ -v TIERCE_CGROUP ]]; then
+		for file in "$TIERCE_CGROUP"/{,*/}cgroup.procs; do
+			mapfile -t -O "${#members[@]}" members 2>/dev/null <"$file" || true
+		done
+		if find_server "${members[@]/#//proc/}"; then
+			[[ $action != demote ]] || demotes_in_cgroup=true
+			return 0
+		fi
+		! $demotes_in_cgroup || return 1
+		[[ $action != position && $action != start ]] || ! has_shut_down || return 1
+	fi
+	find_server /proc/[0-9]*
+}
+action=${1:-} demotes_in_cgroup=false
+
+# A driver redefines this if its files show a clean shutdown. A demotion never relies on it.
+has_shut_down() { false; }
+
+# Sets `pids` to those of these folders in /proc that belong to the server.
+find_server() {
 	local process name words
 	pids=()
-	# shellcheck disable=SC2086 # a list of paths, or a pattern
-	for process in ${candidates-/proc/[0-9]*}; do
+	for process; do
 		read -r name 2>/dev/null <"$process/comm" || continue
 		[[ " $programs " == *" $name "* ]] || continue
 		mapfile -t -d '' words 2>/dev/null <"$process/cmdline" || continue
@@ -78,6 +105,15 @@ running() {
 		fi
 	done
 	((${#pids[@]}))
+}
+
+# Anybody can imitate the server's arguments, but not enter its directory.
+print_processes() {
+	local pid
+	running || true
+	for pid in "${pids[@]}"; do
+		[[ ! /proc/$pid/cwd -ef $directory ]] || echo "$pid"
+	done
 }
 
 # Sends a signal to `pids`. Fails if one of them belongs to another user.
@@ -123,6 +159,7 @@ run_unprivileged() {
 
 # Takes the driver's arguments, and returns only in a process of the store's user.
 drop_privileges() {
+	[[ $action != processes ]] || { print_processes && exit; }
 	if ! $privileged; then
 		[[ ! -e $directory || -r $directory ]] || fail "the user $user cannot read $directory"
 		return

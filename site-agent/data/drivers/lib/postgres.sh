@@ -9,6 +9,8 @@ declare -F fail >/dev/null || source "${BASH_SOURCE[0]%/*}/common.sh"
 
 read_directory ""
 user=${TIERCE_PARAM_user:-postgres} programs="postgres postmaster" directory_option="-D "
+# Each start removes the statistics file, and only a clean shutdown writes it.
+has_shut_down() { [[ ! -e $directory/postmaster.pid && -e $directory/pg_stat/pgstat.stat ]]; }
 read_secret "${TIERCE_PARAM_curl_config:-}"
 drop_privileges "$@"
 
@@ -210,6 +212,7 @@ demote() {
 	stop "$TIERCE_TIMEOUT_MS"
 	if [[ ! -e $directory/standby.signal && -e $directory/PG_VERSION ]]; then
 		mark_standby || true
+		demotes_in_cgroup=false
 		stop "$TIERCE_TIMEOUT_MS"
 	fi
 }

@@ -1,12 +1,13 @@
 //! Gives a resource its cgroup before it starts (C1), and checks that it stays there (C2).
 
 use std::io;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::pin::Pin;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tierce_containment::{Cgroup, Entrance, hierarchy};
+use tierce_containment::{Cgroup, Entrance, Replica, hierarchy};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -31,14 +32,53 @@ enum CgroupError {
 }
 
 /// The way of one action into its resource's cgroup.
-#[derive(Default)]
-struct Admission {
+#[derive(Debug, Default)]
+pub struct Admission {
     entrance: Option<Entrance>,
     /// systemd creates a scope only for an existing process. This one ends with its input.
     placeholder: Option<Child>,
 }
 
+impl Admission {
+    /// Admits an action to a cgroup that systemd does not manage.
+    pub fn direct(cgroup: &Cgroup) -> io::Result<Self> {
+        Ok(Self { entrance: Some(cgroup.entrance()?), placeholder: None })
+    }
+
+    /// Makes `command` start in the cgroup. `self` must live until it has started.
+    pub fn apply(&mut self, command: &mut std::process::Command) {
+        let Some(entrance) = self.entrance.take() else { return };
+        // SAFETY: `enter` makes one system call, and neither allocates nor locks.
+        unsafe { command.pre_exec(move || entrance.enter()) };
+    }
+}
+
 impl Executor {
+    /// Makes `command` start in a replica's cgroup, with ordinary priority, umask and OOM score.
+    /// The result must live until it has started. `None`: it gets no cgroup, and the log says why.
+    pub async fn confine_replica(
+        &self,
+        replica: &Replica,
+        command: &mut std::process::Command,
+    ) -> Option<Admission> {
+        let mut admission = self.admit_replica(replica).await?;
+        admission.apply(command);
+        crate::command::reset_attributes(command, Action::Start);
+        Some(admission)
+    }
+
+    async fn admit_replica(&self, replica: &Replica) -> Option<Admission> {
+        let (settings, id) = (self.settings(), replica.id());
+        let open = Box::pin(async {
+            if settings.drop_in_dir().is_some() {
+                self.0.systemd.start_own_slice(settings, id).await?;
+            }
+            self.open(id, &replica.create_cgroup()?).await
+        });
+        let result = timeout(SYSTEMD_ANSWER, open).await.unwrap_or_else(|late| Err(late.into()));
+        result.inspect_err(|error| tracing::info!(resource = id, %error, "it gets no cgroup")).ok()
+    }
+
     /// Runs an action, in the resource's cgroup if it can leave a daemon.
     pub(super) async fn run_confined(
         &self,
@@ -99,18 +139,27 @@ impl Executor {
         match action {
             Action::Start | Action::MigrateFrom if tickets.is_empty() => {
                 membership.forget();
-                return Ok(Admission::default());
+                if !has_run {
+                    membership.set_promotion_tickets(&[])?;
+                }
+                if !membership.is_replica() {
+                    return Ok(Admission::default());
+                }
             }
             Action::Start | Action::MigrateFrom => self.enroll(spec, tickets, has_run).await?,
             Action::Promote => membership.set_promotion_tickets(tickets)?,
             _ => {}
+        }
+        // A demotion must not wait for systemd.
+        if matches!(action, Action::Start | Action::Promote) && membership.is_replica() {
+            return Ok(self.admit_replica(&membership.replica()).await.unwrap_or_default());
         }
         if action.may_leave_daemon()
             && self.settings().unit(&spec.agent).is_none()
             && let Some(member) = membership.member()
             && let Some(cgroup) = &member.cgroup
         {
-            match self.open(spec, cgroup).await {
+            match self.open(&spec.id, cgroup).await {
                 Ok(admission) => return Ok(admission),
                 Err(error) => tracing::warn!(resource = spec.id, %error, "cannot enter its cgroup"),
             }
@@ -172,10 +221,10 @@ impl Executor {
         locate(&timeout(DEFAULT_TIMEOUT, slice).await??)
     }
 
-    async fn open(&self, spec: &ResourceSpec, parent: &Cgroup) -> Result<Admission, CgroupError> {
+    async fn open(&self, id: &str, parent: &Cgroup) -> Result<Admission, CgroupError> {
         let settings = self.settings();
         if settings.drop_in_dir().is_none() {
-            return Ok(Admission { entrance: Some(parent.entrance()?), placeholder: None });
+            return Ok(Admission::direct(parent)?);
         }
         let mut command = Command::new("cat");
         command.env_clear().env("PATH", &settings.path).current_dir("/").kill_on_drop(true);
@@ -183,7 +232,7 @@ impl Executor {
         #[expect(clippy::disallowed_methods, reason = "systemd needs the id of the live process")]
         let placeholder = command.spawn()?;
         let pid = placeholder.id().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
-        self.0.systemd.start_scope(settings, &spec.id, pid).await?;
+        self.0.systemd.start_scope(settings, id, pid).await?;
         let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
         let path = cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
         let scope = locate(Path::new(path))?;
@@ -206,6 +255,9 @@ impl Executor {
             _ if outcome.cancelled || !membership.is_eligible() => {}
             (Action::Stop | Action::Demote, Status::Ok | Status::NotRunning) => {
                 membership.set_promotion_tickets(&[])?;
+                if action == Action::Stop && membership.is_replica() {
+                    membership.replica().remove_cgroups();
+                }
             }
             // An unfinished start may have mounted, and the next stop then needs the network.
             (Action::Stop, _)

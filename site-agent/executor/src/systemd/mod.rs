@@ -365,8 +365,18 @@ impl Systemd {
     ) -> Result<PathBuf, UnitError> {
         let slice = match settings.unit(&spec.agent) {
             Some(unit) => Box::pin(self.ensure_claim(settings, &unit, tickets)).await?,
-            None => Registry::new(&settings.owner).slice_name(&spec.id),
+            None => return self.start_own_slice(settings, &spec.id).await,
         };
+        self.with_manager(|manager| async move { manager.start_slice(&slice).await }).await
+    }
+
+    /// The same for a resource that is no unit.
+    pub(crate) async fn start_own_slice(
+        &self,
+        settings: &Settings,
+        resource: &str,
+    ) -> Result<PathBuf, UnitError> {
+        let slice = Registry::new(&settings.owner).slice_name(resource);
         self.with_manager(|manager| async move { manager.start_slice(&slice).await }).await
     }
 

@@ -7,6 +7,7 @@
 //! - The holder of the lease has a [`Publisher`] for each ticket.
 //! - The executor calls [`Registry::enroll`] before a start, and [`Registry::withdraw`] after the
 //!   proof of a stop.
+//! - A [`Replica`] is enrolled only while it may be the primary.
 //! - The guard kills through a [`TicketDirectory`], which never allocates.
 //! - Each start of a unit first compares [`TicketDirectory::lease`] with the clock.
 //!
@@ -20,6 +21,7 @@ mod descendants;
 mod lease;
 mod no_alloc;
 mod registry;
+mod replica;
 mod rule;
 mod sockets;
 mod ticket;
@@ -33,6 +35,7 @@ use nix::errno::Errno;
 pub use cgroup::{Cgroup, Entrance, hierarchy};
 pub use lease::Publisher;
 pub use registry::{Enrollment, Member, Registry, Repair};
+pub use replica::Replica;
 pub use ticket::TicketDirectory;
 pub use tierce_enforcement::lease::Lease;
 

@@ -181,9 +181,23 @@ impl Registry {
         let _lock = CHANGES.lock();
         let Some(member) = self.member(resource)? else { return Ok(()) };
         let is_ours = |cgroup: &Cgroup| cgroup.path().extension().is_none();
-        if let Some(cgroup) = member.cgroup.filter(is_ours) {
+        if let Some(cgroup) = member.cgroup.clone().filter(is_ours) {
             cgroup.remove().map_err(Error::at(cgroup.path()))?;
         }
+        self.remove_entries(&member)
+    }
+
+    /// Forgets a member whose processes may run on, and detaches its rules.
+    pub(crate) fn release(self, member: &Member) -> Result<(), Error> {
+        let _lock = CHANGES.lock();
+        detach_rules(member)?;
+        self.remove_entries(member)?;
+        // A repair in another process may have attached them again.
+        detach_rules(member)
+    }
+
+    fn remove_entries(self, member: &Member) -> Result<(), Error> {
+        let resource = &member.resource;
         let links = member.tickets.iter().map(|ticket| self.link_path(ticket, resource));
         links
             .chain([self.record_path(resource), self.unverified_path(resource)])
@@ -250,6 +264,10 @@ impl Registry {
                 Err(error) => return Some((String::new(), Err(error))),
             };
             match self.apply(&member) {
+                // Another process has released it meanwhile.
+                Ok(now) if now.repairs.contains(&Repair::Rule) && !path.exists() => {
+                    detach_rules(&member).err().map(|error| (member.resource, Err(error)))
+                }
                 Ok(now) if now.repairs.is_empty() && (!has_rule || now.unconfined.is_none()) => {
                     None
                 }
@@ -349,6 +367,15 @@ impl Registry {
 
     fn link_path(self, ticket: &str, resource: &str) -> PathBuf {
         self.ticket(ticket).path().join("members").join(self.file_name(resource))
+    }
+}
+
+fn detach_rules(member: &Member) -> Result<(), Error> {
+    let cgroup = member.cgroup.as_ref().filter(|cgroup| cgroup.path().exists());
+    match cgroup.map_or(Ok(false), |cgroup| rule::apply(cgroup, &[])) {
+        // Another process was faster.
+        Err(Error::Bpf(nix::errno::Errno::ENOENT)) => Ok(()),
+        result => result.map(drop),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The egress rule (C7). A cgroup has one for each of its tickets.
 //!
 //! ```text
+//! pass if the receiver is a local TCP socket in cgroup.exempt
 //! generation = ticket.generation + cgroup.generation
 //! if the packet belongs to a connection:
 //!     its first packet stamps the socket with the generation
@@ -86,7 +87,8 @@ fn parse_clock_offset(offsets: &str) -> i64 {
 pub(crate) struct Rule {
     program: Program,
     lease_id: u32,
-    generation: Variables<1>,
+    /// The generation, and the id of the exempt cgroup or zero.
+    generation: Variables<2>,
     stamps: OwnedFd,
 }
 
@@ -113,8 +115,14 @@ impl Rule {
 
     /// The connections that have sent so far never send again.
     pub(crate) fn mute_connections(&self) -> Result<(), Error> {
-        let [generation] = self.generation.get()?;
-        Ok(self.generation.set([generation + 1])?)
+        let [generation, exempt] = self.generation.get()?;
+        Ok(self.generation.set([generation + 1, exempt])?)
+    }
+
+    /// Lets packets reach the local TCP sockets of the cgroup with this id, also after the lease.
+    pub(crate) fn exempt_peers_in(&self, cgroup_id: u64) -> Result<(), Error> {
+        let [generation, _] = self.generation.get()?;
+        Ok(self.generation.set([generation, cgroup_id])?)
     }
 }
 
@@ -137,17 +145,22 @@ pub(crate) fn apply(cgroup: &Cgroup, leases: &[LeaseMap]) -> Result<bool, Error>
 }
 
 pub(crate) fn load(lease: &LeaseMap) -> Result<Program, Error> {
-    let generation = Variables::<1>::create(GENERATION_NAME)?;
+    let generation = Variables::<2>::create(GENERATION_NAME)?;
     let stamps = bpf::create_socket_storage("tierce_stamps")?;
     Ok(Program::load(PROGRAM_NAME, &assemble(&lease.variables.fd, &generation.fd, &stamps))?)
 }
 
 fn assemble(lease: &OwnedFd, generation: &OwnedFd, stamps: &OwnedFd) -> Vec<Instruction> {
     // The kernel's helper functions.
+    const SKB_LOAD_BYTES: i32 = 26;
+    const SK_LOOKUP_TCP: i32 = 84;
+    const SK_RELEASE: i32 = 86;
     const SK_FULLSOCK: i32 = 95;
     const SK_STORAGE_GET: i32 = 107;
     const KTIME_GET_BOOT_NS: i32 = 125;
+    const SK_CGROUP_ID: i32 = 128;
     // Offsets in `struct __sk_buff` and `struct bpf_sock`.
+    const PACKET_PROTOCOL: i16 = 16;
     const PACKET_SOCKET: i16 = 168;
     const SOCKET_TYPE: i16 = 8;
     const SOCKET_STATE: i16 = 72;
@@ -155,12 +168,15 @@ fn assemble(lease: &OwnedFd, generation: &OwnedFd, stamps: &OwnedFd) -> Vec<Inst
     // Calls preserve these registers. They take their arguments in 1 to 5, and return in 0.
     const DEADLINE: u8 = 6;
     const GENERATION: u8 = 7;
+    const PACKET: u8 = 8;
+    const EXEMPT: u8 = 9;
     const STACK: u8 = 10;
 
     let op = Instruction::new;
     let set = |target, value| op(0xb7, target, 0, 0, value);
     let copy = |target, source| op(0xbf, target, source, 0, 0);
     let add = |target, source| op(0x0f, target, source, 0, 0);
+    let subtract = |target, source| op(0x1f, target, source, 0, 0);
     let load32 = |target, base, offset| op(0x61, target, base, offset, 0);
     let load64 = |target, base, offset| op(0x79, target, base, offset, 0);
     let store64 = |base, offset, source| op(0x7b, base, source, offset, 0);
@@ -179,6 +195,24 @@ fn assemble(lease: &OwnedFd, generation: &OwnedFd, stamps: &OwnedFd) -> Vec<Inst
     let drop_unless_equal = |left, right| jump(0x1d, left, right, 0, &[&verdict(0)]);
     let drop_unless_less = |left, right| jump(0xad, left, right, 0, &[&verdict(0)]);
 
+    // Without IP options, a packet's addresses and ports have the layout of `bpf_sock_tuple`.
+    let pass_if_exempt = |ethertype: u16, offset, size| {
+        let compare = [
+            &[store64(STACK, -8, 0), copy(1, 0), call(SK_CGROUP_ID), subtract(EXEMPT, 0)][..],
+            &[load64(1, STACK, -8), call(SK_RELEASE)],
+            &if_is(EXEMPT, 0, &[&verdict(1)]),
+        ]
+        .concat();
+        let find_receiver = [
+            &[copy(1, PACKET), set(2, offset), set(3, -48), add(3, STACK), set(4, size)][..],
+            &[call(SKB_LOAD_BYTES), copy(1, PACKET), set(2, -48), add(2, STACK), set(3, size)],
+            &[set(4, -1), set(5, 0), call(SK_LOOKUP_TCP)], // in the packet's network namespace
+            &if_is_not(0, 0, &[&compare]),
+        ]
+        .concat();
+        let check = if_is(1, i32::from(ethertype.to_be()), &[&find_receiver]);
+        [vec![load32(1, PACKET, PACKET_PROTOCOL)], check].concat()
+    };
     let check_stamp = [
         &map(1, stamps)[..],
         &[copy(2, 0), store64(STACK, -8, GENERATION), set(3, -8), add(3, STACK)],
@@ -194,7 +228,9 @@ fn assemble(lease: &OwnedFd, generation: &OwnedFd, stamps: &OwnedFd) -> Vec<Inst
         &value_of(2, lease)[..],
         &[load64(DEADLINE, 2, 0), load64(GENERATION, 2, 8)],
         &value_of(2, generation),
-        &[load64(2, 2, 0), add(GENERATION, 2), load64(1, 1, PACKET_SOCKET)],
+        &[load64(EXEMPT, 2, 8), load64(2, 2, 0), add(GENERATION, 2), copy(PACKET, 1)],
+        &if_is_not(EXEMPT, 0, &[&pass_if_exempt(0x0800, 12, 12), &pass_if_exempt(0x86dd, 8, 36)]),
+        &[load64(1, PACKET, PACKET_SOCKET)],
         &check_connection,
         &[call(KTIME_GET_BOOT_NS)],
         &drop_unless_less(0, DEADLINE),

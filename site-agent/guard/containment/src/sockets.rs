@@ -63,6 +63,14 @@ fn close_listed(
     connections.iter().try_for_each(|connection| netlink.destroy(connection))
 }
 
+/// Waits at most `timeout` until the connections that no process has open have sent their data.
+pub(crate) fn drain_orphans(stamps: BorrowedFd<'_>, timeout: Duration) -> io::Result<bool> {
+    let mut netlink = Netlink::open()?;
+    poll_until(timeout, || {
+        Ok(!netlink.list(stamps)?.iter().any(|c| c.is_orphan && c.has_queued_data))
+    })
+}
+
 /// Resets the connections that no process has open.
 pub(crate) fn destroy_orphans(stamps: BorrowedFd<'_>) -> io::Result<()> {
     let mut netlink = Netlink::open()?;

@@ -9,7 +9,9 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use tierce_containment::{Cgroup, Error, Lease, Member, Publisher, Registry, Repair, probe};
+use tierce_containment::{
+    Cgroup, Error, Lease, Member, Publisher, Registry, Repair, Replica, probe,
+};
 use tierce_sys::clock::boottime;
 use tierce_tests::skip;
 
@@ -246,4 +248,56 @@ fn a_repair_restores_what_was_removed() {
     let repairs = registry.repair().remove(0).1.unwrap().repairs;
     assert_eq!(repairs, [Repair::Cgroup, Repair::Rule, Repair::Membership]);
     assert!(!service.can_send() && registry.repair().is_empty());
+}
+
+impl Service {
+    /// Turns the resource into a replica that is about to be promoted.
+    fn arm_as_replica(&self) -> Replica {
+        self.registry.withdraw("db").unwrap();
+        let replica = Replica::new(self.registry, "db");
+        replica.arm(&self.member.tickets, Some(replica.create_cgroup().unwrap())).unwrap();
+        replica
+    }
+}
+
+#[test]
+fn a_demotion_keeps_connections_only_within_the_lease() {
+    let Some(mut service) = Service::enroll() else { return };
+    let (replica, ticket) = (service.arm_as_replica(), service.registry.ticket("web"));
+    assert!(!ticket.proves_stop(1), "a server may run outside the empty cgroup");
+    let (mut child, mut peer) = service.connect();
+    replica.disarm().unwrap();
+    service.publisher.publish(lease(1, Duration::ZERO)).unwrap();
+    assert_eq!(ticket.kill_all(), 0);
+    child.stdin.as_ref().unwrap().write_all(b"log").unwrap();
+    peer.read_exact(&mut [0; 3]).unwrap();
+
+    service.arm_as_replica();
+    child.stdin.as_ref().unwrap().write_all(b"late").unwrap();
+    assert!(is_silent(&peer));
+    replica.disarm().unwrap();
+    assert!(!other_end_exists(&peer) && service.can_send());
+    service.arm_as_replica();
+    assert_eq!((ticket.kill_contained(), ticket.kill_all()), (0, 1));
+    child.wait().unwrap();
+}
+
+#[test]
+fn a_muted_replica_reaches_only_its_control_cgroup() {
+    let Some(mut service) = Service::enroll() else { return };
+    let replica = service.arm_as_replica();
+    service.publisher.publish(lease(1, Duration::ZERO)).unwrap();
+    let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap();
+    let path = cgroups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap();
+    let original = Cgroup::at(tierce_containment::hierarchy().unwrap().join(path));
+    for (cgroup, is_exempt) in [(replica.open_control_cgroup().unwrap(), true), (original, false)] {
+        cgroup.entrance().unwrap().enter().unwrap();
+        for host in ["127.0.0.1", "::1"] {
+            let listener = TcpListener::bind((host, 0)).unwrap();
+            let (port, seconds) = (listener.local_addr().unwrap().port(), u8::from(is_exempt) * 20);
+            let script = format!("timeout {seconds}.5 bash -c ': >/dev/tcp/{host}/{port}'");
+            assert_eq!(service.spawn(&script).wait().unwrap().success(), is_exempt, "{host}");
+        }
+    }
+    replica.remove_cgroups();
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, geteuid};
-use tierce_containment::Registry;
+use tierce_containment::{Registry, Replica};
 use tierce_link::pki::MemberDir;
 use tierce_link::{Ca, Name, Role, Tenant};
 use tierce_ticket::timing::Profile;
@@ -492,7 +492,9 @@ fn end_all_of(dir: &Path) {
         std::thread::sleep(Duration::from_millis(10));
     }
     for site in SITES {
-        let _ = Registry::new(&dir.join(site).to_string_lossy()).purge(); // only root has one
+        let registry = Registry::new(&dir.join(site).to_string_lossy());
+        let _ = registry.purge(); // only root has one
+        Replica::of_ticket(registry, TICKET).remove_cgroups();
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod alerts;
 mod clients;
+mod containment;
 mod mariadb;
 mod nodes;
 mod patroni;

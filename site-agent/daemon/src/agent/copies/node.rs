@@ -257,6 +257,7 @@ impl Node {
             elected: permit.elected,
             driver: Driver::new(&config, ticket, data),
             stop_budget: t.stop_budget.map_or(most, Duration::from).min(most),
+            stop_timeout: data.demote_timeout(),
         };
         Ok((promotion, permit))
     }

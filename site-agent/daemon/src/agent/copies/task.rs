@@ -8,6 +8,9 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use serde::Deserialize;
+use tierce_executor::containment::{Containment, Reason};
+use tierce_executor::inventory::{Inventory, Resource};
+use tierce_executor::protection::Assessment;
 use tierce_ticket::data::{
     CopyManager, CopyRole, CopyScene, CopyStep, Duty, Lineage, MaxLoss, Observation, Rank, Rejoin,
 };
@@ -26,6 +29,9 @@ use crate::limits::{
 use crate::report::redactor;
 use crate::runner::RunPhase;
 use crate::shared::note;
+
+const OUTSIDE_CGROUP: &str = "it runs outside its cgroup, and may outlast the lease; move the \
+                              ticket, stop this server, and let Tierce or a unit start it";
 
 /// Runs until the file has no such copy on this machine any more.
 pub(super) async fn run(
@@ -163,6 +169,13 @@ impl Task {
         let known = self.known().await.filter(|known| known.phase != RunPhase::Stopping)?;
         let (mut seen, mut failed) = self.observe(driver).await;
         self.set_pace(&known, &seen);
+        let phase = self.known().await?.phase;
+        if let Some(problem) = self.reconcile_containment(driver, phase, seen.role)
+            && !failed
+        {
+            self.note_trouble(&problem);
+            failed = true;
+        }
         let mut tried = Vec::new();
         for _ in 0..COPY_STEPS {
             let known = self.known().await?;
@@ -197,6 +210,28 @@ impl Task {
             }
         }
         None
+    }
+
+    /// Lifts the rule of a primary that has ended without a demotion. Returns what to report.
+    fn reconcile_containment(
+        &self,
+        driver: &Driver,
+        phase: RunPhase,
+        role: CopyRole,
+    ) -> Option<String> {
+        let replica = driver.replica()?;
+        let member = replica.member()?;
+        if phase == RunPhase::Stopped && !matches!(role, CopyRole::Primary | CopyRole::Unknown) {
+            return replica.disarm().err().map(|error| format!("it cannot send: {error}"));
+        }
+        // Doctor reports a machine without cgroups.
+        (role == CopyRole::Primary && member.cgroup.is_none() && replica.cgroup().is_ok())
+            .then_some(())?;
+        let config = self.link.config();
+        let policy = config.protection_policy(config.ticket(self.name.as_str())?);
+        let resources = vec![Resource::new("primary", Containment::Uncontained(Reason::Adopted))];
+        let inventory = Inventory { resources, ..Inventory::default() };
+        Assessment { policy, inventory }.missing_choice().map(|_| OUTSIDE_CGROUP.to_owned())
     }
 
     /// An elected copy keeps its rank for a while if its state is unknown. A switchover restarts

@@ -18,7 +18,7 @@ use tierce_cluster::commands::SOCKET;
 use tierce_config::Config;
 use tierce_executor::turn;
 use tierce_sys::fs::AtomicWrite;
-use tierce_ticket::data::{CopyRole, CopyStep};
+use tierce_ticket::data::CopyRole;
 use tokio::time::timeout;
 
 use self::request::{Ping, Promote, ReportDemoted, call_agent};
@@ -91,6 +91,8 @@ pub(crate) struct Promotion {
     pub(crate) elected: bool,
     pub(crate) driver: Driver,
     pub(crate) stop_budget: Duration,
+    /// The time for a demotion while the lease is renewed.
+    pub(crate) stop_timeout: Duration,
 }
 
 /// The files of one ticket. They lie beside the node's socket.
@@ -233,6 +235,7 @@ async fn is_well(files: &Files, time: Duration) -> Result<bool, PrimaryError> {
     match seen.map(|seen| (seen.role, seen.elected)) {
         Ok((CopyRole::Primary, _)) => {
             files.election.end();
+            promotion.driver.rearm(time).await;
             Ok(true)
         }
         Ok((CopyRole::Standby, Some(true))) => Ok(false),
@@ -279,7 +282,7 @@ async fn start(
     let written = AtomicWrite::durable().write(&files.promotion, &text);
     written.map_err(unwritten)?;
     let driver = promotion.driver.with([("TIERCE_TERM".to_owned(), term.to_owned())].into());
-    driver.run(&CopyStep::Promote(promotion.timeline), time).await?;
+    driver.promote(promotion.timeline, time).await?;
     Ok(())
 }
 
@@ -291,7 +294,11 @@ async fn stop(
 ) -> Result<(), PrimaryError> {
     let Some(promotion) = files.read()? else { return Ok(()) };
     let lock = turn(&files.lock, DEMOTE_WAIT.min(promotion.stop_budget / 4)).await;
-    promotion.driver.run(&CopyStep::Demote, time.min(promotion.stop_budget)).await?;
+    let Promotion { driver, stop_budget, stop_timeout, .. } = promotion;
+    let has_lease = driver.replica().is_some_and(|r| r.member().is_some() && !r.is_muted());
+    // The driver's last measure must come before the operation's timeout, which fences the node.
+    let time = if has_lease { stop_timeout.min(time * 9 / 10) } else { stop_budget.min(time) };
+    driver.demote(time, stop_budget).await?;
     let _ = std::fs::remove_file(&files.promotion); // the guard's stop may have come first
     drop(lock);
     // The next primary waits for the final position.

@@ -274,7 +274,14 @@ impl Systemd {
             permit::grant(root, &settings.owner, tickets)?;
         }
         let (owner, name, list) = (settings.owner.clone(), root.to_owned(), tickets.join(" "));
-        let drop_ins = blocking(move || DropIns::new(&owner, &name, &list, &group)).await;
+        let mut drop_ins = blocking(move || DropIns::new(&owner, &name, &list, &group)).await;
+        // A template's drop-in would also bind an instance that is a resource of its own.
+        let others = self.claims().configured.clone();
+        for (prefix, instance) in
+            others.keys().filter(|name| *name != root).filter_map(|name| name.split_once('@'))
+        {
+            drop_ins.texts.remove(&format!("{prefix}@.{}", split_name(instance).1));
+        }
         state.claims.insert(root.to_owned(), Claim { tickets: tickets.to_vec(), drop_ins });
         Ok(())
     }

@@ -71,8 +71,13 @@ impl DropIns {
                 _ => member.unit.name.clone(),
             };
             let joins = configured_slice(&member.unit, &leaf).is_none_or(|own| own == parent);
-            let settings = settings(root, group, member, joins.then_some(&slice));
-            texts.insert(name, format!("{header}{settings}"));
+            let own = settings(root, group, member, joins.then_some(&slice));
+            texts.insert(name, format!("{header}{own}"));
+            if let Some(template) = owned_template(group, member) {
+                let instance = Member { role: Role::Auxiliary, ..member.clone() };
+                let common = settings(root, group, &instance, joins.then_some(&slice));
+                texts.insert(template, format!("{header}{common}"));
+            }
         }
         let policy = |unit: &Unit| Some((unit.name.clone(), configured_value(unit, "Restart")?));
         Self {
@@ -82,6 +87,15 @@ impl DropIns {
             restart_policies: group.units().filter_map(policy).collect(),
         }
     }
+}
+
+/// The member's template, if that makes each future instance a part of the group.
+fn owned_template(group: &Group, Member { unit, role }: &Member) -> Option<String> {
+    let (prefix, _) = unit.name.split_once('@').filter(|_| *role != Role::Root)?;
+    let template = format!("{prefix}@.{}", unit.kind());
+    let files = own_files(unit).rev().filter(|path| path.contains(&template));
+    let owners = files.flat_map(fs::read_to_string).find_map(|text| last_value(&text, "PartOf"))?;
+    owners.split(' ').all(|owner| group.contains(owner)).then_some(template)
 }
 
 /// The last part of the name of a resource's slice.
@@ -96,6 +110,8 @@ fn settings(root: &str, group: &Group, member: &Member, slice: Option<&str>) -> 
     let section = match unit.kind() {
         "service" => format!("[Service]\n{slice}Restart=no\nRestartForceExitStatus=\n"),
         "socket" => format!("[Socket]\n{slice}"),
+        // Each site has its own stamp of the last run, so a new holder would repeat that job.
+        "timer" => "[Timer]\nPersistent=no\n".to_owned(),
         _ => String::new(),
     };
     let on_failure = member.failure_marker().map(|marker| format!("OnFailure={marker}\n"));
@@ -105,7 +121,8 @@ fn settings(root: &str, group: &Group, member: &Member, slice: Option<&str>) -> 
     // With one shared check, a slow stop of any unit would delay the starts of all others.
     format!(
         "X-TierceDisable={disable}\nConditionPathExists={}\nRequires=tierce-lease@%n.service\n\
-         After=tierce-lease@%n.service\nBefore={RESOURCES_TARGET}\n{section}",
+         After=tierce-lease@%n.service\nBefore={RESOURCES_TARGET}\nRefuseManualStart=no\n\
+         RefuseManualStop=no\n{section}",
         permit::path(root).display()
     )
 }

@@ -545,7 +545,7 @@ fn an_unreadable_start_record_keeps_the_guard_from_confirming_a_stop() {
     let place = RunnerPlace::new("off", &dummies(&["a", "b"]));
     drop(running_agent(&place));
     let state = tierce_agent::runner::executor_settings(&place.config()).rsctmp;
-    let record = state.join("tierce-has-run/paris/b");
+    let record = state.join("tierce-records/paris/b");
     let intact = std::fs::read(&record).unwrap();
     let stop = || runtime().block_on(tierce_agent::runner::stop_ticket(&place.config(), "web"));
     // Only the record knows b after its removal from the file, or after a change of its parameters.

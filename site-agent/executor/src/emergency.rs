@@ -5,6 +5,7 @@
 //! [`EmergencyStop::confirm`]. Only that result says that nothing runs. At every kind of site:
 //!
 //! - A failure does not keep the other resources from being stopped.
+//! - A failed stop is repeated at least once, and until the deadline.
 //! - A probe never replaces the stop of a resource that has run.
 //! - A probe that finds the resource running refutes a successful stop.
 //! - The kill of a contained resource needs no probe.
@@ -13,32 +14,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::limits::{DEFAULT_TIMEOUT, EMERGENCY_RETRY};
+use crate::limits::EMERGENCY_RETRY;
 use crate::record::{ResourceRecord, UnreadableRecord};
 use crate::{Action, Context, Error, Executor, Outcome, ResourceSpec, Status};
-
-/// The process that has started the resources. It determines what proves a stop.
-#[derive(Clone, Copy, Debug)]
-pub enum StartedBy {
-    /// The agent. The caller kills the ticket's remaining processes before it confirms. Failed
-    /// stops are then repeated once, and a probe must find each resource stopped.
-    Agent,
-    /// A node of Tierce's own cluster. A resource agent may call the frozen node from its monitor,
-    /// so a probe that fails or times out leaves a successful stop valid. Only a probe that finds
-    /// the resource running refutes it.
-    Node {
-        /// The time for all probes together. They must not use up the time of the stops.
-        probe_budget: Duration,
-    },
-    /// Pacemaker. A probe must confirm each stop. A resource that needs the ticket only for its
-    /// promotion is demoted. A service unit is killed shortly before the deadline.
-    Pacemaker {
-        /// Failed stops are repeated until then, and no action lasts longer.
-        deadline: Instant,
-    },
-}
 
 /// The reason why one resource does not count as stopped.
 #[derive(Debug, thiserror::Error)]
@@ -63,12 +43,16 @@ pub enum StopFailure {
 pub struct MayStillRun(pub Vec<StopFailure>);
 
 #[derive(Debug)]
+enum Progress {
+    Failed(StopFailure),
+    AwaitsProbe,
+    Proven,
+}
+
+#[derive(Debug)]
 struct Target {
+    record: ResourceRecord,
     spec: ResourceSpec,
-    demote: bool,
-    active: bool,
-    /// Its empty cgroup has proved its stop.
-    killed: bool,
 }
 
 /// The stop of one ticket's resources on this machine.
@@ -76,9 +60,10 @@ struct Target {
 #[must_use = "only `confirm` says whether the resources have stopped"]
 pub struct EmergencyStop<'a> {
     executor: &'a Executor,
-    started_by: StartedBy,
+    deadline: Instant,
+    probe_budget: Option<Duration>,
     env: BTreeMap<String, String>,
-    attempts: Vec<(Target, Result<(), StopFailure>)>,
+    targets: Vec<(Target, Progress)>,
     /// No retry can mend these.
     bad_records: Vec<StopFailure>,
 }
@@ -88,155 +73,131 @@ impl<'a> EmergencyStop<'a> {
     /// the ticket and that the caller could not read.
     pub fn new(
         executor: &'a Executor,
-        started_by: StartedBy,
+        deadline: Instant,
         env: BTreeMap<String, String>,
         unreadable: Vec<UnreadableRecord>,
     ) -> Self {
         let bad_records = unreadable.into_iter().map(StopFailure::UnreadableRecord).collect();
-        Self { executor, started_by, env, attempts: Vec::new(), bad_records }
+        Self { executor, deadline, probe_budget: None, env, targets: Vec::new(), bad_records }
     }
 
-    /// Tries once to stop a configured resource, within the timeouts of `spec`.
-    pub async fn stop(&mut self, spec: ResourceSpec) {
-        self.attempt(Target { spec, demote: false, active: true, killed: false }).await;
+    /// For monitors that may call the frozen manager. All probes then share `budget`, and one that
+    /// fails or times out leaves a successful stop valid.
+    pub fn with_probe_budget(self, budget: Duration) -> Self {
+        Self { probe_budget: Some(budget), ..self }
     }
 
-    /// Tries once to stop a recorded resource, and returns whether this attempt has succeeded.
-    pub async fn stop_recorded(&mut self, record: &ResourceRecord) -> bool {
-        let demote = record.promoted && matches!(self.started_by, StartedBy::Pacemaker { .. });
+    /// Tries once to stop a resource. Each of its actions has the record's `stop_timeout`.
+    pub async fn stop(&mut self, record: ResourceRecord) {
         match record.spec() {
             Ok(spec) => {
-                self.attempt(Target { spec, demote, active: record.active, killed: false }).await
+                let target = Target { record, spec };
+                // Another manager lists all that it could start. A unit's stop ends its permit.
+                let may_be_idle = self.executor.settings().is_foreign
+                    && !target.record.active
+                    && !self.executor.is_unit(&target.record);
+                let progress = if may_be_idle && self.probe(&target).await.is_ok() {
+                    Progress::Proven
+                } else {
+                    self.attempt(&target).await
+                };
+                self.targets.push((target, progress));
             }
             Err(error) => {
-                self.bad_records.push(StopFailure::InvalidRecord(record.id.clone(), error.into()));
-                false
+                self.bad_records.push(StopFailure::InvalidRecord(record.id, error.into()))
             }
         }
     }
 
-    /// Repeats failed stops as [`StartedBy`] describes. `Ok` proves that none of the resources
-    /// runs, or holds the role that needs the ticket.
+    /// Repeats the failed stops, and probes the resources. `Ok` proves that none of them runs, or
+    /// holds the role that needs the ticket.
     pub async fn confirm(mut self) -> Result<(), MayStillRun> {
-        match self.started_by {
-            StartedBy::Agent => {
-                self.retry_failed().await;
-                for (target, result) in std::mem::take(&mut self.attempts) {
-                    let result = if result.is_ok() { self.verify(&target).await } else { result };
-                    self.attempts.push((target, result));
+        let mut targets = std::mem::take(&mut self.targets);
+        loop {
+            for (target, progress) in &mut targets {
+                if matches!(progress, Progress::Failed(_)) {
+                    *progress = self.attempt(target).await;
                 }
             }
-            // The caller has released the resources' locks. The guard repeats the whole command.
-            StartedBy::Node { .. } => {}
-            StartedBy::Pacemaker { deadline } => {
-                while self.attempts.iter().any(|(_, result)| result.is_err())
-                    && Instant::now() + EMERGENCY_RETRY <= deadline
-                {
-                    sleep(EMERGENCY_RETRY).await;
-                    self.retry_failed().await;
+            for (target, progress) in &mut targets {
+                if matches!(progress, Progress::AwaitsProbe) {
+                    *progress = self.verify(target).await;
                 }
             }
+            if targets.iter().all(|(_, progress)| matches!(progress, Progress::Proven))
+                || Instant::now() + EMERGENCY_RETRY > self.deadline
+            {
+                break;
+            }
+            sleep(EMERGENCY_RETRY).await;
         }
-        let failures = self.attempts.into_iter().filter_map(|(_, result)| result.err());
+        let failures = targets.into_iter().filter_map(|(_, progress)| match progress {
+            Progress::Failed(failure) => Some(failure),
+            _ => None,
+        });
         let failures: Vec<_> = failures.chain(self.bad_records).collect();
         if failures.is_empty() { Ok(()) } else { Err(MayStillRun(failures)) }
     }
 
-    async fn retry_failed(&mut self) {
-        for (target, result) in std::mem::take(&mut self.attempts) {
-            if result.is_ok() {
-                self.attempts.push((target, result));
-            } else {
-                self.attempt(target).await;
-            }
+    async fn attempt(&self, target: &Target) -> Progress {
+        let Target { record, spec } = target;
+        if record.active {
+            tracing::warn!(resource = spec.id, "its manager has not stopped it in time");
         }
-    }
-
-    async fn attempt(&mut self, mut target: Target) -> bool {
-        let result = self.try_stop(&mut target).await;
-        let has_succeeded = result.is_ok();
-        self.attempts.push((target, result));
-        has_succeeded
-    }
-
-    async fn try_stop(&mut self, target: &mut Target) -> Result<(), StopFailure> {
-        let (spec, started_by) = (&target.spec, self.started_by);
-        // An active resource may be stopping already, and a probe proves nothing during a stop.
-        if matches!(started_by, StartedBy::Pacemaker { .. })
-            && !target.active
-            && self.verify(target).await.is_ok()
-        {
-            return Ok(());
-        }
-        tracing::warn!(resource = spec.id, "its manager has not stopped it in time");
         // Many agents fail to demote an instance that is not promoted. Pacemaker stops it, too.
-        if !target.demote || !self.run(spec, Action::Demote).await.is_ok() {
-            let outcome = self.run(spec, Action::Stop).await;
-            target.killed = outcome.killed;
-            match (outcome.status, started_by) {
-                (Status::Ok, _)
-                | (Status::NotRunning, StartedBy::Agent | StartedBy::Pacemaker { .. }) => {}
-                (_, StartedBy::Agent) if self.executor.is_unusable(spec, &outcome) => {}
-                _ => return Err(StopFailure::Stop(spec.id.clone(), outcome.into())),
-            }
+        if self.demotes(target) && self.run(spec, Action::Demote).await.is_ok() {
+            return Progress::AwaitsProbe;
         }
-        match started_by {
-            // The agent's resources are probed after the caller has killed the starts under way.
-            StartedBy::Agent | StartedBy::Node { probe_budget: Duration::ZERO } => Ok(()),
-            _ => self.verify(target).await,
+        let outcome = self.run(spec, Action::Stop).await;
+        match outcome.status {
+            Status::Ok if outcome.killed => Progress::Proven,
+            Status::Ok | Status::NotRunning => Progress::AwaitsProbe,
+            _ if !record.active && self.executor.is_unusable(spec, &outcome) => {
+                Progress::AwaitsProbe
+            }
+            _ => Progress::Failed(StopFailure::Stop(spec.id.clone(), outcome.into())),
         }
     }
 
-    async fn verify(&mut self, target: &Target) -> Result<(), StopFailure> {
-        if target.killed {
-            return Ok(());
+    /// A demotion calls the cluster manager, so it needs one that is not the frozen process.
+    fn demotes(&self, target: &Target) -> bool {
+        target.record.promoted && self.executor.settings().is_foreign
+    }
+
+    async fn verify(&mut self, target: &Target) -> Progress {
+        let Err(failure) = self.probe(target).await else { return Progress::Proven };
+        // The stop has removed the record, and the next attempt needs it.
+        if let Err(error) = self.executor.records().assign(&target.record) {
+            tracing::error!(%error, "cannot record that a resource still runs");
         }
+        Progress::Failed(failure)
+    }
+
+    async fn probe(&mut self, target: &Target) -> Result<(), StopFailure> {
         let mut spec = target.spec.clone();
         // These describe the recorded action, and would hide from the agent that this is a probe.
         spec.params.retain(|name, _| !matches!(&**name, "CRM_meta_interval" | "CRM_meta_name"));
-        let began = Instant::now();
-        let outcome = self.run(&spec, Action::Monitor).await;
-        let is_stopped = match (&mut self.started_by, outcome.status) {
-            (StartedBy::Node { probe_budget }, status) => {
-                *probe_budget = probe_budget.saturating_sub(began.elapsed());
-                !status.is_running()
-            }
-            (_, Status::NotRunning) => true,
-            (StartedBy::Agent, _) => self.executor.is_unusable(&spec, &outcome),
-            // This status proves nothing about a resource that Pacemaker has seen running.
-            (StartedBy::Pacemaker { .. }, Status::NotInstalled) => !target.active,
-            (StartedBy::Pacemaker { .. }, status) => target.demote && status == Status::Ok,
+        let (began, limit) = (Instant::now(), self.probe_budget.unwrap_or(spec.timeouts.stop));
+        if self.probe_budget == Some(Duration::ZERO) {
+            return Ok(());
+        }
+        // Killing a probe can take seconds. The executor does that in the background.
+        let outcome = timeout(limit, self.run(&spec, Action::Monitor)).await;
+        let outcome = outcome.unwrap_or_else(|_| Outcome::timed_out(limit));
+        self.probe_budget = self.probe_budget.map(|left| left.saturating_sub(began.elapsed()));
+        let is_stopped = match outcome.status {
+            Status::NotRunning => true,
+            Status::Ok => self.demotes(target),
+            status if self.probe_budget.is_some() => !status.is_running(),
+            _ => self.executor.is_unusable(&spec, &outcome),
         };
         if is_stopped { Ok(()) } else { Err(StopFailure::Probe(spec.id, outcome.into())) }
     }
 
     async fn run(&self, spec: &ResourceSpec, action: Action) -> Outcome {
-        let probe = action == Action::Monitor;
-        let timeout = match self.started_by {
-            StartedBy::Pacemaker { deadline } => {
-                deadline.saturating_duration_since(Instant::now()).min(DEFAULT_TIMEOUT)
-            }
-            StartedBy::Node { probe_budget } if probe => probe_budget,
-            _ => spec.timeout(action),
-        };
-        let env = self.env.clone();
-        let context = Context { env, probe, timeout: Some(timeout), ..Context::default() };
-        let run = self.executor.run(spec, action, &context);
-        if probe && matches!(self.started_by, StartedBy::Node { .. }) {
-            // Killing a probe can take seconds. The executor does that while the next stop runs.
-            let outcome = tokio::time::timeout(timeout, run).await;
-            return outcome.unwrap_or_else(|_| Outcome::timed_out(timeout));
-        }
-        let (StartedBy::Pacemaker { deadline }, Action::Stop) = (self.started_by, action) else {
-            return run.await;
-        };
-        let kill = async {
-            sleep(deadline.saturating_duration_since(Instant::now()) * 3 / 4).await;
-            Box::pin(self.executor.kill_unit(spec)).await
-        };
-        tokio::select! {
-            outcome = run => outcome,
-            never = kill => match never {},
-        }
+        let (env, probe) = (self.env.clone(), action == Action::Monitor);
+        let context =
+            Context { env, probe, timeout: Some(spec.timeouts.stop), ..Context::default() };
+        self.executor.run(spec, action, &context).await
     }
 }

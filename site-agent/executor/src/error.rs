@@ -46,6 +46,9 @@ pub enum Error {
     /// The registry in which the guard finds a ticket's resources cannot be changed.
     #[error("{0}; check that /run has free space")]
     Registry(#[from] tierce_containment::Error),
+    /// A unit cannot get its permit.
+    #[error(transparent)]
+    Unit(#[from] crate::UnitError),
     /// The agent's metadata could not be had or read.
     #[error("metadata of {agent}: {why}; its defaults are not known; set timeouts yourself")]
     Metadata {

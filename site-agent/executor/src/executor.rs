@@ -6,12 +6,12 @@
 //! only queries its resource.
 
 mod confine;
+mod foreign;
 mod stop;
 
 pub use confine::Admission;
 
 use std::collections::HashMap;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -33,7 +33,7 @@ use crate::outcome::{Outcome, Status};
 use crate::pending_stop::PendingStop;
 use crate::process;
 use crate::ran::{Ran, Started};
-use crate::record::{ResourceRecord, UnreadableRecord};
+use crate::record::{Records, ResourceRecord, UnreadableRecord};
 use crate::settings::Settings;
 use crate::spec::{Action, Class, Context, ResourceSpec};
 use crate::systemd::{ManagedUnit, Systemd, UnitAction, UnitReport};
@@ -146,9 +146,9 @@ impl Executor {
         Ran::look(&self.0.settings, resource).before
     }
 
-    /// The file that makes [`Self::has_run`] true.
-    pub fn record_path(&self, resource: &str) -> PathBuf {
-        Ran::look(&self.0.settings, resource).path
+    /// The records of what may run here.
+    pub fn records(&self) -> Records {
+        Records::new(&self.0.settings)
     }
 
     /// Whether the `outcome` of a probe or a stop shows that the resource cannot be running: its

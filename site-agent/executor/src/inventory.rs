@@ -62,6 +62,12 @@ pub fn is_unit(agent: &str) -> bool {
     agent.parse::<AgentName>().is_ok_and(|agent| Settings::new("").unit(&agent).is_some())
 }
 
+/// Whether Pacemaker starts this agent through systemd. It runs an init script itself.
+pub fn is_foreign_unit(agent: &str) -> bool {
+    let settings = Settings { is_foreign: true, ..Settings::new("") };
+    agent.parse::<AgentName>().is_ok_and(|agent| settings.unit(&agent).is_some())
+}
+
 /// Classifies a resource before its first probe, for a machine with cgroups. It asks no daemon, and
 /// only checks whether systemd runs the agent. An invalid agent name counts as undeclared.
 pub fn expected_containment(agent: &str, declared: Option<bool>) -> Containment {

@@ -48,6 +48,8 @@ pub const MAX_UNIT_TIMEOUT: Duration = Duration::from_hours(1);
 /// The polling interval for a unit that is changing its state.
 pub const UNIT_POLL: Duration = Duration::from_millis(100);
 
+/// How long the check of a unit of Pacemaker waits for the end of a start or a stop.
+pub const FOREIGN_MONITOR: Duration = Duration::from_secs(2);
 /// The time for systemd to describe a unit.
 pub const SYSTEMD_ANSWER: Duration = Duration::from_secs(5);
 /// The same for the description before a stop, which must not wait for a hanging bus.

@@ -85,9 +85,6 @@ impl<'a> Membership<'a> {
                     observation.obstacle = Some(Reason::NoRule);
                 }
             }
-            (None, _) if observation.is_unit && self.settings.runtime_unit_dir.is_none() => {
-                observation.obstacle = Some(Reason::Foreign);
-            }
             (None, Some(State::Observed(last))) => observation.escape = last.escape,
             (None, _) => {}
         }

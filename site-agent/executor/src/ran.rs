@@ -1,38 +1,28 @@
-//! Records which resources have run since this node booted.
+//! Updates the record of a resource around each of its actions.
 //!
 //! If a resource never ran here, "not installed" is as good as "not running". If it did run, "not
 //! installed" only means that we cannot ask any more. A mount, an address or a daemon outlives the
-//! program that created it. So a marker exists from just before the first start, or from when the
-//! resource is first seen running, until it is seen stopped. The next process can find the marker,
-//! and so can the guard when it stops resources for a process that hangs.
+//! program that created it. So a record is active from just before the start, or from when the
+//! resource is first seen running, until it is seen stopped. Under a ticket, it stays until a stop.
 //!
-//! The marker has the agent and the parameters of the start, and a stop uses these. By then the
+//! The record has the agent and the parameters of the start, and a stop uses these. By then the
 //! configuration may have other parameters, or may lack the resource. With other parameters, the
 //! agent would look for another address, mount or process.
 
 use std::borrow::Cow;
-use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
-
-use tierce_sys::fs::AtomicWrite;
 
 use crate::outcome::{Outcome, Status};
-use crate::record::{self, ResourceRecord, UnreadableRecord};
+use crate::record::{Records, ResourceRecord, UnreadableRecord};
 use crate::settings::Settings;
 use crate::spec::{Action, Context, ResourceSpec};
 
-/// Beneath the folder for the agents' state.
-const FOLDER: &str = "tierce-has-run";
-
-fn folder(settings: &Settings) -> PathBuf {
-    settings.rsctmp.join(FOLDER).join(settings.node.replace('/', "%"))
-}
-
-/// The mark of one resource.
+/// The record of one resource, during one action.
 pub(crate) struct Ran {
-    pub(crate) path: PathBuf,
-    /// It was there when the present action began.
+    records: Records,
+    /// Another manager can start the resource again at any time.
+    is_foreign: bool,
+    /// It was active when the present action began.
     pub(crate) before: bool,
     /// What the resource was started with, if that is known.
     started: Option<ResourceRecord>,
@@ -52,19 +42,27 @@ pub struct Started {
 impl Ran {
     /// All of this node.
     pub(crate) fn all(settings: &Settings) -> (Vec<Started>, Vec<UnreadableRecord>) {
-        record::read_all(&folder(settings), |path| {
-            let Some(mut record) = read(path)? else { return Ok(None) };
-            let spec = record.spec().map_err(|e| UnreadableRecord::new(path, e))?;
-            Ok(Some(Started { spec, ticket: record.tickets.pop() }))
-        })
+        let records = Records::new(settings);
+        let ((all, mut unreadable), mut started) = (records.list(), Vec::new());
+        for mut record in all.into_iter().filter(|record| record.active && !record.promoted) {
+            match record.spec() {
+                Ok(spec) => started.push(Started { spec, ticket: record.tickets.drain(..).next() }),
+                Err(e) => {
+                    unreadable.push(UnreadableRecord::new(&records.path(&record.id, false), e))
+                }
+            }
+        }
+        (started, unreadable)
     }
 
     pub(crate) fn look(settings: &Settings, resource: &str) -> Self {
-        let path = folder(settings).join(resource);
-        match read(&path) {
-            Ok(started) => Self { path, before: started.is_some(), started, unreadable: None },
-            Err(e) => Self { path, before: true, started: None, unreadable: Some(e) },
-        }
+        let records = Records::new(settings);
+        let (started, unreadable) = match records.get(resource, false) {
+            Ok(record) => (record.filter(|record| record.active), None),
+            Err(error) => (None, Some(error)),
+        };
+        let before = started.is_some() || unreadable.is_some();
+        Self { records, is_foreign: settings.is_foreign, before, started, unreadable }
     }
 
     /// Before an action: one that may start the resource leaves its mark first.
@@ -133,16 +131,22 @@ impl Ran {
                 self.set(spec, context);
             }
             (Action::Reload, Status::Ok) => self.set(spec, context),
-            (Action::Stop, Status::NotRunning | Status::Ok) => self.clear(),
+            (Action::Stop, Status::NotRunning | Status::Ok) if self.is_foreign => {
+                self.deactivate(spec)
+            }
+            (Action::Stop, Status::NotRunning | Status::Ok) => {
+                self.records.remove(&spec.id, true);
+                self.records.remove(&spec.id, false);
+            }
             // With other parameters than those of the start, it has checked a different thing.
             (Action::Monitor, Status::NotRunning) if probe || self.is_as_started(spec) => {
-                self.clear();
+                self.deactivate(spec);
             }
             (Action::Start | Action::MigrateFrom, status) if !self.before => {
                 let did_run =
                     outcome.is_ok() || outcome.exit_code.is_some() || outcome.signal.is_some();
                 if matches!(status, Status::NotInstalled | Status::NotConfigured) || !did_run {
-                    self.clear();
+                    self.deactivate(spec);
                 }
             }
             (Action::Monitor | Action::Stop, Status::NotInstalled)
@@ -174,42 +178,21 @@ impl Ran {
     }
 
     fn try_set(&self, spec: &ResourceSpec, context: &Context) -> io::Result<()> {
-        let tickets = context.env.get("TIERCE_TICKET").into_iter().cloned().collect();
-        let start = ResourceRecord::new(spec, tickets);
-        if self.started.as_ref() == Some(&start) {
-            return Ok(());
-        }
-        let folder = self.path.parent().map_or(Ok(()), fs::create_dir_all);
-        let written = folder.and_then(|()| write(&self.path, &start));
-        written.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", self.path.display())))
-    }
-
-    fn clear(&self) {
-        match fs::remove_file(&self.path) {
-            Err(why) if why.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%why, mark = %self.path.display(), "remembered although it ended");
+        let mut new = ResourceRecord::new(spec, context.tickets.clone());
+        self.records.update(&spec.id, false, |old| {
+            // A cluster knows more than its action says.
+            if let Some(old) = old.filter(|old| new.tickets.iter().all(|t| old.has_ticket(t))) {
+                (new.tickets, new.sequence) = (old.tickets, old.sequence);
+                new.stop_timeout = old.stop_timeout;
             }
-            _ => {}
+            Some(new)
+        })
+    }
+
+    fn deactivate(&self, spec: &ResourceSpec) {
+        let change = |old: Option<_>| Some(ResourceRecord { active: false, ..old? });
+        if let Err(error) = self.records.update(&spec.id, false, change) {
+            tracing::warn!(%error, "cannot record that a resource has ended");
         }
     }
-}
-
-/// Returns `None` if there is no mark of this boot.
-fn read(path: &Path) -> Result<Option<ResourceRecord>, UnreadableRecord> {
-    let parse = |text: &str| {
-        let (written_in, start) = text.split_once('\n').unwrap_or_default();
-        // The folder may survive a reboot. An id that is missing or cut short does not prove one.
-        let current = tierce_sys::boot_id().unwrap_or_default();
-        if written_in.len() == current.len() && written_in != current {
-            return Ok(None);
-        }
-        Ok(Some(serde_json::from_str(start)?))
-    };
-    record::read(path, parse).map(Option::flatten)
-}
-
-/// A reader finds the old mark or the new one. Parameters may be passwords.
-fn write(path: &Path, start: &ResourceRecord) -> io::Result<()> {
-    let boot = tierce_sys::boot_id().unwrap_or_default();
-    AtomicWrite::volatile().write(path, format!("{boot}\n{}", serde_json::to_string(start)?))
 }

@@ -43,9 +43,10 @@ pub struct Settings {
     /// How systemd is reached.
     pub bus: Bus,
     /// systemd's folder of runtime units, which exists only if systemd has booted the machine.
-    /// Init scripts then run as their units, and each unit gets a drop-in. `None` turns both off,
-    /// for resources that another cluster manager starts.
+    /// Init scripts then run as their units, and each unit gets a drop-in. `None` turns both off.
     pub runtime_unit_dir: Option<PathBuf>,
+    /// Pacemaker starts the resources. The executor only confines their units, and stops them.
+    pub is_foreign: bool,
 }
 
 impl Settings {
@@ -64,6 +65,7 @@ impl Settings {
             enter_netns: None,
             bus: Bus::System,
             runtime_unit_dir: Some("/run/systemd/system".into()),
+            is_foreign: false,
         }
     }
 
@@ -91,6 +93,7 @@ impl Settings {
             Class::Ocf { .. } => None,
             Class::Systemd => Some(unit_name(name)),
             Class::Service if !self.lsb_dir.join(name).is_file() => Some(unit_name(name)),
+            Class::Lsb | Class::Service if self.is_foreign => None,
             // The script would ask systemd, and report a deactivating unit as stopped.
             Class::Lsb | Class::Service => self
                 .drop_in_dir()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tierce_containment::{Lease, Publisher, Registry, probe};
 use tierce_executor::containment::{Containment, Reason};
-use tierce_executor::emergency::{EmergencyStop, StartedBy};
+use tierce_executor::emergency::EmergencyStop;
 use tierce_executor::record::ResourceRecord;
 use tierce_executor::tag::{self, Tag};
 use tierce_executor::{Action, Context, Executor, Outcome, ResourceSpec, Status};
@@ -159,29 +159,29 @@ async fn a_slow_stop_goes_on_while_the_lease_is_renewed_and_ends_with_it() {
 
 #[tokio::test]
 async fn an_emergency_stop_kills_slow_daemons_and_then_unmounts() {
-    for kind in [StartedBy::Agent, StartedBy::Node { probe_budget: TIMEOUT }] {
-        let Some(mut holder) = Holder::new() else { return };
-        let specs = [
-            holder.daemon(
-                "fs",
-                None,
-                "start) echo 0 >fs;; stop) ! runs db && ! runs app && rm fs;;",
-            ),
-            holder.daemon("db", None, "stop) ! runs db || sleep 60;;"),
-            holder.daemon("app", Some(true), "stop) sleep 60;; monitor) exit 0;;"),
-        ];
-        for spec in &specs {
-            holder.start(spec).await;
-        }
-        holder.renew(Duration::ZERO);
-        let began = boottime();
-        let mut stop = EmergencyStop::new(&holder.node.executor, kind, BTreeMap::new(), Vec::new());
-        for spec in specs.iter().rev() {
-            assert!(stop.stop_recorded(&ResourceRecord::new(spec, Vec::new())).await, "{spec:?}");
-        }
-        stop.confirm().await.unwrap();
-        assert!(boottime() < began + TIMEOUT / 2 && !holder.node.path("fs").exists());
+    let Some(mut holder) = Holder::new() else { return };
+    let specs = [
+        holder.daemon("fs", None, "start) echo 0 >fs;; stop) ! runs db && ! runs app && rm fs;;"),
+        holder.daemon("db", None, "stop) ! runs db || sleep 60;;"),
+        holder.daemon("app", Some(true), "stop) sleep 60;; monitor) exit 0;;"),
+    ];
+    for spec in &specs {
+        holder.start(spec).await;
     }
+    holder.renew(Duration::ZERO);
+    let began = boottime();
+    let mut stop = EmergencyStop::new(
+        &holder.node.executor,
+        tokio::time::Instant::now(),
+        BTreeMap::new(),
+        Vec::new(),
+    );
+    for spec in specs.iter().rev() {
+        stop.stop(ResourceRecord::new(spec, Vec::new())).await;
+        assert!(!holder.node.executor.has_run(&spec.id), "{spec:?}");
+    }
+    stop.confirm().await.unwrap();
+    assert!(boottime() < began + TIMEOUT / 2 && !holder.node.path("fs").exists());
 }
 
 #[tokio::test]

@@ -4,25 +4,22 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-use tierce_executor::emergency::{EmergencyStop, StartedBy, StopFailure};
+use tierce_executor::emergency::{EmergencyStop, StopFailure};
 use tierce_executor::record::ResourceRecord;
 use tierce_executor::{Action, Context, Executor, Settings};
 use tokio::time::Instant;
 
 use crate::common::{Node, TIMEOUT, node};
 
-const NODE: StartedBy = StartedBy::Node { probe_budget: TIMEOUT };
-/// Pacemaker's failing stops are repeated for this long.
-const SHORT: Duration = Duration::from_secs(2);
-
-fn pacemaker(time: Duration) -> StartedBy {
-    StartedBy::Pacemaker { deadline: Instant::now() + time }
+#[derive(Clone, Copy, Debug)]
+enum Site {
+    Agent,
+    Node { probe_budget: Duration },
+    Pacemaker,
 }
 
-/// Creates each value when it is needed, because Pacemaker's deadline begins to run then.
-fn all_kinds() -> impl Iterator<Item = StartedBy> {
-    [StartedBy::Agent, NODE].into_iter().chain(std::iter::once_with(|| pacemaker(SHORT)))
-}
+const NODE: Site = Site::Node { probe_budget: TIMEOUT };
+const SITES: [Site; 3] = [Site::Agent, NODE, Site::Pacemaker];
 
 /// A resource that logs its actions. Without a match in the shell's `cases`, it stops properly.
 fn resource(node: &Node, id: &str, cases: &str) -> ResourceRecord {
@@ -34,32 +31,34 @@ fn log(node: &Node) -> String {
     fs::read_to_string(node.path("log")).unwrap().trim().replace('\n', " ")
 }
 
-async fn stop_all(node: &Node, kind: StartedBy, records: &[ResourceRecord]) -> Vec<StopFailure> {
+async fn stop_all(node: &Node, kind: Site, records: &[ResourceRecord]) -> Vec<StopFailure> {
     let (_, unreadable) = node.executor.started();
-    let mut stop = EmergencyStop::new(&node.executor, kind, BTreeMap::new(), unreadable);
+    let is_foreign = matches!(kind, Site::Pacemaker);
+    let executor =
+        Executor::new(Settings { is_foreign, ..node.executor.settings().clone() }).unwrap();
+    let mut stop = EmergencyStop::new(&executor, Instant::now(), BTreeMap::new(), unreadable);
+    if let Site::Node { probe_budget } = kind {
+        stop = stop.with_probe_budget(probe_budget);
+    }
     for record in records {
-        stop.stop_recorded(record).await;
+        stop.stop(record.clone()).await;
     }
     stop.confirm().await.map_or_else(|error| error.0, |()| Vec::new())
 }
 
 #[tokio::test]
 async fn resources_stop_in_the_given_order_and_are_probed() {
-    for (kind, expected) in [
-        (StartedBy::Agent, "stop-b stop-a monitor-b monitor-a"),
-        (NODE, "stop-b monitor-b stop-a monitor-a"),
-        (pacemaker(TIMEOUT), "stop-b monitor-b stop-a monitor-a"),
-    ] {
+    for kind in SITES {
         let node = node();
         let records = ["b", "a"].map(|id| resource(&node, id, ""));
         assert!(stop_all(&node, kind, &records).await.is_empty());
-        assert_eq!(log(&node), expected);
+        assert_eq!(log(&node), "stop-b stop-a monitor-b monitor-a");
     }
 }
 
 #[tokio::test]
 async fn a_failed_stop_is_not_excused_by_a_probe_and_spares_no_other_resource() {
-    for kind in all_kinds() {
+    for kind in SITES {
         let node = node();
         let records = [resource(&node, "b", "stop) exit 1;;"), resource(&node, "a", "")];
         let failures = stop_all(&node, kind, &records).await;
@@ -70,7 +69,7 @@ async fn a_failed_stop_is_not_excused_by_a_probe_and_spares_no_other_resource() 
 
 #[tokio::test]
 async fn a_running_resource_refutes_its_successful_stop() {
-    for kind in all_kinds() {
+    for kind in SITES {
         let node = node();
         let liar = resource(&node, "a", "monitor) exit 0;;");
         assert_eq!(stop_all(&node, kind, &[liar]).await.len(), 1, "{kind:?}");
@@ -79,10 +78,10 @@ async fn a_running_resource_refutes_its_successful_stop() {
 
 #[tokio::test]
 async fn a_failed_probe_leaves_a_stop_valid_only_on_a_node() {
-    for kind in all_kinds() {
+    for kind in SITES {
         let node = node();
         let failures = stop_all(&node, kind, &[resource(&node, "a", "monitor) exit 1;;")]).await;
-        assert_eq!(failures.is_empty(), matches!(kind, StartedBy::Node { .. }), "{kind:?}");
+        assert_eq!(failures.is_empty(), matches!(kind, Site::Node { .. }), "{kind:?}");
     }
 }
 
@@ -90,9 +89,9 @@ async fn a_failed_probe_leaves_a_stop_valid_only_on_a_node() {
 async fn hanging_probes_on_a_node_share_one_budget() {
     let node = node();
     let records = ["b", "a"].map(|id| resource(&node, id, "monitor) sleep 60;;"));
-    let kind = StartedBy::Node { probe_budget: Duration::from_millis(100) };
+    let kind = Site::Node { probe_budget: Duration::from_millis(100) };
     assert!(stop_all(&node, kind, &records).await.is_empty());
-    assert!(log(&node).ends_with("stop-a"), "{}", log(&node));
+    assert!("stop-b stop-a monitor-b".starts_with(&log(&node)), "{}", log(&node));
 }
 
 #[tokio::test]
@@ -101,20 +100,20 @@ async fn a_probe_that_ignores_sigterm_delays_no_stop_on_a_node() {
     let term_grace = Duration::from_mins(1);
     let executor =
         Executor::new(Settings { term_grace, ..node.executor.settings().clone() }).unwrap();
-    let kind = StartedBy::Node { probe_budget: Duration::from_millis(500) };
-    let mut stop = EmergencyStop::new(&executor, kind, BTreeMap::new(), Vec::new());
+    let mut stop = EmergencyStop::new(&executor, Instant::now(), BTreeMap::new(), Vec::new())
+        .with_probe_budget(Duration::from_millis(500));
     let record = resource(&node, "a", "monitor) trap '' TERM; sleep 60;;");
     let began = Instant::now();
-    assert!(stop.stop_recorded(&record).await);
+    stop.stop(record).await;
     stop.confirm().await.unwrap();
     assert!(began.elapsed() < term_grace / 2);
 }
 
 #[tokio::test]
 async fn a_bad_record_prevents_the_confirmation_but_no_stop() {
-    for kind in all_kinds() {
+    for kind in SITES {
         let node = node();
-        let folder = node.path("rsctmp/tierce-has-run/node1");
+        let folder = node.path("rsctmp/tierce-records/node1");
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("c"), "{").unwrap();
         let invalid = ResourceRecord { agent: "upstart:b".into(), ..resource(&node, "b", "") };
@@ -129,7 +128,7 @@ async fn a_bad_record_prevents_the_confirmation_but_no_stop() {
 
 #[tokio::test]
 async fn a_stop_that_must_wait_for_another_is_repeated() {
-    for kind in [StartedBy::Agent, pacemaker(TIMEOUT)] {
+    for kind in SITES {
         let node = node();
         let mount = resource(&node, "mount", "stop) test -e unused;;");
         let user = resource(&node, "user", "stop) touch unused;;");
@@ -140,9 +139,9 @@ async fn a_stop_that_must_wait_for_another_is_repeated() {
 #[tokio::test]
 async fn a_start_that_overtakes_the_stop_is_found() {
     let node = node();
-    let spec = resource(&node, "a", "monitor) test -e up || exit 7;;").spec().unwrap();
-    let mut stop = EmergencyStop::new(&node.executor, StartedBy::Agent, BTreeMap::new(), vec![]);
-    stop.stop(spec).await;
+    let record = resource(&node, "a", "monitor) test -e up || exit 7;;");
+    let mut stop = EmergencyStop::new(&node.executor, Instant::now(), BTreeMap::new(), vec![]);
+    stop.stop(record).await;
     fs::write(node.path("up"), "").unwrap();
     assert!(matches!(stop.confirm().await.unwrap_err().0[..], [StopFailure::Probe(..)]));
 }
@@ -152,12 +151,12 @@ async fn missing_software_proves_a_stop_only_of_what_has_never_run() {
     let node = node();
     let active = [resource(&node, "a", "stop|monitor) exit 5;;")];
     let inactive = [ResourceRecord { active: false, ..active[0].clone() }];
-    assert!(stop_all(&node, StartedBy::Agent, &active).await.is_empty());
-    assert!(stop_all(&node, pacemaker(TIMEOUT), &inactive).await.is_empty());
-    assert_eq!(stop_all(&node, NODE, &active).await.len(), 1);
-    assert_eq!(stop_all(&node, pacemaker(SHORT), &active).await.len(), 1);
+    for kind in SITES {
+        assert!(stop_all(&node, kind, &inactive).await.is_empty());
+        assert_eq!(stop_all(&node, kind, &active).await.len(), 1);
+    }
     node.executor.run(&active[0].spec().unwrap(), Action::Start, &Context::default()).await;
-    assert_eq!(stop_all(&node, StartedBy::Agent, &active).await.len(), 1);
+    assert_eq!(stop_all(&node, Site::Agent, &inactive).await.len(), 1);
 }
 
 #[tokio::test]
@@ -171,16 +170,36 @@ async fn pacemakers_promotions_are_demoted_and_its_inactive_resources_are_probed
     ] {
         let node = node();
         let record = ResourceRecord { promoted, active, ..resource(&node, "a", cases) };
-        assert!(stop_all(&node, pacemaker(TIMEOUT), &[record]).await.is_empty());
+        assert!(stop_all(&node, Site::Pacemaker, &[record]).await.is_empty());
         assert_eq!(log(&node), expected);
     }
 }
 
 #[tokio::test]
 async fn a_resource_that_stays_promoted_is_not_confirmed() {
-    for kind in all_kinds() {
+    for kind in SITES {
         let node = node();
         let record = ResourceRecord { promoted: true, ..resource(&node, "a", "monitor) exit 8;;") };
         assert_eq!(stop_all(&node, kind, &[record]).await.len(), 1, "{kind:?}");
     }
+}
+
+#[tokio::test]
+async fn only_a_stop_that_no_probe_refutes_ends_a_record_under_a_ticket() {
+    let node = node();
+    let records = node.executor.records();
+    let mut record = resource(&node, "a", "monitor) test -e up || exit 7;;");
+    record.tickets.push("web".to_owned());
+    for promoted in [false, true] {
+        records.assign(&ResourceRecord { promoted, ..record.clone() }).unwrap();
+    }
+    let probe = Context { probe: true, ..Context::default() };
+    node.executor.run(&record.spec().unwrap(), Action::Monitor, &probe).await;
+    assert!(!node.executor.has_run("a") && records.list().0.len() == 2);
+    fs::write(node.path("up"), "").unwrap();
+    assert_eq!(stop_all(&node, NODE, &[record]).await.len(), 1);
+    assert!(records.is_under_ticket("a"));
+    fs::remove_file(node.path("up")).unwrap();
+    assert!(stop_all(&node, NODE, &records.list().0).await.is_empty());
+    assert_eq!(records.list().0, []);
 }

@@ -392,7 +392,7 @@ fn settings_out_of_bounds_are_refused() {
 async fn a_start_that_cannot_be_recorded_does_not_run() {
     let node = node();
     let spec = node.agent("Touch", "touch $HA_RSCTMP/started");
-    std::fs::write(node.path("rsctmp/tierce-has-run"), "not a directory").unwrap();
+    std::fs::write(node.path("rsctmp/tierce-records"), "not a directory").unwrap();
     let outcome = node.executor.run(&spec, Action::Start, &Context::default()).await;
     assert!(outcome.reason.starts_with("cannot record the start"), "{outcome}");
     assert!(!outcome.is_ok() && !node.path("rsctmp/started").exists());

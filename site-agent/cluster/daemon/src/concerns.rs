@@ -39,7 +39,7 @@ pub(crate) const REPAIR_FAULT: &str = "tierce-fault-repair";
 /// The value is this node's worst [`Finding`] about SBD, as JSON.
 pub(crate) const SBD_FAULT: &str = "tierce-fault-sbd";
 /// Followed by the id of a resource that should be contained. The value says why not, as JSON.
-pub(crate) const UNCONTAINED_FAULT: &str = "tierce-fault-uncontained-";
+pub const UNCONTAINED_FAULT: &str = "tierce-fault-uncontained-";
 /// The value is a [`Finding`] as JSON: this node's own file leaves a resource unprotected.
 pub(crate) const CHOICE_FAULT: &str = "tierce-fault-choice";
 /// The node contains its resources without the egress rule.
@@ -129,7 +129,7 @@ pub fn unplugged(doc: &Document) -> Vec<[&str; 3]> {
 }
 
 /// Node, rest of the name, and value of each attribute with this prefix on a node that is up.
-pub(crate) fn reported<'a>(doc: &'a Document, prefix: &str) -> Vec<[&'a str; 3]> {
+pub fn reported<'a>(doc: &'a Document, prefix: &str) -> Vec<[&'a str; 3]> {
     let of = |node| {
         let all = attributes(doc, node).into_iter();
         all.filter_map(move |(name, value)| Some([node, name.strip_prefix(prefix)?, value]))

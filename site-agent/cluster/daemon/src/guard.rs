@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
 use std::time::Duration;
 
 use thiserror::Error;
 use tierce_containment::{Lease, Registry};
 use tierce_coordinator::Held;
+use tierce_executor::record::Records;
 use tierce_executor::tag::{self, Tag};
 use tierce_fencing::Watchdog;
 use tierce_guard::limits::MAX_GROUPS;
@@ -29,7 +29,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::limits::{GUARD_ARMS, GUARD_REQUESTS, SBD_START, SEARCH_DELAY, SEARCHES};
 use crate::settings::{FILE_NAME, File, GuardSettings};
-use crate::ticket_resources;
 
 /// Why nothing may start under a ticket.
 #[derive(Debug, Error)]
@@ -43,8 +42,8 @@ pub(crate) enum Unguarded {
     #[error("{0}")]
     Missing(String),
     /// The stop command would not find the resource.
-    #[error("{}: {}", .0.display(), .1)]
-    NotNoted(std::path::PathBuf, io::Error),
+    #[error(transparent)]
+    NotRecorded(io::Error),
 }
 
 /// Resolves when the guard has armed a ticket, or has failed to.
@@ -54,9 +53,10 @@ pub(crate) type Armed = oneshot::Receiver<Result<(), Unguarded>>;
 #[derive(Debug)]
 pub(crate) struct Guard {
     requests: mpsc::Sender<Request>,
+    records: Records,
     /// The tickets under which something may run here.
     used: BTreeSet<String>,
-    /// A note is unreadable, so every ticket of the site counts as used.
+    /// A record is unreadable, so every ticket of the site counts as used.
     has_unreadable_record: bool,
     told: Vec<Held>,
     /// What the guard has said about SBD.
@@ -109,6 +109,7 @@ impl Guard {
         // `Held::rest` includes the margin, and each ticket has its own deadline.
         let (margin, none) = (settings.margin(), Duration::ZERO);
         let times = Times { margin, stretched: none, budget: none, answer: ANSWER };
+        let records = Records::new(&executor);
         let thread = Thread {
             link: GuardLink::new(link, times),
             settings,
@@ -134,8 +135,9 @@ impl Guard {
                 Err(error) => tracing::error!(%error, "no guard: nothing starts under a ticket"),
             }
         })?;
-        let used = ticket_resources::tickets(&file.runtime_dir());
+        let used = used_tickets(&records);
         Ok(Self {
+            records,
             requests,
             has_unreadable_record: used.is_none(),
             used: used.unwrap_or_default(),
@@ -200,14 +202,14 @@ impl Guard {
         }
     }
 
-    /// Whether the last look has found an unreadable note.
+    /// Whether the last look has found an unreadable record.
     pub(crate) fn has_unreadable_record(&self) -> bool {
         self.has_unreadable_record
     }
 
     /// Disarms the tickets under which nothing runs here any more.
-    pub(crate) fn look(&mut self, folder: &Path) {
-        let now = ticket_resources::tickets(folder);
+    pub(crate) fn look(&mut self) {
+        let now = used_tickets(&self.records);
         self.has_unreadable_record = now.is_none();
         let now = now.unwrap_or_else(|| self.used.clone());
         for over in self.used.difference(&now) {
@@ -216,6 +218,12 @@ impl Guard {
         self.used = now;
         let _ = self.requests.try_send(Request::Acted);
     }
+}
+
+/// The tickets under which something may run here. `None` if that may be any ticket.
+fn used_tickets(records: &Records) -> Option<BTreeSet<String>> {
+    let (all, unreadable) = records.list();
+    unreadable.is_empty().then(|| all.into_iter().flat_map(|record| record.tickets).collect())
 }
 
 /// Drives the link. It has its own thread, so that a slow disk does not delay a renewal that is
@@ -471,13 +479,16 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (requests, mut receiver) = mpsc::channel(8);
         let (used, sbd) = (["web".to_owned()].into(), watch::channel(None).1);
+        let mut settings = tierce_executor::Settings::new("test");
+        settings.rsctmp = folder.path().into();
+        let records = Records::new(&settings);
         let mut guard =
-            Guard { requests, used, has_unreadable_record: false, told: Vec::new(), sbd };
+            Guard { requests, records, used, has_unreadable_record: false, told: Vec::new(), sbd };
         let mut disarms = || {
-            guard.look(folder.path());
+            guard.look();
             matches!(receiver.try_recv(), Ok(Request::Over(_)))
         };
-        let notes = folder.path().join("under-tickets");
+        let notes = folder.path().join("tierce-records");
         std::fs::write(&notes, "no directory").unwrap();
         assert!(!disarms());
         std::fs::remove_file(notes).unwrap();

@@ -15,7 +15,9 @@ use tierce_cib::views::ties::{CONTAINED, Hold, ties};
 use tierce_cib::xml::Document;
 use tierce_executor::ResourceSpec;
 use tierce_executor::containment::{Containment, Reason};
-use tierce_executor::inventory::{Inventory, Resource, expected_containment, is_unit};
+use tierce_executor::inventory::{
+    Inventory, Resource, expected_containment, is_foreign_unit, is_unit,
+};
 use tierce_executor::protection::{Assessment, ProtectionPolicy, needs_stop_action};
 use tierce_guard_client::GuardMode;
 
@@ -116,7 +118,9 @@ fn build_inventories(
             let containment = match (expected_containment(&agent, declared), hold) {
                 (_, Hold::Frozen) => Containment::Uncontained(Reason::FreezePolicy),
                 (Containment::SelfProtected, _) => Containment::SelfProtected,
-                _ if manager == Manager::Pacemaker => Containment::Uncontained(Reason::Foreign),
+                _ if manager == Manager::Pacemaker && !is_foreign_unit(&agent) => {
+                    Containment::Uncontained(Reason::Foreign)
+                }
                 (_, Hold::Promoted) => Containment::Uncontained(Reason::Promotion),
                 (expected, Hold::Whole) => expected,
             };

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_coordinator::Held;
+use tierce_executor::record::Records;
 use tierce_lock::wire::{Denied, GetStanding, MAX_LINE, Name, Request, Standing, socket};
 use tierce_lock::{Claim, Locks};
 use tierce_ring::{NodeId, RingId};
@@ -23,7 +24,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::limits::{ANSWER, LOCK_CLIENTS, LOCK_ORDERED};
 use crate::settings::File;
-use crate::ticket_resources;
 
 pub(crate) fn now() -> Duration {
     Duration::from_nanos(tierce_guard::boot_now().0)
@@ -207,7 +207,9 @@ impl Server {
     }
 
     async fn look(&self, name: &Name) -> Standing {
-        let needed = ticket_resources::needed(&self.file.runtime_dir(), &name.to_string());
+        let records = Records::new(&tierce_executor::Settings::new(&self.file.node));
+        let record = records.get(&name.to_string(), false);
+        let needed = record.map(|record| record.map(|record| record.tickets).unwrap_or_default());
         let lent = self.lend().await.filter(|(ring, _)| Some(*ring) == self.viewed.get());
         let Facts { tickets, token } = &*self.facts.borrow();
         let needed = needed.unwrap_or_else(|_| tickets.keys().cloned().collect());

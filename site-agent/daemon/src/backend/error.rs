@@ -4,7 +4,6 @@ use std::io;
 
 use tierce_cluster::control::{ControlError, NodeError};
 use tierce_executor::emergency::MayStillRun;
-use tierce_executor::record::UnreadableRecord;
 use tierce_remedy::Tierce;
 
 /// Why a backend has not carried a request out. The resources may run after any of these.
@@ -44,11 +43,8 @@ pub(crate) enum BackendError {
     CommandFailed { program: &'static str, code: Option<i32>, stderr: String },
     #[error("cannot record this node's resources: {0}")]
     RecordNotWritten(io::Error),
-    #[error(
-        "cannot read {}: {}; its resources may still run; start Pacemaker",
-        .0.path.display(), .0.reason
-    )]
-    UnreadableRecord(#[from] UnreadableRecord),
+    #[error("agent.toml and the CIB both have a resource {0}; rename one")]
+    DuplicateId(String),
     #[error("Pacemaker has never listed its resources, so they may still run; start Pacemaker")]
     NoRecord,
     #[error(transparent)]

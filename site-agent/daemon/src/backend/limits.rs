@@ -14,3 +14,7 @@ pub(crate) const NODE_ASKS: Duration = Duration::from_millis(200);
 pub(crate) const NODE_SILENT: Duration = Duration::from_secs(1);
 /// Pause between two looks whether a cluster has started or stopped something.
 pub(crate) const CLUSTER_LOOK: Duration = Duration::from_millis(100);
+/// The time between two observations of Pacemaker's units while its CIB stays the same.
+pub(crate) const UNIT_CHECK: Duration = Duration::from_secs(5);
+/// The time for all nodes to remove the drop-ins of a unit that has left its ticket.
+pub(crate) const UNIT_UNBIND: Duration = Duration::from_secs(3);

@@ -94,6 +94,9 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         Ok(())
     }
 
+    /// Adds the protections of the backend's resources, unless it has its own reconciler.
+    fn add_targets(&self, _reconciler: &mut tierce_reconciler::Reconciler) {}
+
     /// What the runner must do about a ticket that it has started, and that is now in `state`.
     fn check_running(&self, _state: &ServiceState) -> Option<Correction> {
         None

@@ -20,16 +20,22 @@ fn has_cgroup(work: &Work) -> bool {
 }
 
 impl Service {
+    /// The units of Pacemaker share this agent's lease and guard.
+    fn has_cgroups(&self, index: usize) -> bool {
+        self.full[index].setting.specs.iter().any(has_cgroup)
+            || self.backend.is_clustered() && !self.backend.enforces_leases()
+    }
+
     /// `None` if the ticket has no resource that could get a cgroup.
     pub(super) fn ticket_directory(&self, index: usize) -> Option<TicketDirectory> {
         let setting = &self.full[index].setting;
-        setting.specs.iter().any(has_cgroup).then(|| self.kernel.directory(&setting.name))
+        self.has_cgroups(index).then(|| self.kernel.directory(&setting.name))
     }
 
     /// An urgent stop keeps the last lease. So does a restarted agent that has no order yet.
     pub(super) fn publish_lease(&mut self, index: usize) {
         let (setting, machine) = (&self.full[index].setting, &self.full[index].machine);
-        if !setting.specs.iter().any(has_cgroup) {
+        if !self.has_cgroups(index) {
             return;
         }
         let term = machine.term().0;

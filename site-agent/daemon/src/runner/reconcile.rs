@@ -1,8 +1,8 @@
 //! Tells the reconciler what is configured, and passes its repairs on to the history.
 
 use tierce_cluster::repairs::RepairEvent;
-use tierce_executor::{Executor, ManagedUnit, Settings};
-use tierce_reconciler::{Gates, Reconciler, Repair, Subject};
+use tierce_executor::{Executor, ManagedUnit};
+use tierce_reconciler::{Reconciler, Repair, Subject};
 
 use super::RunnerEvent;
 use super::service::Service;
@@ -11,10 +11,7 @@ use crate::backend::SiteBackend;
 
 pub(super) fn start(executor: &Executor, backend: &dyn SiteBackend) -> Reconciler {
     let mut reconciler = Reconciler::new(executor);
-    // Tierce's own nodes have reconcilers, but Pacemaker has none.
-    if backend.is_clustered() && !backend.enforces_leases() {
-        reconciler.add(Gates::new(&Settings::new("pacemaker").rsctmp));
-    }
+    backend.add_targets(&mut reconciler);
     reconciler
 }
 

@@ -73,7 +73,7 @@ impl Removed {
         let (text, record) = match self {
             Self::Resource(ResourceSpec { id, agent, .. }) => (
                 format!("{id} ({agent}) has left the file, and has not stopped"),
-                executor.record_path(id),
+                executor.records().path(id, false),
             ),
             Self::Unreadable(UnreadableRecord { path, reason }) => {
                 (format!("the record of a resource is unreadable ({reason})"), path.clone())

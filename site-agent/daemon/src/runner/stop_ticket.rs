@@ -16,8 +16,9 @@ use std::collections::BTreeSet;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_config::Config;
-use tierce_executor::emergency::{EmergencyStop, StartedBy};
-use tierce_executor::{Executor, tag, turn};
+use tierce_executor::emergency::EmergencyStop;
+use tierce_executor::record::ResourceRecord;
+use tierce_executor::{Executor, ResourceSpec, tag, turn};
 use tierce_ticket::data::CopyStep;
 
 use super::endpoints::Endpoints;
@@ -87,16 +88,18 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     let has_tagged_resources = tag::is_needed(executor.settings(), name);
     let mut env = Owner::of(config).marks(name);
     env.extend(std::env::var("TIERCE_TERM").ok().map(|term| ("TIERCE_TERM".to_owned(), term)));
-    let mut stop = EmergencyStop::new(&executor, StartedBy::Agent, env, unreadable);
+    let record = |spec: &ResourceSpec, stop_timeout| ResourceRecord {
+        active: executor.has_run(&spec.id),
+        stop_timeout,
+        ..ResourceRecord::new(spec, vec![name.to_owned()])
+    };
+    let (deadline, mut cluster_result) =
+        (tokio::time::Instant::now() + setting.plan.stop_budget / 2, Ok(()));
+    let mut stop = EmergencyStop::new(&executor, deadline, env, unreadable);
     let (budget, mut not_demoted) = (setting.plan.stop_budget, None);
     for (work, plan) in setting.specs.iter().zip(&setting.plan.parts).rev() {
         match work {
-            Work::Resource(spec) => {
-                let mut spec = spec.clone();
-                spec.timeouts.stop = plan.stop_timeout.min(budget);
-                spec.timeouts.monitor = plan.monitor_timeout.min(budget);
-                stop.stop(spec).await;
-            }
+            Work::Resource(spec) => stop.stop(record(spec, plan.stop_timeout.min(budget))).await,
             // Also before the mount: a frozen agent may allow it when it wakes.
             Work::Root => return Err(still(work.id(), super::root::MOUNTED.to_owned())),
             Work::Data(data) => {
@@ -106,13 +109,12 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
             Work::Removed(_) => {} // only a running agent has such parts
             Work::Cluster(_) => {
                 let result = backend.emergency_stop(name, budget).await;
-                result.map_err(|error| still(work.id(), error.to_string()))?;
+                cluster_result = result.map_err(|error| still(work.id(), error.to_string()));
             }
         }
     }
-    for mut spec in left {
-        (spec.timeouts.stop, spec.timeouts.monitor) = (timing.stop_budget, timing.stop_budget);
-        stop.stop(spec).await;
+    for spec in &left {
+        stop.stop(record(spec, timing.stop_budget)).await;
     }
     // A store may have writes only in its memory (D7). A promotion that was under way may have
     // overtaken the demotion, so the store is demoted once more.
@@ -127,7 +129,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
         sweep(config, name, |_| false);
     }
     stop.confirm().await.map_err(|error| still("a resource", error.to_string()))?;
-    not_demoted.map_or(Ok(()), Err)?;
+    not_demoted.map_or(cluster_result, Err)?;
     shut.map_err(|why| still("the service address", why.to_string()))
 }
 

@@ -5,6 +5,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tierce_agent::runner::{RunnerEvent, executor_settings, stop_ticket};
+use tierce_executor::record::{Records, ResourceRecord};
+use tierce_executor::{ResourceSpec, Settings};
 use tierce_tests::skip::has_root;
 use tierce_tests::wait::wait_for_async;
 use tierce_ticket::holder::StopReason;
@@ -84,7 +86,7 @@ fn a_removed_resource_that_may_still_run_keeps_its_ticket() {
         place.script("resource.d/test/new", "[ $1 != monitor ] || exit 7");
         let config = place.text("agent.toml").replace("job'", "new'").replace("job\"", "new\"");
         fs::write(place.path("agent.toml"), config).unwrap();
-        let record = executor_settings(&place.config()).rsctmp.join("tierce-has-run/paris/job");
+        let record = executor_settings(&place.config()).rsctmp.join("tierce-records/paris/job");
         match fault {
             "uninstalled agent" => fs::remove_file(place.path("resource.d/test/job")).unwrap(),
             "unreadable record" => fs::write(&record, "").unwrap(),
@@ -164,6 +166,43 @@ fn the_guard_of_a_pacemaker_node_does_not_wait_for_the_revocation() {
     let began = Instant::now();
     assert!(stop.env("PATH", place.dir.path()).status().unwrap().success());
     assert!(began.elapsed() < budget);
+}
+
+#[test]
+fn the_guard_of_a_pacemaker_node_goes_by_its_records_while_pacemaker_hangs() {
+    if !has_root() {
+        return;
+    }
+    let mut place = draining_service("true");
+    let ocf_root = format!("ocf-root = '{}'\n", place.dir.path().display());
+    place.write("[cluster]\nmanager = 'pacemaker'\n[[ticket]]\nname = 'web'\n");
+    let config = place.text("agent.toml").replace("\"3s\"", "\"30s\"").replace("\"1s\"", "\"4s\"");
+    fs::write(place.path("agent.toml"), ocf_root + &config).unwrap();
+    place.script("attrd_updater", "exec /bin/sleep 60");
+    let config = place.config();
+    let stop = || {
+        // Other tests run Pacemaker, and this command must not see their processes.
+        let mut stop = Command::new("unshare");
+        stop.args(["--pid", "--fork", "--mount-proc", "env"]);
+        stop.arg(format!("PATH={}", place.dir.path().display()));
+        stop.args([env!("CARGO_BIN_EXE_tierce-agent"), "stop-ticket", "--ticket", "web"]);
+        stop.arg("--config").arg(place.path("agent.toml")).status().unwrap().success()
+    };
+    assert!(!stop(), "Pacemaker has never listed its resources");
+    fs::create_dir_all(config.data.join("pacemaker")).unwrap();
+    fs::write(config.data.join("pacemaker/web"), "").unwrap();
+    assert!(stop(), "it has listed none");
+
+    let records = Records::new(&Settings::new(format!("{}-{}", config.tenant, config.site)));
+    let job = ResourceSpec::new("job", "ocf:test:job").unwrap();
+    records.insert(&ResourceRecord::new(&job, vec!["web".to_owned()])).unwrap();
+    fs::write(place.path("serving"), "").unwrap();
+    let began = Instant::now();
+    assert!(stop() && !place.path("serving").exists());
+    assert!(began.elapsed() < config.timing().stop_budget);
+    fs::write(records.path("job", false), "{").unwrap();
+    assert!(!stop(), "the record is unreadable");
+    fs::remove_dir_all(records.path("", false)).unwrap();
 }
 
 #[test]

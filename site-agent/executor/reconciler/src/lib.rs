@@ -17,8 +17,8 @@ use tierce_executor::{Executor, ManagedUnit};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-pub use protections::Gates;
-use protections::{Cgroups, DropIns};
+use protections::Cgroups;
+pub use protections::{DropIns, Gates};
 
 /// The pause between two passes. It leaves over half of a second for the repair itself.
 const INTERVAL: Duration = Duration::from_millis(400);

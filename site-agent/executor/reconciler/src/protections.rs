@@ -100,10 +100,12 @@ fn repair_cgroups(registry: Registry, unconfined: &mut BTreeMap<String, Finding>
 }
 
 /// The drop-ins that bind units to their tickets.
-pub(crate) struct DropIns {
-    pub(crate) executor: Executor,
+#[derive(Debug)]
+pub struct DropIns {
+    /// The executor that stops the units.
+    pub executor: Executor,
     /// `None` until the configuration is known.
-    pub(crate) wanted: watch::Receiver<Option<Vec<ManagedUnit>>>,
+    pub wanted: watch::Receiver<Option<Vec<ManagedUnit>>>,
 }
 
 impl Target for DropIns {

@@ -20,7 +20,7 @@ use crate::spec::{Action, Context, ResourceSpec};
 use crate::systemd::permitted_tickets;
 
 #[derive(Debug, thiserror::Error)]
-enum CgroupError {
+pub(super) enum CgroupError {
     #[error(transparent)]
     Kernel(#[from] tierce_containment::Error),
     #[error(transparent)]
@@ -207,7 +207,7 @@ impl Executor {
         membership.enroll(&membership.describe(tickets, earlier, observation), observation)
     }
 
-    async fn parent_cgroup(
+    pub(super) async fn parent_cgroup(
         &self,
         spec: &ResourceSpec,
         tickets: &[String],

@@ -140,7 +140,7 @@ impl Executor {
 
     /// Keeps killing a unit that would be contained if Tierce had started it. That proves nothing,
     /// but ends its work. Other units may need their stop commands, so they are spared.
-    pub(crate) async fn kill_unit(&self, spec: &ResourceSpec) -> Infallible {
+    async fn kill_unit(&self, spec: &ResourceSpec) -> Infallible {
         let earlier = Membership::new(self.settings(), spec).observation().escape;
         match self.observe_unit(spec, SYSTEMD_ANSWER).await {
             Some((Some(cgroup), escape))

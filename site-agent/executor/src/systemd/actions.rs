@@ -305,6 +305,7 @@ pub(super) async fn restart_members(
     manager: &Manager,
     group: &Group,
     policies: &BTreeMap<String, String>,
+    is_foreign: bool,
 ) -> zbus::Result<bool> {
     let mut has_queued = false;
     for Member { unit, role } in &group.members {
@@ -313,6 +314,10 @@ pub(super) async fn restart_members(
                 unit.exec.exec_main_code != 0
             }
             (Role::Auxiliary, "failed", Some(policy)) => !matches!(policy, "no" | "on-success"),
+            // Pacemaker watches only the root, so it would not notice this failure.
+            (Role::Essential, "failed", Some(policy)) if is_foreign => {
+                !matches!(policy, "no" | "on-success")
+            }
             _ => false,
         };
         if is_due && !unit.has_job() {

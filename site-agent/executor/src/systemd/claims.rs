@@ -154,7 +154,7 @@ impl Systemd {
         }
         self.claims().configured.clone_from(&configured);
         let mut installed = blocking(Installed::list).await;
-        installed.retain(|drop_in| drop_in.owner == settings.owner);
+        installed.retain(|drop_in| drop_in.owner == claimant(settings));
         let mut is_complete = true;
 
         let mut removed: BTreeSet<_> = installed.iter().map(|file| file.root.clone()).collect();
@@ -273,7 +273,7 @@ impl Systemd {
         if needs_permit {
             permit::grant(root, &settings.owner, tickets)?;
         }
-        let (owner, name, list) = (settings.owner.clone(), root.to_owned(), tickets.join(" "));
+        let (owner, name, list) = (claimant(settings), root.to_owned(), tickets.join(" "));
         let mut drop_ins = blocking(move || DropIns::new(&owner, &name, &list, &group)).await;
         // A template's drop-in would also bind an instance that is a resource of its own.
         let others = self.claims().configured.clone();
@@ -282,6 +282,8 @@ impl Systemd {
         {
             drop_ins.texts.remove(&format!("{prefix}@.{}", split_name(instance).1));
         }
+        // Pacemaker's stop leaves the permit, and it restarts the root itself.
+        drop_ins.recycled.take_if(|_| settings.is_foreign);
         state.claims.insert(root.to_owned(), Claim { tickets: tickets.to_vec(), drop_ins });
         Ok(())
     }
@@ -329,6 +331,11 @@ impl Systemd {
         self.claims().loaded.clone_from(&state.claims);
         report
     }
+}
+
+/// An agent knows its own units before those of Pacemaker, so each list has its own drop-ins.
+fn claimant(settings: &Settings) -> String {
+    format!("{}{}", settings.owner, if settings.is_foreign { " for Pacemaker" } else { "" })
 }
 
 fn may_run(settings: &Settings, root: &str) -> bool {

@@ -37,13 +37,13 @@ use tokio::time::{sleep, timeout};
 pub use claims::{ManagedUnit, UnitRepair, UnitReport};
 pub use drop_in::release_units;
 pub use permit::revoke_expired_permits;
-pub(crate) use permit::{permitted_tickets, revoke_permit};
+pub(crate) use permit::{grant as grant_permit, permitted_tickets, revoke_permit};
 pub use unit::unit_name;
 
 use crate::containment::{Containment, Escape};
 use crate::limits::{BUS_CONNECT, DEFAULT_TIMEOUT, UNIT_POLL, UNIT_STARTUP};
 use crate::outcome::{Outcome, Status};
-use crate::ran::Ran;
+use crate::record::Records;
 use crate::settings::{Bus, Settings};
 use crate::spec::{Action, Context, ResourceSpec};
 use claims::{Claims, Reconciler};
@@ -248,7 +248,7 @@ impl Systemd {
         let manager = self.connect().await?;
         let mut root = manager.load(unit).await?;
         while action == Action::Monitor && actions::is_in_transition(&root) {
-            if !context.probe && actions::is_restarting(&root) {
+            if !context.probe && !settings.is_foreign && actions::is_restarting(&root) {
                 return Ok(Outcome::told(Status::Ok, format!("{unit} is {}", root.state())));
             }
             sleep(UNIT_POLL).await;
@@ -265,15 +265,15 @@ impl Systemd {
         }
         // A probe does it in advance, so that the start need not wait for a reload.
         if (action == Action::Start || context.probe && context.tickets.is_empty())
-            && let Some(directory) = settings.drop_in_dir().filter(|_| !context.by_hand)
+            && let Some(directory) =
+                settings.drop_in_dir().filter(|_| !context.by_hand && !settings.is_foreign)
             && let Err(error) = self.order_before_agent(&manager, &root, directory).await
         {
             tracing::warn!(unit, %error, "a shutdown may stop this unit out of order");
         }
-        // Tierce acts on another manager's units only when their lease has ended.
         let has_ticket = !context.tickets.is_empty()
             || permit::required_by(&root).is_some()
-            || settings.runtime_unit_dir.is_none();
+            || settings.is_foreign;
         // A unit without a ticket stands alone, because its socket may be a resource too.
         let mut group =
             if has_ticket { self.group(&manager, unit, root).await? } else { Group::alone(root) };
@@ -296,7 +296,9 @@ impl Systemd {
                     self.restore_permit(settings, unit);
                     let claim = self.claims().loaded.get(unit).cloned();
                     let policies = claim.map(|c| c.drop_ins.restart_policies).unwrap_or_default();
-                    if actions::restart_members(&manager, &group, &policies).await? {
+                    if actions::restart_members(&manager, &group, &policies, settings.is_foreign)
+                        .await?
+                    {
                         let root = group.root().clone();
                         group = self.group(&manager, unit, root).await?;
                     }
@@ -329,6 +331,7 @@ impl Systemd {
     /// Recurring monitors run only where the resource should run.
     fn restore_permit(&self, settings: &Settings, unit: &str) {
         if let Some(claim) = self.claims().loaded.get(unit)
+            && !settings.is_foreign
             && !permit::path(unit).exists()
             && let Err(error) = permit::grant(unit, &settings.owner, &claim.tickets)
         {
@@ -429,6 +432,28 @@ impl Systemd {
         Ok(UnitObservation { cgroup: cgroup.map(PathBuf::from), escape })
     }
 
+    /// Runs the `monitor` of a unit that another manager starts. The last state of the machine
+    /// before a "not running" is the baseline of the next start.
+    pub(crate) async fn track_baseline(
+        &self,
+        root: &str,
+        monitor: impl Future<Output = Outcome>,
+    ) -> Status {
+        let (snapshot, outcome) = (blocking(Snapshot::take).await, monitor.await);
+        let mut baselines = self.baselines();
+        if outcome.status == Status::NotRunning {
+            if let Err(error) = permit::remove_file(&cleanup::baseline_path(root))
+                .and_then(|()| cleanup::save_baseline(root, &snapshot))
+            {
+                tracing::warn!(unit = root, %error, "a failed start would skip its stop commands");
+            }
+            baselines.insert(root.to_owned(), (Instant::now(), snapshot));
+        } else if let Some((since, _)) = baselines.get_mut(root).filter(|_| outcome.timed_out) {
+            *since = Instant::now(); // its start is slow
+        }
+        outcome.status
+    }
+
     /// Whether this process can still compare the machine with its state before the unit's start.
     pub(crate) fn has_baseline(&self, root: &str) -> bool {
         self.baselines().get(root).is_some_and(|(since, _)| since.elapsed() < UNIT_STARTUP.end)
@@ -482,7 +507,9 @@ fn has_exited(unit: &str) -> bool {
 }
 
 fn running_resources(settings: &Settings) -> Vec<ResourceSpec> {
-    Ran::all(settings).0.into_iter().map(|resource| resource.spec).collect()
+    // The records learn of another manager's starts only afterwards.
+    let records = Records::new(settings).list().0.into_iter();
+    records.filter(|r| r.active || settings.is_foreign).filter_map(|r| r.spec().ok()).collect()
 }
 
 /// Keeps file system calls off the thread that renews the lease.

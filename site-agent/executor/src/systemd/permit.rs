@@ -43,7 +43,7 @@ pub(super) fn required_by(unit: &Unit) -> Option<&Path> {
     paths.find(|path| path.starts_with(DIRECTORY))
 }
 
-pub(super) fn grant(root: &str, owner: &str, tickets: &[String]) -> Result<(), UnitError> {
+pub(crate) fn grant(root: &str, owner: &str, tickets: &[String]) -> Result<(), UnitError> {
     let permit = Permit { owner: owner.to_owned(), tickets: tickets.to_vec() };
     let write = || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(DIRECTORY)?;

@@ -4,25 +4,25 @@
 //! resource that has just stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use tierce_containment::Lease;
 use tierce_coordinator::Role;
 use tierce_executor::ManagedUnit;
-use tierce_executor::record::ResourceRecord;
+use tierce_executor::record::{Records, ResourceRecord};
 use tierce_scheduler::{Needs, Operation, Prepared, Task as OperationTask};
 
 use super::{Task, clock};
 use crate::guard::{Guard, kernel_lease};
 use crate::limits::MEND_AGAIN;
-use crate::ticket_resources::{self, resource_record};
+use crate::ticket_resources::resource_record;
 
 /// What may run on this node, under a ticket or not.
 #[derive(Default)]
 pub(super) struct Running {
-    /// By resource, and by whether its promotion is meant.
-    all: BTreeMap<(String, bool), One>,
+    /// By resource, and by whether its promotion is meant. The guard knows their tickets.
+    all: BTreeMap<(String, bool), ResourceRecord>,
     /// What the configuration asks for; none: it has changed since it was read.
     pub(super) needs: Option<BTreeMap<String, Needs>>,
     /// The earliest time for another attempt after a failure.
@@ -31,30 +31,34 @@ pub(super) struct Running {
     has_failed: bool,
 }
 
-struct One {
-    /// Its tickets are those that the guard knows.
-    note: ResourceRecord,
-    /// When it began; none: a monitor found it.
-    since: Option<SystemTime>,
-}
-
 impl Running {
-    /// Begins with the notes of the process before this one. Probes make up for unreadable ones.
-    pub(super) fn read(folder: &Path) -> Self {
-        let mut running = Self::default();
-        for (since, note) in ticket_resources::dated(folder).0 {
-            let key = (note.id.clone(), note.promoted);
-            running.all.insert(key, One { note, since: Some(since) });
-        }
-        running
+    /// Begins with the records of the process before this one. Probes make up for the others.
+    pub(super) fn read(records: &Records) -> Self {
+        let under_tickets = records.list().0.into_iter().filter(|r| !r.tickets.is_empty());
+        let all = under_tickets.map(|r| ((r.id.clone(), r.promoted), r)).collect();
+        Self { all, ..Self::default() }
     }
 
-    fn add(&mut self, operation: &Operation, promoted: bool) -> &mut One {
-        self.all.entry((operation.record.rsc.clone(), promoted)).or_insert_with(|| {
-            let note =
-                ResourceRecord { promoted, tickets: Vec::new(), ..resource_record(operation) };
-            One { note, since: None }
+    fn add(&mut self, operation: &Operation, promoted: bool) -> &mut ResourceRecord {
+        self.all.entry((operation.record.rsc.clone(), promoted)).or_insert_with(|| ResourceRecord {
+            promoted,
+            tickets: Vec::new(),
+            ..resource_record(operation)
         })
+    }
+
+    /// The record of an operation that is ordered, and has not begun.
+    pub(super) fn reservation(&self, operation: &Operation) -> ResourceRecord {
+        let record = resource_record(operation);
+        let sequence =
+            self.all.get(&(record.id.clone(), record.promoted)).map_or(0, |r| r.sequence);
+        ResourceRecord { active: record.promoted, sequence, ..record }
+    }
+
+    /// Whether the resource or its promotion runs under a ticket.
+    pub(super) fn has_tickets(&self, rsc: &str) -> bool {
+        let mut records = self.all.range((rsc.to_owned(), false)..=(rsc.to_owned(), true));
+        records.any(|(_, record)| !record.tickets.is_empty())
     }
 
     /// An operation is ordered. `noted`: the guard is told of its tickets.
@@ -66,10 +70,10 @@ impl Running {
         ) && !operation.reload
         {
             let one = self.add(operation, task == OperationTask::Promote);
-            one.since = Some(SystemTime::now());
             if noted {
-                one.note = resource_record(operation);
+                *one = resource_record(operation);
             }
+            one.sequence = clock().since.as_nanos().try_into().unwrap_or(u64::MAX);
         }
     }
 
@@ -79,9 +83,9 @@ impl Running {
         match (operation.record.task, rc) {
             (OperationTask::Stop, 0) => self.stopped(rsc),
             (OperationTask::Demote, 0) => drop(self.all.remove(&(rsc.clone(), true))),
-            // Not running. A note stays until a stop has succeeded.
+            // Not running. A record stays until a stop has succeeded.
             (OperationTask::Monitor, 7) => {
-                self.all.retain(|key, one| key.0 != *rsc || !one.note.tickets.is_empty());
+                self.all.retain(|key, one| key.0 != *rsc || !one.tickets.is_empty());
             }
             // Running, or degraded.
             (OperationTask::Monitor, 0 | 190) => _ = self.add(operation, false),
@@ -96,7 +100,7 @@ impl Running {
 
     /// The record of a resource that may run here, or of one of its instances.
     pub(super) fn record(&self, id: &str) -> Option<&ResourceRecord> {
-        self.all.values().map(|one| &one.note).find(|note| note.id.split(':').next() == Some(id))
+        self.all.values().find(|record| record.id.split(':').next() == Some(id))
     }
 
     /// The resources that may run here.
@@ -121,8 +125,8 @@ fn to_guard(old: &[String], wanted: &[String], held: impl Fn(&String) -> bool) -
 enum AdoptError {
     #[error("{0}; correct the CIB")]
     Cib(tierce_scheduler::Error),
-    #[error("{0}: {1}; check the disk")]
-    Record(PathBuf, std::io::Error),
+    #[error("{0}; check that /run has free space")]
+    Record(std::io::Error),
     #[error(transparent)]
     Registry(tierce_executor::Error),
 }
@@ -180,29 +184,24 @@ impl Task {
         }
     }
 
-    /// Writes unreadable notes again from memory, and returns the path of one that is left.
-    pub(super) fn repair_notes(&mut self) -> Option<PathBuf> {
-        let (guard, folder) = (self.guard.as_mut()?, &self.file.runtime_dir());
-        let (_, mut unreadable) = ticket_resources::dated(folder);
+    /// Writes unreadable records again from memory, and returns the path of one that is left.
+    pub(super) fn repair_records(&mut self) -> Option<PathBuf> {
+        let (guard, records) = (self.guard.as_mut()?, self.agents.executor.records());
+        let (_, mut unreadable) = records.list();
         if unreadable.is_empty() && !guard.has_unreadable_record() {
             return None;
         }
-        for ((rsc, promoted), one) in &self.running.all {
-            let path = ticket_resources::path(folder, rsc, *promoted);
-            let since = one.since.unwrap_or(SystemTime::UNIX_EPOCH);
-            // The tickets of a resource that a probe has found are unknown until its adoption.
-            unreadable.retain(|error| {
-                error.path != path
-                    || one.note.tickets.is_empty()
-                    || ticket_resources::note_since(folder, &one.note, since).is_err()
-            });
+        // The tickets of a resource that a probe has found are unknown until its adoption.
+        for record in self.running.all.values().filter(|record| !record.tickets.is_empty()) {
+            let path = records.path(&record.id, record.promoted);
+            unreadable.retain(|error| error.path != path || records.insert(record).is_err());
         }
-        guard.look(folder);
+        guard.look();
         unreadable.into_iter().map(|error| error.path).min()
     }
 
     fn adopt(&mut self) -> Result<(), AdoptError> {
-        let (now, folder, mut held) = (clock(), &self.file.runtime_dir(), self.node.held());
+        let (now, records, mut held) = (clock(), self.agents.executor.records(), self.node.held());
         let Running { all, needs, again, has_failed } = &mut self.running;
         held.retain(|held| now.since < held.until);
         if held.is_empty() || now.since < *again || self.node.role() == Role::Joining {
@@ -219,29 +218,31 @@ impl Task {
             // A resource that was deleted stays guarded until it has stopped.
             let Some(needs) = needs.as_ref().and_then(|all| all.get(rsc)) else { continue };
             let wanted = if *promoted { &needs.promote } else { &needs.start };
-            let new = to_guard(&one.note.tickets, wanted, |t| held.iter().any(|h| h.ticket == *t));
-            // An action whose note disappears believes that the guard has stopped its resource.
-            if new == one.note.tickets && !is_retry || new.is_empty() && self.underway.changes(rsc)
-            {
+            let new = to_guard(&one.tickets, wanted, |t| held.iter().any(|h| h.ticket == *t));
+            // An action that loses its tickets believes that the guard has stopped its resource.
+            // And a stop may have removed the record a moment ago.
+            let must_wait = || {
+                self.underway.changes(rsc)
+                    && (new.is_empty() || records.get(rsc, false) == Ok(None))
+            };
+            if new == one.tickets && !is_retry || must_wait() {
                 continue;
             }
             // Resources that were found count as started in the order of the configuration.
-            let found = SystemTime::UNIX_EPOCH + Duration::from_secs(needs.position);
-            let note = ResourceRecord { tickets: new, ..one.note.clone() };
-            if self.guard.is_some()
-                && note.tickets != one.note.tickets
-                && let Err(e) =
-                    ticket_resources::note_since(folder, &note, one.since.unwrap_or(found))
+            let sequence = one.sequence.max(needs.position);
+            let record = ResourceRecord { tickets: new, sequence, ..one.clone() };
+            if record.tickets != one.tickets
+                && let Err(error) = records.assign(&record)
             {
-                result = Err(AdoptError::Record(folder.clone(), e));
+                result = Err(AdoptError::Record(error));
                 continue;
             }
-            if let Err(error) = self.agents.executor.adopt(&note) {
+            if let Err(error) = self.agents.executor.adopt(&record) {
                 result = Err(AdoptError::Registry(error));
             }
-            tracing::info!(rsc, promoted, tickets = ?note.tickets, "the guard's tickets change");
-            tickets.extend(note.tickets.iter().cloned());
-            (one.note, changed) = (note, true);
+            tracing::info!(rsc, promoted, tickets = ?record.tickets, "the guard's tickets change");
+            tickets.extend(record.tickets.iter().cloned());
+            (*one, changed) = (record, true);
         }
         let Some(guard) = &mut self.guard else { return result };
         for held in held.into_iter().filter(|held| tickets.contains(&held.ticket)) {
@@ -249,7 +250,7 @@ impl Task {
             drop(guard.begin(held));
         }
         if changed {
-            guard.look(folder);
+            guard.look();
         }
         result
     }

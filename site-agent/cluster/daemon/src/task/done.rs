@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 
 use super::{Key, Task, clock};
 use crate::error::NodeError;
+use crate::guard::Guard;
 use crate::handle::Ack;
-use crate::ticket_resources;
 use crate::view::{FencingView, Trial};
 
 /// Something that has ended.
@@ -71,12 +71,14 @@ impl Task {
     pub(super) fn done(&mut self, done: Done) {
         let input = match done {
             Done::Ran { call, operation, ending } => {
+                let (rsc, task) = (&operation.record.rsc, operation.record.task);
+                let has_tickets = self.running.has_tickets(rsc);
                 self.running.ended(&operation, ending.rc);
-                let record = &operation.record;
-                if (record.task, ending.rc) == (OperationTask::Monitor, 7)
-                    && !self.running.resources().contains(&record.rsc)
-                {
-                    ticket_resources::discard_unreadable(&self.file.runtime_dir(), &record.rsc);
+                if has_tickets && ending.rc == 0 {
+                    if matches!(task, OperationTask::Stop | OperationTask::Demote) {
+                        self.agents.executor.records().remove(rsc, true);
+                    }
+                    self.guard.iter_mut().for_each(Guard::look);
                 }
                 return self.done(Done::Ended { call, ending });
             }
@@ -104,10 +106,6 @@ impl Task {
                             "an action has failed"
                         );
                     }
-                }
-                if let Some((rsc, task)) = ended.filter(|_| ending.rc == 0) {
-                    ticket_resources::ended(&self.file.runtime_dir(), &rsc, task);
-                    self.guard.iter_mut().for_each(|guard| guard.look(&self.file.runtime_dir()));
                 }
                 Input::Ended { call, ending }
             }

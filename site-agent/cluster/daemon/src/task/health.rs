@@ -56,7 +56,7 @@ impl Task {
         }
         let mut faults = self.dead_links().await;
         faults.extend(self.dead_addresses().await);
-        let unreadable = self.repair_notes();
+        let unreadable = self.repair_records();
         faults.extend(unreadable.map(|path| (NOTE_FAULT.to_owned(), path.display().to_string())));
         let unrepaired = self.reconciler.findings().find_map(|f| serde_json::to_string(f).ok());
         faults.extend(unrepaired.map(|json| (REPAIR_FAULT.to_owned(), json)));

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use super::{Done, Key, Task, clock};
-use crate::guard::{Armed, Unguarded};
+use crate::guard::{Armed, Guard, Unguarded};
 use crate::{actions, ticket_resources};
 
 impl Task {
@@ -72,7 +72,7 @@ impl Task {
             let not_begun = |why: String| actions::ending(1, None, why, Duration::ZERO);
             let is_over = || until.is_some_and(|until| until <= clock().since);
             place.comes().await;
-            let (was_noted, mut disarmed) = (!guarded.is_empty(), false);
+            let (was_recorded, mut disarmed) = (!guarded.is_empty(), false);
             for guarded in guarded {
                 let guarded = tokio::select! {
                     () = place.voided() => return Done::Answered { call, ok: false },
@@ -88,9 +88,10 @@ impl Task {
                     _ => {}
                 }
             }
-            // A stop that has ended since the order has taken the note with it. Without the note,
+            // A stop that has ended since the order has removed the record. Without the record,
             // the guard would not find the resource. The coordinator orders the start again.
-            disarmed |= was_noted && !ticket_resources::noted(&folder, &operation.record.rsc);
+            disarmed |=
+                was_recorded && !agents.executor.records().is_under_ticket(&operation.record.rsc);
             if is_over() || disarmed {
                 let why = "its ticket's use here had ended before it began".to_owned();
                 let ending = Ending { blameless: true, ..not_begun(why) };
@@ -112,8 +113,8 @@ impl Task {
 
     /// The cluster forgets that these resources ran here, and probes them. That is no failure.
     pub(super) fn stopped_by_guard(&mut self, mut resources: Vec<String>) {
-        // What is noted has been started again since.
-        resources.retain(|rsc| !ticket_resources::noted(&self.file.runtime_dir(), rsc));
+        // What is recorded has been started again since.
+        resources.retain(|rsc| !self.agents.executor.records().is_under_ticket(rsc));
         let mut changes = Vec::new();
         for rsc in resources {
             self.alarm(format!("the guard has stopped {rsc}: its lease ran out"));
@@ -125,7 +126,7 @@ impl Task {
                 rsc,
             });
         }
-        self.guard.iter_mut().for_each(|guard| guard.look(&self.file.runtime_dir()));
+        self.guard.iter_mut().for_each(Guard::look);
         self.submit_status(changes);
     }
 
@@ -135,9 +136,10 @@ impl Task {
         if held.is_empty() {
             return Vec::new();
         }
-        if let Err(e) = ticket_resources::note(&self.file.runtime_dir(), operation) {
+        if let Err(e) = self.agents.executor.records().assign(&self.running.reservation(operation))
+        {
             let (tell, told) = oneshot::channel();
-            let _ = tell.send(Err(Unguarded::NotNoted(self.file.runtime_dir(), e)));
+            let _ = tell.send(Err(Unguarded::NotRecorded(e)));
             return vec![told];
         }
         held.into_iter().map(|held| guard.begin(held)).collect()

@@ -42,7 +42,8 @@ fn the_guard_of_a_frozen_node_stops_what_was_tied_or_found_and_not_what_was_unti
     let mark = |n, id: &str| file(n, &format!("/run/resource-agents/Dummy-{id}.state"));
     let runs = |id: &str| machines(0).find(|n| mark(*n, id).exists());
     let noted = |n, id| {
-        std::fs::exists(file(n, &format!("/run/tierce/site.d/under-tickets/{id}"))).unwrap()
+        let path = format!("/run/resource-agents/tierce-records/{}/{id}", Cluster::name(n));
+        std::fs::read_to_string(file(n, &path)).is_ok_and(|text| text.contains(r#"["web"]"#))
     };
     let tied = wait(&sites, "it runs without a ticket", || runs("tied"));
     let untied = wait(&sites, "it runs under the ticket", || runs("untied"));

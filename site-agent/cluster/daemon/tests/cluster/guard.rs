@@ -42,13 +42,14 @@ fn an_unreadable_note_is_rewritten_or_reported_and_never_counts_as_stopped() {
         stop.args(["stop-ticket", "--ticket", "other", "--node"]).arg(path("node.toml"));
         cluster.machines.nodes[node].machine().run(stop).is_ok()
     };
+    let directory = format!("/run/resource-agents/tierce-records/n{}", node + 1);
     let await_report = |expected: bool| {
-        let is_reported = || Some(cluster.ask(0, &["cib"])?.contains("under-tickets/unknown"));
+        let is_reported =
+            || Some(cluster.ask(0, &["cib"])?.contains(&format!("{directory}/unknown")));
         Wait::new("the report", SOON).until(|| (is_reported()? == expected).then_some(()));
     };
 
-    let notes =
-        cluster.machines.nodes[node].machine().file("/run/tierce/site.d/under-tickets").unwrap();
+    let notes = cluster.machines.nodes[node].machine().file(&directory).unwrap();
     let unknown = notes.join("unknown");
     std::fs::write(&unknown, "{").unwrap();
     assert!(!confirms_stop(), "the note may belong to any ticket");

@@ -30,6 +30,12 @@ pub(super) struct Repair {
     pub(super) xml: String,
 }
 
+impl Repair {
+    pub(super) fn is_deletion(&self) -> bool {
+        self.option == "--delete"
+    }
+}
+
 /// Which of Tierce's constraints are missing, changed, or left over.
 pub(super) fn repairs(doc: &Document, tickets: &[String]) -> Vec<Repair> {
     let mut wanted = BTreeMap::new();

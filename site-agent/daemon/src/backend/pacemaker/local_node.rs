@@ -3,28 +3,25 @@
 //!
 //! Pacemaker starts no new operation while another is under way, even one of another service. A
 //! lease does not wait for that. So when half the time has passed, this node stops what is still
-//! active, using the same resource agents as Pacemaker. It writes the stop instructions to disk
-//! before anything may start, in case Pacemaker does not answer later.
+//! active, using the same resource agents as Pacemaker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::process::Stdio;
+use std::sync::Arc;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use serde::{Deserialize, Serialize};
-use tierce_executor::emergency::{EmergencyStop, StartedBy};
-use tierce_executor::record::{self, ResourceRecord};
-use tierce_executor::{Executor, Settings};
-use tierce_scheduler::End;
-use tierce_sys::fs::AtomicWrite;
+use tierce_executor::emergency::EmergencyStop;
+use tierce_executor::inventory::is_foreign_unit;
+use tierce_executor::record::{ResourceRecord, UnreadableRecord};
 use tokio::process::Command;
-use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::cib::attribute;
-use super::{BackendError, call, ends};
+use super::dependents::{Dependents, ON_NODE, to_records};
+use super::{BackendError, call, ends, read_cluster};
 use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_LOOK};
 use crate::processes;
 
@@ -32,68 +29,35 @@ use crate::processes;
 const CRM_EX_CONFIG: i32 = 78;
 const CRM_EX_NOSUCH: i32 = 105;
 
-/// The resources that may run under one ticket on this node, in the order of their stops.
-#[derive(Serialize, Deserialize)]
-struct Dependents {
-    /// This node's name in the cluster. It is empty if there are no resources.
-    node: String,
-    resources: Vec<ResourceRecord>,
-}
+/// This node has stopped the ticket's dependents without Pacemaker.
+const ENDED: &str = "ended";
 
-impl Dependents {
-    fn new(ticket: &str, ends: &[End]) -> Self {
-        let node = ends.first().map(|end| end.operation.record.node.clone()).unwrap_or_default();
-        let record = |end: &End| ResourceRecord {
-            active: end.active,
-            tickets: vec![ticket.to_owned()],
-            contained: None,
-            ..tierce_cluster::resource_record(&end.operation)
-        };
-        Self { node, resources: ends.iter().map(record).collect() }
-    }
-}
-
-/// What ends under a ticket here, last known.
-fn record_path(data: &Path, ticket: &str) -> PathBuf {
-    data.join("pacemaker").join(format!("{}.json", ticket.replace('/', "%")))
-}
-
-/// Atomically writes the instructions for stopping a ticket's dependents on this node.
-pub(super) fn write_record(data: &Path, ticket: &str, ends: &[End]) -> std::io::Result<()> {
-    let place = record_path(data, ticket);
-    let text = serde_json::to_vec(&Dependents::new(ticket, ends))?;
-    if fs::read(&place).is_ok_and(|old| old == text) {
-        return Ok(());
-    }
-    place.parent().map_or(Ok(()), fs::create_dir_all)?;
-    AtomicWrite::volatile().write(&place, text)
-}
-
-/// The file that exists if this node has stopped a ticket's dependents without Pacemaker.
-fn ended(runtime_dir: &Path, ticket: &str) -> PathBuf {
-    runtime_dir.join(format!("tierce-{}.ended", ticket.replace('/', "%")))
-}
-
-/// A missing record proves nothing here: Pacemaker may have run resources before Tierce came.
-fn read_record(data: &Path, ticket: &str) -> Result<Dependents, BackendError> {
-    let parse = |text: &str| Ok(serde_json::from_str(text)?);
-    record::read(&record_path(data, ticket), parse)?.ok_or(BackendError::NoRecord)
-}
-
-/// Lets dependents of a ticket run on this node.
+/// Lets dependents of a ticket run on this node. Pacemaker learns it last, so systemd skips none
+/// of its starts.
 pub(super) async fn allow(
-    data: &Path,
-    runtime_dir: &Path,
+    dependents: &Arc<Dependents>,
     ticket: &str,
     until: Instant,
 ) -> Result<(), BackendError> {
-    let ends = ends(ticket, until).await?;
-    let (directory, name) = (data.to_owned(), ticket.to_owned());
-    let write = move || write_record(&directory, &name, &ends).map(|()| ends);
-    let ends = spawn_blocking(write).await?.map_err(BackendError::RecordNotWritten)?;
+    let tickets = loop {
+        match dependents.tickets_with(ticket) {
+            Some(tickets) => break tickets,
+            None if Instant::now() >= until => return Err(BackendError::NotObserved),
+            // This fails at once if Pacemaker is down.
+            None => drop(super::node(until).await?),
+        }
+        sleep(CLUSTER_LOOK).await;
+    };
+    read_cluster(dependents, tickets, until).await?;
+    dependents.open(ticket).await?;
     // The failures that Pacemaker has recorded since then would keep the service off this node.
-    if fs::remove_file(ended(runtime_dir, ticket)).is_ok() {
-        forget_failures(&ends).await;
+    if fs::remove_file(dependents.marker(ticket, ENDED)).is_ok() {
+        for record in dependents.recorded(ticket).0 {
+            let until = Instant::now() + CLUSTER_ANSWER;
+            if let Err(error) = call("crm_resource", &cleanup_arguments(&record), until).await {
+                tracing::warn!("{error}");
+            }
+        }
     }
     let name = attribute(ticket);
     call("attrd_updater", &["--name", &name, "--update", "yes"], until).await?;
@@ -122,51 +86,80 @@ pub(super) struct StopDeadlines {
     pub(super) until: Instant,
 }
 
-/// Ends it here. Of the time between `by` and `until` Pacemaker gets half.
+/// Ends the ticket's dependents on this node. `Ok` proves that none runs or can start.
 pub(super) async fn end(
-    data: &Path,
-    runtime_dir: &Path,
+    dependents: &Dependents,
     ticket: &str,
-    ocf_root: Option<&Path>,
     StopDeadlines { by, until }: StopDeadlines,
 ) -> Result<(), BackendError> {
-    let closed = call("attrd_updater", &["--name", &attribute(ticket), "--delete"], until).await;
-    let force = by < until;
-    let gently = if force { by + (until - by) / 2 } else { until };
-    let mut left = read_record(data, ticket);
-    loop {
-        match ends(ticket, gently).await {
-            Ok(ends) if !ends.iter().any(|end| end.active) => return closed.map(drop),
-            Ok(ends) => left = Ok(Dependents::new(ticket, &ends)),
-            Err(why) if !force && pacemaker_is_running() => return Err(why),
+    let share = |divisor: u32| by.min(until) + until.saturating_duration_since(by) / divisor;
+    dependents.close(ticket);
+    let (mut records, mut unreadable) = dependents.recorded(ticket);
+    let is_unit = |record: &ResourceRecord| is_foreign_unit(&record.agent);
+    // Units are killed halfway, so their stops cannot wait until then.
+    let patience = if records.iter().any(is_unit) { by.min(until) } else { share(2) };
+
+    let name = attribute(ticket);
+    let arguments = ["--name", &name, "--delete"];
+    let mut withdrawal = pin!(call("attrd_updater", &arguments, until));
+    let mut withdrawn = timeout_at(share(8), &mut withdrawal).await.ok();
+    let (mut is_listed, mut is_idle) = (!records.is_empty(), false);
+    let may_wait = || by >= until && pacemaker_is_running();
+    while withdrawn.is_some() && Instant::now() < patience {
+        let ends = match ends(ticket, patience).await {
+            Ok(ends) => ends,
+            Err(error) if may_wait() => return Err(error),
             Err(_) => break,
-        }
-        if Instant::now() + CLUSTER_LOOK > gently {
+        };
+        (is_listed, is_idle) = (true, !ends.iter().any(|end| end.active));
+        // The CIB does not list a deleted unit.
+        let listed = to_records(&BTreeMap::from([(ticket.to_owned(), ends)]));
+        records.retain(|old| is_unit(old) && listed.iter().all(|new| new.id != old.id));
+        records.extend(listed);
+        unreadable.clear();
+        if is_idle || Instant::now() + CLUSTER_LOOK > patience {
             break;
         }
         sleep(CLUSTER_LOOK).await;
     }
-    let left = left?;
-    let active = || left.resources.iter().filter(|record| record.active);
-    if !force && pacemaker_is_running() {
-        return Err(BackendError::StopPending(active().map(|record| record.id.clone()).collect()));
-    }
-    stop(&left, ocf_root, until).await?;
-    if let Err(e) = fs::write(ended(runtime_dir, ticket), "") {
+    let active: Vec<_> = records.iter().filter(|record| record.active).cloned().collect();
+    let still_active = || active.iter().map(|record| record.id.clone()).collect();
+    if is_idle {
+        // Pacemaker's word does not cover a unit's sockets, its leftovers or a start by hand.
+        records.retain(is_unit);
+    } else if may_wait() {
+        return Err(BackendError::StopPending(still_active()));
+    } else if !is_listed && !dependents.was_ever_listed(ticket) {
+        return Err(BackendError::NoRecord);
+    } else if let Err(e) = fs::write(dependents.marker(ticket, ENDED), "") {
         tracing::warn!("Pacemaker will count as a failure that {ticket} was ended here: {e}");
     }
+    let late_withdrawal = async {
+        if withdrawn.is_none() {
+            tokio::select! {
+                biased;
+                result = withdrawal => withdrawn = Some(result),
+                () = sleep_until(share(2).max(Instant::now() + CLUSTER_LOOK)) => {}
+            }
+        }
+    };
+    let stop = Box::pin(stop(dependents, records, unreadable, late_withdrawal, until));
+    timeout_at(until, stop).await.map_err(|_| BackendError::StillActive(still_active()))??;
     // Otherwise Pacemaker shows it as running until it gets round to it. The lease cannot wait.
-    for record in active() {
+    for record in &active {
         let mut cleanup = Command::new("crm_resource");
-        cleanup.args(["--cleanup", "--resource", &record.id, "--node", &left.node]);
+        cleanup.args(cleanup_arguments(record));
         cleanup.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         #[expect(clippy::disallowed_methods, reason = "the cleanup may outlive this process")]
         if let Err(e) = cleanup.spawn() {
             tracing::warn!("crm_resource: {e}");
         }
     }
-    // If Pacemaker runs and has missed that change, it could start the resources again.
-    closed.map(drop).or_else(|why| if pacemaker_is_running() { Err(why) } else { Ok(()) })
+    // If Pacemaker runs and has missed the withdrawal, it could start the resources again.
+    match withdrawn.unwrap_or(Err(BackendError::CommandTimeout("attrd_updater"))) {
+        Err(error) if is_idle || pacemaker_is_running() => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Whether Pacemaker's controller runs on this node. It is true if that is unknown.
@@ -180,67 +173,40 @@ pub(super) fn pacemaker_is_running() -> bool {
     processes::may_exist("pacemaker-contr", is_trusted)
 }
 
-/// Stops the resources without Pacemaker. One that must wait for another (a file system in use) is
-/// tried again.
+/// Stops the resources without Pacemaker. Their probes wait for the attribute's `withdrawal`.
 async fn stop(
-    Dependents { node, resources }: &Dependents,
-    ocf_root: Option<&Path>,
+    dependents: &Dependents,
+    records: Vec<ResourceRecord>,
+    unreadable: Vec<UnreadableRecord>,
+    withdrawal: impl Future<Output = ()>,
     until: Instant,
 ) -> Result<(), BackendError> {
-    if resources.is_empty() {
+    if records.is_empty() && unreadable.is_empty() {
+        withdrawal.await;
         return Ok(());
     }
-    let names: BTreeSet<&str> = resources.iter().map(|record| &*record.id).collect();
-    for group in processes::starts_of(&names) {
-        tracing::warn!(group, "a start under a ticket whose time is over: killed");
-        let _ = killpg(Pid::from_raw(group), Signal::SIGKILL); // gone already is as good
+    let scripts = records.iter().filter(|record| !is_foreign_unit(&record.agent));
+    let names: BTreeSet<&str> = scripts.map(|record| &*record.id).collect();
+    if !names.is_empty() {
+        for group in processes::starts_of(&names) {
+            tracing::warn!(group, "a start under a ticket whose time is over: killed");
+            let _ = killpg(Pid::from_raw(group), Signal::SIGKILL); // gone already is as good
+        }
     }
-    let mut settings = Settings { runtime_unit_dir: None, ..Settings::new(node) };
-    if let Some(root) = ocf_root {
-        root.clone_into(&mut settings.ocf_root);
+    // The last attempt must end in time to give its reason.
+    let deadline = until - until.saturating_duration_since(Instant::now()) / 8;
+    let mut stop =
+        EmergencyStop::new(dependents.executor()?, deadline, BTreeMap::new(), unreadable);
+    for record in records {
+        stop.stop(record).await;
     }
-    let executor = Executor::new(settings)?;
-    let started_by = StartedBy::Pacemaker { deadline: until };
-    let mut stop = EmergencyStop::new(&executor, started_by, BTreeMap::new(), Vec::new());
-    for record in resources {
-        stop.stop_recorded(record).await;
-    }
+    withdrawal.await;
     Ok(stop.confirm().await?)
 }
 
 /// Clears the failures that Pacemaker records when a resource stops behind its back. They are the
 /// fault of neither the resource nor the node.
-async fn forget_failures(ends: &[End]) {
-    for end in ends {
-        let record = &end.operation.record;
-        let words = ["--cleanup", "--resource", &record.rsc, "--node", &record.node];
-        if let Err(why) = call("crm_resource", &words, Instant::now() + CLUSTER_ANSWER).await {
-            tracing::warn!("{why}");
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn an_empty_record_leaves_nothing_to_stop_but_a_missing_one_proves_nothing() {
-        let data = tempfile::tempdir().unwrap();
-        assert!(matches!(read_record(data.path(), "web"), Err(BackendError::NoRecord)));
-        write_record(data.path(), "web", &[]).unwrap();
-        stop(&read_record(data.path(), "web").unwrap(), None, Instant::now()).await.unwrap();
-    }
-
-    #[tokio::test]
-    async fn an_unreadable_note_is_no_proof_of_a_stop_while_pacemaker_is_silent() {
-        let data = tempfile::tempdir().unwrap();
-        let (data, ticket) = (data.path(), "unreadable-note");
-        write_record(data, ticket, &[]).unwrap();
-        fs::write(record_path(data, ticket), "[{").unwrap();
-        let until = Instant::now();
-        let deadlines = StopDeadlines { by: until - CLUSTER_LOOK, until };
-        let error = end(data, data, ticket, None, deadlines).await.unwrap_err().to_string();
-        assert!(error.contains("unreadable-note.json"), "{error}");
-    }
+fn cleanup_arguments(record: &ResourceRecord) -> [&str; 5] {
+    let node = record.params.get(ON_NODE).map_or("", String::as_str);
+    ["--cleanup", "--resource", &record.id, "--node", node]
 }

@@ -7,17 +7,17 @@
 //! node only while its guard knows their deadline.
 //!
 //! Reading order: `cib` (what Tierce adds to the CIB; no I/O), `local_node` (this node),
-//! `followers` (the leases of the other nodes), this file (the cluster).
+//! `dependents` (its records and units), `followers` (the leases of the other nodes), this file
+//! (the cluster).
 
 mod cib;
+mod dependents;
 pub(crate) mod followers;
 mod local_node;
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -38,20 +38,19 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use local_node::StopDeadlines;
 
+use self::dependents::Dependents;
 use self::followers::Followers;
 use super::{
     Activity, AgentRole, BackendError, Correction, Drained, ServiceState, SiteBackend,
     SiteObservation, UnusedTicket,
 };
-use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK, NODES_JOIN};
+use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK, NODES_JOIN, UNIT_UNBIND};
 use crate::clock;
 
 /// The backend of one node of a Pacemaker cluster.
 #[derive(Debug)]
 pub(super) struct Pacemaker {
-    data: PathBuf,
-    runtime_dir: PathBuf,
-    ocf_root: Option<PathBuf>,
+    dependents: Arc<Dependents>,
     /// `None` if this node is a follower itself.
     followers: Option<Followers>,
     /// This node's name in the last observation.
@@ -80,7 +79,7 @@ impl SiteBackend for Pacemaker {
         let until = Instant::now() + timeout;
         match &self.followers {
             Some(followers) => self.grant(lease, followers, until).await,
-            None => local_node::allow(&self.data, &self.runtime_dir, &lease.ticket, until).await,
+            None => local_node::allow(&self.dependents, &lease.ticket, until).await,
         }
     }
 
@@ -115,9 +114,7 @@ impl SiteBackend for Pacemaker {
             }
         });
         let deadlines = StopDeadlines { by: Instant::now(), until };
-        let ocf_root = self.ocf_root.as_deref();
-        let mut local_stop =
-            Box::pin(local_node::end(&self.data, &self.runtime_dir, name, ocf_root, deadlines));
+        let mut local_stop = Box::pin(local_node::end(&self.dependents, name, deadlines));
         tokio::select! {
             () = &mut revocation => local_stop.await,
             result = &mut local_stop => {
@@ -129,7 +126,7 @@ impl SiteBackend for Pacemaker {
 
     async fn activity(&self, name: &str, timeout: Duration) -> Result<Activity, BackendError> {
         let until = Instant::now() + timeout;
-        if self.acts_for_site() {
+        let activity = if self.acts_for_site() {
             let (name, node) = (name.to_owned(), node(until).await?);
             with_cib(until, move |doc| cib::site_activity(doc, &name, &node, moment()?)).await
         } else if local_node::is_allowed(name, until).await? {
@@ -138,7 +135,12 @@ impl SiteBackend for Pacemaker {
             Ok(Activity::Lingering)
         } else {
             Ok(Activity::Stopped)
-        }
+        };
+        // Only a start or a stop brings the attribute and the units' permits into line.
+        Ok(match (activity?, self.dependents.is_open(name)) {
+            (Activity::Allowed, false) | (Activity::Stopped, true) => Activity::Lingering,
+            (activity, _) => activity,
+        })
     }
 
     async fn observe(
@@ -146,9 +148,14 @@ impl SiteBackend for Pacemaker {
         tickets: &[String],
         previous: SiteObservation,
     ) -> Result<SiteObservation, BackendError> {
-        let observation = observe(&self.data, tickets, self.acts_for_site(), previous).await?;
+        let observation =
+            observe(&self.dependents, tickets, self.acts_for_site(), previous).await?;
         self.node_name.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&observation.node);
         Ok(observation)
+    }
+
+    fn add_targets(&self, reconciler: &mut tierce_reconciler::Reconciler) {
+        self.dependents.add_targets(reconciler);
     }
 
     fn check_running(&self, state: &ServiceState) -> Option<Correction> {
@@ -206,9 +213,7 @@ impl SiteBackend for Pacemaker {
 impl Pacemaker {
     pub(super) fn new(config: &Config, follows: bool) -> Self {
         Self {
-            data: config.data.clone(),
-            runtime_dir: config.runtime_dir(),
-            ocf_root: config.ocf_root.clone(),
+            dependents: Arc::new(Dependents::new(config)),
             followers: (!follows).then(Followers::default),
             node_name: Mutex::default(),
         }
@@ -223,14 +228,7 @@ impl Pacemaker {
         let now = Duration::from_nanos(clock::now().as_nanos());
         let deadlines =
             StopDeadlines { by: Instant::now() + held.until.saturating_sub(now), until };
-        local_node::end(
-            &self.data,
-            &self.runtime_dir,
-            &held.ticket,
-            self.ocf_root.as_deref(),
-            deadlines,
-        )
-        .await
+        Box::pin(local_node::end(&self.dependents, &held.ticket, deadlines)).await
     }
 
     /// Returns when all that depends on the ticket runs, or cannot.
@@ -241,8 +239,8 @@ impl Pacemaker {
         until: Instant,
     ) -> Result<(), BackendError> {
         let name = held.ticket.as_str();
-        repair(&[name.to_owned()], until).await?;
-        local_node::allow(&self.data, &self.runtime_dir, name, until).await?;
+        repair(&[name.to_owned()], false, until).await?;
+        local_node::allow(&self.dependents, name, until).await?;
         // Otherwise the service would start here, and move at once to the node that it prefers.
         let joined = Instant::now() + NODES_JOIN;
         while Instant::now() < joined {
@@ -381,11 +379,12 @@ async fn ends(name: &str, until: Instant) -> Result<Vec<End>, BackendError> {
 
 /// Adds the constraints that keep these tickets' dependents on guarded nodes. A start and the
 /// periodic check may both find a constraint missing. The slower one fails to create it, checks
-/// again and finds it there.
-async fn repair(tickets: &[String], until: Instant) -> Result<(), BackendError> {
-    let mut last = Ok(());
+/// again and finds it there. Returns whether other constraints of Tierce exist, and deletes them
+/// if `prunes`.
+async fn repair(tickets: &[String], prunes: bool, until: Instant) -> Result<bool, BackendError> {
+    let mut last = Ok(false);
     for _ in 0..3 {
-        last = repair_once(tickets, until).await;
+        last = repair_once(tickets, prunes, until).await;
         if last.is_ok() {
             break;
         }
@@ -393,18 +392,25 @@ async fn repair(tickets: &[String], until: Instant) -> Result<(), BackendError> 
     last
 }
 
-async fn repair_once(tickets: &[String], until: Instant) -> Result<(), BackendError> {
+async fn repair_once(
+    tickets: &[String],
+    prunes: bool,
+    until: Instant,
+) -> Result<bool, BackendError> {
     let tickets = tickets.to_vec();
-    for repair in with_cib(until, move |doc| Ok(cib::repairs(doc, &tickets))).await? {
-        let words = [repair.option, "--scope", "constraints", "--xml-text", &repair.xml];
-        call("cibadmin", &words, until).await?;
+    let repairs = with_cib(until, move |doc| Ok(cib::repairs(doc, &tickets))).await?;
+    for repair in &repairs {
+        if prunes || !repair.is_deletion() {
+            let words = [repair.option, "--scope", "constraints", "--xml-text", &repair.xml];
+            call("cibadmin", &words, until).await?;
+        }
     }
-    Ok(())
+    Ok(repairs.iter().any(cib::Repair::is_deletion))
 }
 
 /// Looks whether the cluster is as it should be for these tickets, and mends the constraints.
 async fn observe(
-    data: &Path,
+    dependents: &Arc<Dependents>,
     tickets: &[String],
     acts: bool,
     last: SiteObservation,
@@ -414,22 +420,33 @@ async fn observe(
     if version == last.version {
         return Ok(last);
     }
-    if acts {
-        repair(tickets, until).await?;
+    let has_leftovers = acts && repair(tickets, false, until).await?;
+    let observation = read_cluster(dependents, tickets.to_vec(), until).await?;
+    if has_leftovers {
+        // Pacemaker starts the resource at once, and systemd would skip a unit that is still bound.
+        sleep(UNIT_UNBIND).await;
+        repair(tickets, true, until + UNIT_UNBIND).await?;
     }
-    let node = node(until).await?;
-    let (data, tickets) = (data.to_owned(), tickets.to_vec());
+    Ok(SiteObservation { version, ..observation })
+}
+
+/// Reads the state of all `tickets`, and records their dependents.
+async fn read_cluster(
+    dependents: &Arc<Dependents>,
+    tickets: Vec<String>,
+    until: Instant,
+) -> Result<SiteObservation, BackendError> {
+    let (node, dependents) = (node(until).await?, dependents.clone());
+    let requested_at = Instant::now();
     with_cib(until, move |doc| {
         let online = online(doc);
         let concerns = concerns::of(doc, Manager::Pacemaker, &tickets);
-        let mut states = BTreeMap::new();
-        for (ticket, (state, ends)) in cib::look(doc, &tickets, &node, moment()?)? {
-            local_node::write_record(&data, &ticket, &ends)
-                .map_err(BackendError::RecordNotWritten)?;
-            states.insert(ticket, state);
-        }
+        let (states, ends) = cib::look(doc, &tickets, &node, moment()?)?
+            .into_iter()
+            .map(|(ticket, (state, ends))| ((ticket.clone(), state), (ticket, ends)))
+            .unzip();
+        dependents.update(doc, &node, &ends, requested_at)?;
         Ok(SiteObservation {
-            version,
             tickets: states,
             inventories: inventories(doc, Manager::Pacemaker),
             concerns,

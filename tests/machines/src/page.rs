@@ -2,7 +2,7 @@
 //!
 //! A table row lists a machine: its name, its address, and optionally its BMC's address or the word
 //! `guest`. An `sh` block names its machines in its first line (`# at paris, third`), or in a
-//! comment above it (`<!-- at paris -->`).
+//! comment above it (`<!-- at paris -->`). `paris*` stands for each name that begins so.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -41,8 +41,8 @@ impl Page {
 
     fn parse(text: &str) -> Result<Self> {
         let (mut page, mut lines, mut previous) = (Self::default(), text.lines(), "");
+        page.hosts.extend(text.lines().filter_map(parse_host));
         while let Some(line) = lines.next() {
-            page.hosts.extend(parse_host(line));
             if line == "```sh" {
                 let body: Vec<_> = lines.by_ref().take_while(|line| *line != "```").collect();
                 let commands = body.join("\n");
@@ -50,7 +50,8 @@ impl Page {
                     previous.strip_prefix("<!-- at ").and_then(|c| c.strip_suffix(" -->"));
                 let targets = comment.or_else(|| body.first()?.strip_prefix("# at "));
                 let targets = targets.with_context(|| format!("no machine for:\n{commands}"))?;
-                page.blocks.extend(targets.split(", ").map(|target| Block {
+                let targets = targets.split(", ").flat_map(|target| expand(target, &page.hosts));
+                page.blocks.extend(targets.map(|target| Block {
                     target: target.to_owned(),
                     commands: commands.clone(),
                     is_example: comment.is_some(),
@@ -61,6 +62,13 @@ impl Page {
         ensure!(!page.blocks.is_empty(), "the page has no commands");
         Ok(page)
     }
+}
+
+/// A pattern without a match stays as it is, so that its block fails.
+fn expand<'a>(target: &'a str, hosts: &'a [Host]) -> Vec<&'a str> {
+    let matches = |name: &&str| target.strip_suffix('*').is_some_and(|stem| name.starts_with(stem));
+    let names: Vec<_> = hosts.iter().map(|host| host.name.as_str()).filter(matches).collect();
+    if names.is_empty() { vec![target] } else { names }
 }
 
 fn parse_host(row: &str) -> Option<Host> {

@@ -11,8 +11,17 @@ use crate::page::Page;
 /// The scenario that runs without systemd.
 const LSB: &str = "tutorial-lsb";
 /// The scenarios that run only if they are named.
-const LONG: &[&str] =
-    &["kinds-faults", "unit-lifecycle", "unit-nodes", "guests-kinds", "guests-limits"];
+const LONG: &[&str] = &[
+    "kinds-faults",
+    "kinds-clusters",
+    "unit-lifecycle",
+    "unit-nodes",
+    "guests-kinds",
+    "guests-limits",
+];
+
+const SERVICES: &str = "tests/machines/pages/kinds-services.md";
+const PACEMAKER: &str = "tests/machines/pages/pacemaker.md";
 
 /// Names and files, with the slowest first.
 const SCENARIOS: &[(&str, &[&str])] = &[
@@ -52,10 +61,15 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ),
     ("unit-nodes", &["tests/machines/pages/unit-nodes.md"]),
     ("units", &["tests/machines/pages/units.md"]),
-    ("kinds", &["tests/machines/pages/kinds.md", "tests/machines/pages/kinds-starts.md"]),
+    ("kinds", &[SERVICES, "tests/machines/pages/kinds.md", "tests/machines/pages/kinds-starts.md"]),
     ("guests-kinds", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-faults.md"]),
     ("guests-limits", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-limits.md"]),
-    ("kinds-faults", &["tests/machines/pages/kinds.md", "tests/machines/pages/kinds-faults.md"]),
+    (
+        "kinds-faults",
+        &[SERVICES, "tests/machines/pages/kinds.md", "tests/machines/pages/kinds-faults.md"],
+    ),
+    ("kinds-clusters", &[SERVICES, PACEMAKER, "tests/machines/pages/kinds-clusters.md"]),
+    ("pacemaker-units", &[PACEMAKER, "tests/machines/pages/pacemaker-units.md"]),
     (LSB, &["docs/tutorial.md"]),
     (
         "ldap",

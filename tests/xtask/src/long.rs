@@ -41,6 +41,18 @@ pub(crate) const PIECES: &[Part] = &[
         parts::machines(cx, &["pages", "unit-lifecycle", "unit-nodes"])
     })
     .after(FOR_MACHINES),
+    root_piece(
+        "kinds-clusters",
+        "moves and cuts each kind at sites of nodes and of Pacemaker",
+        |cx| {
+            let image = "machines/cluster-image";
+            let packages =
+                ["pacemaker", "pacemaker-cli-utils", "podman", "crun", "libpam-systemd", "socat"];
+            cx.run(command("tests/machines/image.sh").arg(cx.target(image)).args(packages))?;
+            parts::machines_with_image(cx, image, &["pages", cx.name])
+        },
+    )
+    .after(&[&APT, &DEB]),
     guest_page("guests-kinds", "tests uncontained resources under each fault"),
     guest_page("guests-limits", "tests a lack of memory, and stops that hang"),
     test_piece("guests-resets", "tests watchdogs, SBD and crash dumps", |cx| {

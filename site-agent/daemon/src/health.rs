@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 
 use tierce_api::check::Check;
 use tierce_api::control::{ResourceState, RouteView};
-use tierce_api::finding::Cause;
+use tierce_api::finding::{Cause, Finding};
 use tierce_config::Config;
 use tierce_executor::AgentName;
 use tierce_gate::Gate;
 use tierce_gate::vip::Vip;
+use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::entry::Mode;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::registry::{Hold, Registry, Ticket};
@@ -37,12 +38,21 @@ pub(crate) fn fault_of(run: &TicketRun, missing: Option<&Missing>) -> Option<Fau
         }
         RunPhase::StopFailed => (Cause::StopFailed, reason()),
         RunPhase::Failed => (Cause::StartFailed, reason()),
-        // This site has had no grant, so somebody else has started the resource.
+        // This site has had no grant, so somebody else has started whatever its probes find.
         RunPhase::Looking | RunPhase::Stopping if run.term == Term::default() => {
             let active = [ResourceState::Running, ResourceState::Stopping];
-            (Cause::NoTicket, run.resources.iter().find(|r| active.contains(&r.state))?.id.clone())
+            match run.resources.iter().find(|r| active.contains(&r.state)) {
+                Some(resource) => (Cause::NoTicket, format!("{} has not stopped yet", resource.id)),
+                None => (
+                    Cause::Starting,
+                    down().find(|r| r.state == ResourceState::Unknown)?.id.clone(),
+                ),
+            }
         }
-        RunPhase::Stopping => (Cause::NotRunning, stop_progress(run)),
+        RunPhase::Stopping => {
+            let next = remedy!("wait: {}", Tierce::StatusWatch);
+            return Some(Fault::idle(run.term, Finding::not_running(stop_progress(run), next)));
+        }
         RunPhase::Starting => (Cause::Starting, down().next()?.id.clone()),
         RunPhase::Running => {
             if let Some(idle) = &run.idle {

@@ -60,7 +60,7 @@ fn a_grant_waits_for_a_copy_that_another_site_has_found_running() {
     std::fs::write(&state, "").unwrap();
     cluster.start(rome);
     until(&cluster, paris, "the finding", |status| {
-        status["findings"].to_string().contains("dummy may run at rome without the ticket")
+        status["findings"].to_string().contains("web may run at rome without the ticket")
     });
     must(&cluster, paris, &grant(paris, 30_000), "done");
     assert!(!state.exists());

@@ -123,10 +123,6 @@ fn changes(
     started: impl Fn(TicketId) -> Option<StartReport>,
 ) -> Vec<Command> {
     let mut changes = Vec::new();
-    if registry.site_report(me) != Some(&wanted.site) {
-        let update = Box::new(SiteUpdate::Report(wanted.site.clone()));
-        changes.push(Command::RecordSite { site: me.clone(), update });
-    }
     for t in registry.tickets() {
         let mut update = |update| changes.push(Command::record_ticket(&t.name, me, update));
         let (record, name) = (t.records.get(me), t.name.as_str());
@@ -146,6 +142,11 @@ fn changes(
         if changes.len() >= OWN_COMMANDS {
             break;
         }
+    }
+    // It comes last, because a grant takes the first report as a sign that the faults are known.
+    if registry.site_report(me) != Some(&wanted.site) {
+        let update = Box::new(SiteUpdate::Report(wanted.site.clone()));
+        changes.push(Command::RecordSite { site: me.clone(), update });
     }
     changes
 }

@@ -25,6 +25,7 @@ use tierce_ticket::command::{AttributeScope, Command, Outcome};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{LossPolicy, Policy, Proof, SiteState};
 use tierce_ticket::ids::{LogIndex, MemberName, NameError, StoreId, Term, TicketName};
+use tierce_ticket::registry::Holding;
 use tierce_ticket::report::{SiteUpdate, TicketUpdate};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -358,6 +359,14 @@ impl Client<'_> {
         loop {
             let scene = self.look(Eligibility::None).await?;
             let ticket = scene.facts.ticket(n.as_str());
+            if let Some(Holding::Held { site, handover: Some(_), .. }) = ticket.map(|t| &t.holding)
+                && to == Some(site)
+            {
+                let (what, look) =
+                    (format!("{site} is still stopping {n}"), inspect(Some(n.as_str())));
+                let next = remedy!("use cancel-move: {site} then starts it again after that stop");
+                return Err(error(code::NOT_NOW, what, "nothing has changed", look, next).into());
+            }
             let mut obstacle = ticket.and_then(|t| scene.handover_obstacle(t, to));
             // This site's report lacks a maintenance that has only just begun.
             if obstacle.is_none()

@@ -543,6 +543,9 @@ fn verdict(action: Action, outcome: &Outcome) -> Verdict {
         }
         status if monitor && status.is_running() => Verdict::Ok,
         Status::Ok => Verdict::Ok,
+        Status::NotRunning if action == Action::Monitor && !outcome.reason.is_empty() => {
+            failed(false)
+        }
         Status::NotRunning => Verdict::NotRunning,
         Status::BadArguments
         | Status::Unimplemented

@@ -260,7 +260,7 @@ impl Scene {
             }
             Cause::NoTicket => (
                 Critical,
-                format!("{why} may run at {site} without the ticket {name}"),
+                format!("{name} may run at {site} without the ticket: {why}"),
                 remedy!("wait until Tierce has stopped it: {}", Tierce::StatusWatch),
             ),
             Cause::Unreachable => {
@@ -290,7 +290,8 @@ impl Scene {
         if t.holder().is_some_and(|(_, holder, _)| holder == site) {
             return None;
         }
-        let fault = self.fault(t, site);
+        // The first probes of a new agent only delay a grant.
+        let fault = self.fault(t, site).filter(|fault| fault.cause != Cause::Starting);
         let runs = |f: &&Fault| matches!(f.cause, Cause::StopFailed | Cause::NoTicket);
         if let Some(fault) = fault.as_ref().filter(runs) {
             return Some(self.explain(t, site, fault));

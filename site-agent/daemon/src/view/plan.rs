@@ -180,7 +180,10 @@ impl Scene {
             return Some(unmanaged_reason(from));
         }
         let to = to?;
-        let fault = self.fault(t, to).filter(|f| f.term().is_none()).map(|f| f.reason);
+        let fault = self
+            .fault(t, to)
+            .filter(|f| f.term().is_none() && f.cause != Cause::Starting)
+            .map(|f| f.reason);
         let (why, next) = match (fault, self.nodes_unfit(t, to)) {
             (None, Some(nodes)) => (nodes.text.clone(), remedy!("at {to}: {}", nodes.next)),
             (fault, _) => {

@@ -210,6 +210,14 @@ pub(super) async fn monitor(
             return Ok(Outcome::told(Status::Error, reason));
         }
     }
+    let (name, status) = (&root.name, root.exec.exec_main_status);
+    let summary = match (root.state(), root.exec.exec_main_code) {
+        ("failed", CLD_EXITED) => {
+            format!("{name} exited with status {status}; see: journalctl -u {name}")
+        }
+        ("failed", _) => format!("{name} has failed; see: journalctl -u {name}"),
+        _ => summary,
+    };
     Ok(match scopes::remains(manager, cleanup.root).await? {
         Some(reason) => Outcome::told(Status::Error, reason),
         None => Outcome::told(Status::NotRunning, summary),

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use tierce_api::control::Reply;
 use tierce_api::finding::Cause;
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::entry::Policy;
 use tierce_ticket::ids::{MemberName, TicketName};
+use tierce_ticket::report::Fault;
 
 use super::Client;
 use crate::control::answer::{Failure, code, error};
@@ -27,29 +29,37 @@ impl Client<'_> {
         Err(error(code::UNSAFE, finding.text, "nothing has changed", inspect, finding.next).into())
     }
 
-    /// Waits while a site other than `to` reports a resource that runs without the free ticket, as
-    /// after the installation of its package. Refuses after `wait_ms`.
+    /// Waits while a site other than `to` may run a resource without the free ticket, as after
+    /// the installation of its package. Refuses after `wait_ms`.
     pub(super) async fn await_stray_stops(
         &self,
         name: &TicketName,
         to: &MemberName,
         wait_ms: u64,
     ) -> Result<(), Failure> {
+        let may_run = |fault: Fault| {
+            fault.term().is_none()
+                && matches!(fault.cause, Cause::Starting | Cause::NoTicket | Cause::StopFailed)
+        };
+        let mut is_announced = false;
         loop {
             let (ticket, to) = (name.clone(), to.clone());
+            let is_early = self.begun.elapsed() < 2 * LOOK_AROUND;
             let read = self.shared.member.read(move |member, _| {
                 let registry = member.registry()?;
                 let ticket = registry.ticket_named(&ticket).filter(|t| t.holder().is_none())?;
                 registry.site_names().into_iter().find(|site| {
                     *site != to
                         && registry.session_of(site).is_some()
-                        && ticket.fault_at(site).is_some_and(|fault| fault.cause == Cause::NoTicket)
+                        && (ticket.fault_at(site).is_some_and(may_run)
+                            || is_early && registry.site_report(site).is_none())
                 })
             });
             let Some(site) = read.await.flatten() else { return Ok(()) };
-            if self.begun.elapsed() >= Duration::from_millis(wait_ms).max(2 * LOOK_AROUND) {
-                let what = format!("{name} may still run at {site}, which is about to stop it");
-                let next = remedy!("repeat the command in a moment");
+            let what = format!("{name} may run at {site} without the ticket");
+            if !is_early && self.begun.elapsed() >= Duration::from_millis(wait_ms) {
+                let next =
+                    remedy!("at {site}: stop it by hand; if it does not run, stop that agent");
                 return Err(error(
                     code::NOT_NOW,
                     what,
@@ -58,6 +68,10 @@ impl Client<'_> {
                     next,
                 )
                 .into());
+            }
+            if !is_early && !std::mem::replace(&mut is_announced, true) {
+                let text = format!("{what}; waiting for its stop");
+                let _ = self.progress.send(Reply::Progress { text }).await;
             }
             tokio::time::sleep(PUBLISH_PAUSE).await;
         }

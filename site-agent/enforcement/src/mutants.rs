@@ -7,6 +7,8 @@ tierce_ticket::bugs! {
     ProbeProvesStop = "probe-proves-stop" breaks "C3";
     /// A successful stop action proves the stop, although it has left processes.
     LeftoversIgnored = "leftovers-ignored" breaks "C3";
+    /// A stop action counts although a start was still under way.
+    UnfinishedStartIgnored = "unfinished-start-ignored" breaks "C3";
     /// A kill proves the stop of an uncontained resource.
     KillProvesUncontained = "kill-proves-uncontained" breaks "C3";
     /// The guard accepts the empty cgroup of an uncontained resource.
@@ -19,6 +21,8 @@ tierce_ticket::bugs! {
     KillsEarly = "kills-early" breaks "C4";
     /// The guard resets a machine whose empty cgroups prove the stop.
     ResetDespiteProof = "reset-despite-proof" breaks "C4";
+    /// A new guard ignores the tickets of a dead one.
+    GuardForgets = "guard-forgets" breaks "C4";
     /// A planned stop has only the stop budget.
     PlannedStopHurried = "planned-stop-hurried" breaks "C4";
     /// Renewals do not reach the kernel during a planned stop.

@@ -6,6 +6,7 @@
 //! allocates after [`Daemon::open`] (tests/no_alloc.rs checks that).
 
 mod expiry;
+mod inherit;
 
 use crate::core::{BootTime, Effect, Guard, Input, Report, Slot, Term, Ticket, Verdict};
 use crate::last_resort::{Group, LastResort, LastResortError};
@@ -205,6 +206,7 @@ impl Daemon {
             daemon.log.say(format_args!("memory: tables not locked ({errno})"));
         }
         daemon.say_start();
+        daemon.inherit_tickets();
         Ok(daemon)
     }
 

@@ -20,7 +20,7 @@
 //! - A guard that was itself delayed past D − W first reads the renewals that wait in its socket.
 //!   It resets the node only if none of them helps.
 //! - It takes no last resort if all resources of the ticket are contained, and have no process.
-//! - The guard forgets everything when it restarts. The agent registers every ticket again.
+//! - A new guard takes over the tickets whose lease is on tmpfs. The agent registers all again.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 

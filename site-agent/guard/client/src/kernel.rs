@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tierce_containment::{Lease, Publisher, Registry, TicketDirectory};
-use tierce_guard::{BootTime, boot_now};
+use tierce_containment::{Lease, Publisher, Registration, Registry, TicketDirectory};
+use tierce_guard::{BootTime, Ticket, boot_now};
 
 use crate::limits::REPUBLISH;
+use crate::{GuardLink, Watch};
 
 #[derive(Debug)]
 struct Entry {
@@ -60,6 +61,7 @@ impl KernelLeases {
 
     /// Ends the ticket's lease now, also one that an earlier process has published.
     pub fn end(&mut self, ticket: &str) {
+        Registration::remove(self.directory(ticket));
         let now = Duration::from_nanos(boot_now().0);
         if let Some(lease) = self.directory(ticket).lease().filter(|lease| lease.cut_at > now) {
             self.publish(ticket, Lease { stop_at: now, cut_at: now, ..lease });
@@ -70,5 +72,23 @@ impl KernelLeases {
     /// Lets the leases of all other tickets run out.
     pub fn retain(&mut self, is_held: impl Fn(&str) -> bool) {
         self.tickets.retain(|ticket, _| is_held(ticket));
+    }
+}
+
+impl GuardLink {
+    /// Lets a new guard take the ticket over, even if this process is dead or frozen by then.
+    pub(crate) fn save_registration(&self, ticket: Ticket, watch: &Watch) {
+        let Some(directory) = watch.directory.filter(|_| self.is_on()) else { return };
+        let registration = Registration {
+            socket: self.settings.socket.clone(),
+            ticket: ticket.0,
+            term: watch.term.0,
+            margin: self.times.margin,
+            budget: watch.budget,
+            stop_command: watch.stop.clone(),
+        };
+        if let Err(error) = registration.save(directory) {
+            tracing::warn!(ticket = ticket.0, %error, "a new guard would not know this ticket");
+        }
     }
 }

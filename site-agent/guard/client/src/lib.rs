@@ -4,7 +4,7 @@
 //! [`GuardLink::read`] when [`GuardLink::readable`] returns, and [`GuardLink::tick`] at
 //! [`GuardLink::poll_deadline`]. It needs a tokio runtime. All instants are on `CLOCK_BOOTTIME`.
 //!
-//! A guard forgets everything when it restarts, and nothing when its client restarts. So the link
+//! A guard may forget tickets when it restarts, but not when its client restarts. So the link
 //! sends each ticket again after each connect: first the stop command, then the lease. The owner
 //! starts nothing under a ticket until the guard has acknowledged it.
 //!
@@ -29,7 +29,7 @@ use std::path::PathBuf;
 use std::process::Child;
 use std::time::Duration;
 
-use tierce_containment::TicketDirectory;
+use tierce_containment::{Registration, TicketDirectory};
 use tierce_guard::limits::MAX_BATCH;
 use tierce_guard::{
     ArmEntry, BootTime, ClientError, Code, EventKind, Lease, Reply, Ring, Status, Term, Ticket,
@@ -269,6 +269,7 @@ impl GuardLink {
 
     /// Asks the guard to watch a ticket. It counts as not armed until the guard has answered.
     pub fn want(&mut self, id: Ticket, mut watch: Watch) {
+        self.save_registration(id, &watch);
         let old = self.wants.remove(&id);
         let registered = old.as_ref().is_some_and(|w| {
             w.registered && w.watch.stop == watch.stop && w.watch.directory == watch.directory
@@ -295,6 +296,9 @@ impl GuardLink {
 
     /// Disarms a ticket. The owner has confirmed that nothing runs under it.
     pub fn release(&mut self, id: Ticket, term: Term) {
+        if let Some(directory) = self.wants.get(&id).and_then(|want| want.watch.directory) {
+            Registration::remove(directory);
+        }
         let had = self.wants.remove(&id).map(|w| w.watch.term);
         self.out.retain(|o| {
             !matches!(o, Out::SetStop(t) | Out::Arm(t) | Out::Pin(t)
@@ -449,7 +453,7 @@ impl GuardLink {
                 for entry in &entries {
                     if entry.phase != 0 {
                         self.known.insert(entry.ticket, entry.term);
-                        if !self.wants.contains_key(&entry.ticket) {
+                        if self.wants.get(&entry.ticket).is_none_or(|want| want.pinned) {
                             // The owner's renewals must not extend what it has not asked for.
                             self.out.push_front(Out::Keep(entry.ticket));
                         }

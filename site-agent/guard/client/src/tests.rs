@@ -119,3 +119,25 @@ async fn a_refused_lease_is_not_sent_again_after_it_has_run_out() {
         assert_eq!(!link.is_quiet(), sent);
     }
 }
+
+#[tokio::test]
+async fn a_new_guard_inherits_the_unreleased_tickets_of_a_dead_client() {
+    if !tierce_tests::skip::has_root() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, deadline) = (dir.path(), boot_now().after(SECOND * 30));
+    let owner = dir.display().to_string();
+    let (mut kernel, mut link) = (KernelLeases::new(&owner), link(dir));
+    let [stop_at, cut_at] = [2, 1].map(|n| Duration::from_nanos(deadline.before(SECOND * n).0));
+    let lease = tierce_containment::Lease { term: 7, stop_at, cut_at, has_non_members: false };
+    for (ticket, name) in [(WEB, "web"), (DB, "db")] {
+        kernel.publish(name, lease);
+        link.want(ticket, Watch { directory: Some(kernel.directory(name)), ..watch(None) });
+    }
+    link.release(DB, Term(7));
+    drop(link);
+    let inherited = armed(dir, &mut guard(dir));
+    tierce_containment::Registry::new(&owner).purge().unwrap();
+    assert_eq!(inherited, [(WEB, deadline)]);
+}

@@ -20,6 +20,7 @@ mod cgroup;
 mod descendants;
 mod lease;
 mod no_alloc;
+mod registration;
 mod registry;
 mod replica;
 mod rule;
@@ -34,6 +35,7 @@ use nix::errno::Errno;
 
 pub use cgroup::{Cgroup, Entrance, hierarchy};
 pub use lease::Publisher;
+pub use registration::Registration;
 pub use registry::{Enrollment, Member, Registry, Repair};
 pub use replica::Replica;
 pub use ticket::TicketDirectory;

@@ -5,6 +5,7 @@
 //!     resources/RESOURCE         lines: flags, cgroup, id, and each ticket
 //!     unverified/RESOURCE        exists while its daemon could have moved out of its cgroup
 //!     TICKET/lease
+//!     TICKET/guard               what a new guard must know
 //!     TICKET/members/RESOURCE    a link to the first file
 //! ```
 

@@ -44,12 +44,16 @@ impl TicketDirectory {
     /// Whether all that the ticket covers is contained, and has no process (C3). It is `false` if
     /// anything is unreadable, or if the lease has another term.
     pub fn proves_stop(self, term: u64) -> bool {
-        self.lease().is_some_and(|lease| lease.ends_with_members(term))
-            && self.all_members(|name, member| {
-                let is_populated = member.cgroup.and_then(|path| cgroup::is_populated(path).ok());
-                let is_contained = member.is_contained && self.is_verified(name);
-                CgroupState { is_contained, is_populated }.proves_stop()
-            })
+        self.lease().is_some_and(|lease| lease.ends_with_members(term)) && self.have_members_ended()
+    }
+
+    /// Whether each member is contained, and has no process. `false` if anything is unreadable.
+    pub fn have_members_ended(self) -> bool {
+        self.all_members(|name, member| {
+            let is_populated = member.cgroup.and_then(|path| cgroup::is_populated(path).ok());
+            let is_contained = member.is_contained && self.is_verified(name);
+            CgroupState { is_contained, is_populated }.proves_stop()
+        })
     }
 
     /// See [`crate::Registry::set_verified`].

@@ -25,6 +25,7 @@
 //! that lease. The cached `soonest` is only a lower bound. If it is too early, that costs one scan.
 //! It is never too late.
 
+mod inherit;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,8 @@ use crate::mutants::{Bug, is_active};
 pub enum Attempt {
     /// It has reported success.
     Succeeded,
+    /// It has reported success, but a start may have taken effect after its check.
+    Premature,
     /// It has reported an error, or has timed out.
     Failed,
     /// The caller no longer wants the stop.
@@ -22,6 +24,8 @@ pub enum FollowUp {
     Return,
     /// Ask the remaining processes to end, and wait until the timeout or the kill time.
     Terminate,
+    /// The same, and then [`Self::KillAndRepeat`].
+    TerminateAndRepeat,
     /// Kill the cgroup, and report the result of another action.
     KillAndRepeat,
     /// Kill the cgroup, which proves the stop. Another action only cleans up.
@@ -33,7 +37,10 @@ impl Attempt {
     pub fn follow_up(self, is_contained: bool) -> FollowUp {
         match self {
             Self::Succeeded if is_active(Bug::LeftoversIgnored) => FollowUp::Return,
-            Self::Succeeded => FollowUp::Terminate,
+            Self::Premature if !is_contained && !is_active(Bug::UnfinishedStartIgnored) => {
+                FollowUp::TerminateAndRepeat
+            }
+            Self::Succeeded | Self::Premature => FollowUp::Terminate,
             Self::Failed | Self::Overtaken
                 if is_contained || is_active(Bug::KillProvesUncontained) =>
             {

@@ -182,6 +182,7 @@ impl<'a> Membership<'a> {
             self.store(State::Killed(boottime()));
         }
         self.registry.withdraw(&self.spec.id)?;
+        self.finish_start();
         if !self.has_kill_proof() {
             self.remember(Observation { escape, ..self.blank_observation() });
         }
@@ -193,6 +194,25 @@ impl<'a> Membership<'a> {
     pub(crate) fn has_kill_proof(self) -> bool {
         let is_recent = |at| (at..at + KILL_PROOF_LIFETIME).contains(&boottime());
         matches!(self.state(), Some(State::Killed(at)) if is_recent(at))
+    }
+
+    /// Tells a stop in another process that a script's start may still take effect.
+    pub(crate) fn begin_start(self) {
+        if let Err(error) = fs::write(self.start_marker(), "") {
+            tracing::warn!(%error, resource = self.spec.id, "cannot record that a start has begun");
+        }
+    }
+
+    pub(crate) fn finish_start(self) {
+        let _ = fs::remove_file(self.start_marker()); // a leftover costs one more stop action
+    }
+
+    pub(crate) fn has_unfinished_start(self) -> bool {
+        self.start_marker().try_exists().unwrap_or(true)
+    }
+
+    fn start_marker(self) -> PathBuf {
+        self.path().with_file_name(format!("{}:starting", self.spec.id))
     }
 
     pub(crate) fn remember(self, observation: Observation) {

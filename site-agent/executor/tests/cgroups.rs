@@ -153,7 +153,9 @@ async fn a_slow_stop_goes_on_while_the_lease_is_renewed_and_ends_with_it() {
     assert!(outcome.killed && !alive(pid) && outcome.reason.contains("lease"), "{outcome}");
     let other_process = Executor::new(executor.settings().clone()).unwrap();
     assert!(other_process.run(&spec, Action::Stop, &context).await.is_ok());
+    holder.renew(LONG);
     let pid = holder.start(&spec).await;
+    holder.renew(Duration::ZERO);
     assert!(holder.run(&spec, Action::Stop).await.killed && !alive(pid), "a start voids the proof");
 }
 
@@ -267,4 +269,31 @@ async fn a_start_has_the_egress_rule_but_a_mount_does_not_keep_it() {
         holder.run(&spec, Action::Stop).await;
         assert!(!has_rule());
     }
+}
+
+#[tokio::test]
+async fn a_script_does_not_start_after_its_lease() {
+    let Some(mut holder) = Holder::new() else { return };
+    let spec = holder.daemon("files", None, "start) touch mounted;;");
+    holder.renew(Duration::ZERO);
+    assert_eq!(holder.run(&spec, Action::Start).await.status, Status::Error);
+    assert!(!holder.node.path("mounted").exists());
+}
+
+#[tokio::test]
+async fn a_stop_undoes_a_start_that_takes_effect_after_its_action() {
+    let Some(holder) = Holder::new() else { return };
+    let cases =
+        "start) trap 'touch mounted; exit' TERM; touch begun; while :; do sleep 0.05; done;;
+                 stop) rm -f mounted;;";
+    let spec = holder.daemon("files", None, cases);
+    let guard = Executor::new(holder.node.executor.settings().clone()).unwrap();
+    let stop = async {
+        while !holder.node.path("begun").exists() {
+            sleep(Duration::from_millis(10)).await;
+        }
+        guard.run(&spec, Action::Stop, &Context::default()).await
+    };
+    let (_, outcome) = tokio::join!(holder.run(&spec, Action::Start), stop);
+    assert!(outcome.is_ok() && !holder.node.path("mounted").exists(), "{outcome}");
 }

@@ -84,7 +84,11 @@ impl Service {
         }
         self.lease = Some(deadline);
         self.guard.lease(guard::at(deadline));
+        let now = clock::now();
         for index in 0..self.full.len() {
+            if self.full[index].machine.awaits_renewal(now) {
+                self.step(now, index, Input::Tick);
+            }
             if self.full[index].machine.needs_lease() {
                 self.publish_lease(index);
             }

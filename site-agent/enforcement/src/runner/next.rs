@@ -65,7 +65,7 @@ impl Machine {
             match part.state {
                 PartState::Running => {}
                 _ if part.busy.is_some() => return false,
-                PartState::Stopped | PartState::Lingering if may_start => {
+                PartState::Stopped | PartState::Lingering if may_start && !self.has_lapsed(now) => {
                     self.act(now, index, Action::Start);
                     return false;
                 }

@@ -29,6 +29,7 @@ impl Machine {
         let all_run = self.parts.iter().all(|part| part.state == PartState::Running);
         if let Some(last) = self.parts.len().checked_sub(1)
             && all_run
+            && !self.has_lapsed(now)
             && (!self.plan.guarded || self.armed())
         {
             self.act(now, last, Action::Start);

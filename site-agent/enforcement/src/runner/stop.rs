@@ -21,6 +21,18 @@ impl Machine {
         self.stop_at = stop_at;
     }
 
+    /// Whether a start may wait for a renewal. The driver then follows that with a tick.
+    pub fn awaits_renewal(&self, now: HolderTime) -> bool {
+        self.wanted_up()
+            && self.has_lapsed(now)
+            && self.parts.iter().any(|part| part.state != PartState::Running)
+    }
+
+    /// After a freeze, the result of an action can arrive before the order to stop (C6).
+    pub(super) fn has_lapsed(&self, now: HolderTime) -> bool {
+        self.stop_at != HolderTime::default() && now >= self.stop_at
+    }
+
     /// Adapts a default timeout, so that a planned stop kills nothing that systemd would wait for.
     pub fn set_unit_stop_timeout(&mut self, index: usize, timeout: Duration) {
         let part = &mut self.plan.parts[index];

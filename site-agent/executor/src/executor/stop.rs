@@ -170,26 +170,31 @@ impl Stop<'_> {
         &self,
         mut interrupted: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Outcome, NoProof> {
+        let membership = Membership::new(self.executor.settings(), self.spec);
+        let has_unfinished_start = membership.has_unfinished_start();
         let (attempt, outcome) = tokio::select! {
             biased;
             () = self.enforce_lease() => (Attempt::Overtaken, Outcome::cancelled()),
-            outcome = self.run_action(interrupted.as_mut()) => (classify(&outcome), outcome),
+            outcome = self.run_action(interrupted.as_mut()) => {
+                (classify(&outcome, has_unfinished_start), outcome)
+            }
         };
         let Some(cgroup) = &self.member.cgroup else { return Ok(outcome) };
-        let outcome = match attempt.follow_up(self.is_contained) {
-            FollowUp::Terminate => {
-                let limit = self.context.timeout.unwrap_or(self.spec.timeouts.stop);
-                tokio::select! {
-                    biased;
-                    result = terminate(cgroup) => result?,
-                    () = interrupted => return Ok(Outcome::cancelled()),
-                    () = self.leases.kill_contained_when_due() => {}
-                    () = sleep(limit.saturating_sub(self.began.elapsed())) => {}
-                }
-                outcome
+        let follow_up = attempt.follow_up(self.is_contained);
+        if matches!(follow_up, FollowUp::Terminate | FollowUp::TerminateAndRepeat) {
+            let limit = self.context.timeout.unwrap_or(self.spec.timeouts.stop);
+            tokio::select! {
+                biased;
+                result = terminate(cgroup) => result?,
+                () = interrupted.as_mut() => return Ok(Outcome::cancelled()),
+                () = self.leases.kill_contained_when_due() => {}
+                () = sleep(limit.saturating_sub(self.began.elapsed())) => {}
             }
+        }
+        let outcome = match follow_up {
             FollowUp::Return => return Ok(outcome),
-            FollowUp::KillAndRepeat => {
+            FollowUp::Terminate => outcome,
+            FollowUp::TerminateAndRepeat | FollowUp::KillAndRepeat => {
                 kill_and_wait(cgroup).await?;
                 self.run_action(interrupted).await
             }
@@ -247,8 +252,9 @@ fn has_succeeded(outcome: &Outcome) -> bool {
     matches!(outcome.status, Status::Ok | Status::NotRunning)
 }
 
-fn classify(outcome: &Outcome) -> Attempt {
+fn classify(outcome: &Outcome, has_unfinished_start: bool) -> Attempt {
     match outcome {
+        _ if has_succeeded(outcome) && has_unfinished_start => Attempt::Premature,
         _ if has_succeeded(outcome) => Attempt::Succeeded,
         Outcome { cancelled: true, .. } => Attempt::Cancelled,
         _ => Attempt::Failed,

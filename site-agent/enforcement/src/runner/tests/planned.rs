@@ -109,3 +109,15 @@ fn only_a_default_stop_timeout_follows_the_unit() {
         assert_eq!(node.m.total_stop_timeout(Duration::ZERO), node.timeout + BUDGET);
     }
 }
+
+#[test]
+fn a_start_waits_while_the_lease_is_over() {
+    let mut node = Node::rested(plan(&["a"]));
+    node.renew();
+    node.wait(3_000);
+    node.run(1);
+    assert!(!node.runs[0] && node.m.awaits_renewal(at(node.now)));
+    node.renew();
+    node.input(Input::Tick);
+    assert!(node.runs[0]);
+}

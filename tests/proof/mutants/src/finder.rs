@@ -1,22 +1,26 @@
-//! The three ways in which a mutant is found, and what each took.
+//! The ways in which a mutant is found, and what each took.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use tierce_enforcement::mutants as site_mutants;
 use tierce_model::check::{Effort, Search};
 use tierce_model::mutant::Mutant;
 use tierce_model::scopes::AnyScope;
 use tierce_sim::duties::{self, Duty};
 use tierce_sim::plan::{Setting, draw};
-use tierce_sim::seed;
+use tierce_sim::{seed, site};
 use tierce_ticket::mutants::{Bug, activate};
 
 /// After so long a finder has not found it: the canary's bound, and everybody's.
 pub(crate) const LIMIT: Duration = Duration::from_mins(10);
 /// Faults in a plan of the simulator.
 const FAULTS: usize = 100;
+/// The name of [`in_site`] in the table.
+pub(crate) const SITE: &str = "simulator, one machine";
+const SITE_SEEDS: u64 = 20_000;
 
 /// Who has to find a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +110,18 @@ pub(crate) fn in_scope(scope: &AnyScope, glue: Option<Mutant>, limit: Duration) 
     let (what, _) = report.failed.iter().find(|(_, story)| !story.is_empty())?;
     let effort = format!("{} states", report.generated);
     Some(Found { by, what: what.clone(), effort, took: begun.elapsed() })
+}
+
+/// The simulated machine. A seed counts only if it passes without the mutant.
+pub(crate) fn in_site(bug: site_mutants::Bug) -> Option<Found> {
+    let begun = Instant::now();
+    let failure = |seed| attempt(|| site::run(seed, false)).err();
+    site_mutants::activate(Some(bug));
+    let found = (1..=SITE_SEEDS).find_map(|seed| Some((seed, failure(seed)?)));
+    site_mutants::activate(None);
+    let (seed, message) = found.filter(|(seed, _)| failure(*seed).is_none())?;
+    let (what, effort) = (first_line(&message), format!("seed {seed}"));
+    Some(Found { by: SITE.to_owned(), what, effort, took: begun.elapsed() })
 }
 
 fn in_duty(duty: &Duty) -> Option<Found> {

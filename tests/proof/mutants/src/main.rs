@@ -1,7 +1,7 @@
 //! `tierce-mutants`: breaks one rule at a time and sees that it is found.
 //!
-//! A mutant breaks a rule in the core (`tierce_ticket::mutants`), or in the model's stand-in for
-//! the drivers (`tierce_model::mutant`). If the proofs miss one, the run fails.
+//! A mutant breaks a rule in a core (`tierce_ticket::mutants`, `tierce_enforcement::mutants`), or
+//! in the model's stand-in for the drivers (`tierce_model::mutant`). The run fails if one survives.
 
 mod finder;
 mod page;
@@ -14,18 +14,19 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Parser;
-use finder::{Finder, Found, LIMIT, in_scope};
+use finder::{Finder, Found, LIMIT, in_scope, in_site};
+use tierce_enforcement::mutants::Bug as SiteBug;
 use tierce_model::mutant::Mutant;
 use tierce_model::scopes::AnyScope;
 use tierce_sim::duties;
 use tierce_ticket::mutants::Bug;
 
 /// The rules and inequalities that must each have a mutant: those of docs/protocol.md but I4,
-/// which is the link's (its own tests are `tierce-link`'s).
-const RULES: [&str; 36] = [
+/// which is the link's (its own tests are `tierce-link`'s), and three rules of containment.
+const RULES: [&str; 39] = [
     "R1", "R2", "R3", "R4", "R5a", "R5b", "R5c", "R5d", "R6", "R7", "R8", "R9", "R10", "R11",
     "R12", "R13", "R14", "R15", "R16", "R17", "R18", "R19", "R20", "R21", "I1", "I2", "I3", "I5",
-    "D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8",
+    "D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "C3", "C4", "C6",
 ];
 /// One for each finder; if they are not found within their bound, the finders are broken.
 const CANARIES: [&str; 3] =
@@ -55,36 +56,42 @@ struct Args {
     page: Option<PathBuf>,
 }
 
-/// A mutant of either kind.
+/// A mutant of any kind.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AnyMutant {
     /// In the core.
     Core(Bug),
     /// In what stands for the core's surroundings.
     Around(Mutant),
+    /// In a machine's decisions on its resources.
+    Site(SiteBug),
 }
 
 impl AnyMutant {
     fn all() -> Vec<Self> {
         let core = Bug::ALL.iter().map(|b| Self::Core(*b));
+        let core = core.chain(SiteBug::ALL.iter().map(|b| Self::Site(*b)));
         core.chain(Mutant::ALL.iter().map(|m| Self::Around(*m))).collect()
     }
 
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Core(b) => b.word(),
+            Self::Site(b) => b.word(),
             Self::Around(m) => m.word(),
         }
     }
     pub(crate) fn rule(self) -> &'static str {
         match self {
             Self::Core(b) => b.rule(),
+            Self::Site(b) => b.rule(),
             Self::Around(m) => m.rule(),
         }
     }
     pub(crate) fn words(self) -> &'static str {
         match self {
             Self::Core(b) => b.words(),
+            Self::Site(b) => b.words(),
             Self::Around(m) => m.words(),
         }
     }
@@ -96,6 +103,7 @@ impl AnyMutant {
                 Finder::Duty(d) => format!("simulator, {d}"),
                 Finder::Seeds => "simulator, random faults".to_owned(),
             },
+            Self::Site(_) => finder::SITE.to_owned(),
             Self::Around(m) => format!("model, scope {}", m.scope()),
         }
     }
@@ -103,6 +111,7 @@ impl AnyMutant {
     fn find(self) -> Option<Found> {
         match self {
             Self::Core(b) => table::finder(b).find(b, LIMIT),
+            Self::Site(b) => in_site(b),
             Self::Around(m) => in_scope(&m.home(), Some(m), LIMIT),
         }
     }

@@ -18,6 +18,7 @@
 //! A [`plan`] of faults is drawn from the seed; then everything heals and life must go on within
 //! bounded virtual time, with every acknowledged decision still there ([`seed`]). A plan that fails
 //! is made smaller before it is printed ([`shrink`]). [`copies`] adds data to the ticket.
+//! [`site`] simulates the inside of one machine.
 
 pub mod clock;
 pub mod copies;
@@ -34,6 +35,7 @@ mod power;
 pub mod said;
 pub mod seed;
 pub mod shrink;
+pub mod site;
 mod story;
 pub mod weather;
 pub mod world;

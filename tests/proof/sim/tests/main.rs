@@ -10,3 +10,4 @@ mod root;
 mod scenarios;
 mod schedule;
 mod signatures;
+mod site;

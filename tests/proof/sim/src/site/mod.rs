@@ -1,0 +1,310 @@
+//! One machine with difficult services, under the real cores of runner and guard.
+//!
+//! The cores are [`tierce_enforcement`] and [`tierce_guard::core`]. The kernel, the services and
+//! the drivers around the cores are models. The ledger is reduced to its worst case: another site
+//! starts at the very instant of the deadline D, or of the release.
+//!
+//! A run panics if it breaks one of these invariants:
+//! - EXCL: the machine has no effect while the other site runs.
+//! - PERMIT: nothing starts without a lease.
+//! - PATIENCE: a service that would stop in its own time is not killed under a renewed lease, nor
+//!   in the first half of the stop budget.
+//! - NO RESET: a working guard resets no machine under a renewed lease, or for contained services.
+//! - RECOVERY: services that can stop run again after the faults.
+//!
+//! Each run has only those faults that docs/safety.md promises to cover with its last resort.
+
+mod agent;
+mod executor;
+mod guard;
+mod host;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tierce_tests::random::Random;
+use tierce_ticket::timing::Profile;
+
+use agent::Agent;
+use guard::GuardProcess;
+use host::{Host, Kind, LastResort, Service, StopBehavior};
+
+const TICK: Duration = ms(10);
+const EPISODES: usize = 4;
+
+const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+macro_rules! cases {
+    ($($(#[$doc:meta])+ $name:ident,)+) => {
+        /// A situation that the seeds must reach, or else the invariants would prove little.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Case { $($(#[$doc])+ $name,)+ }
+
+        impl Case {
+            /// All cases.
+            pub const ALL: &[Self] = &[$(Self::$name,)+];
+        }
+    };
+}
+
+cases! {
+    /// The other site has started after a lapse.
+    Takeover,
+    /// A planned stop has outlasted a whole lease, and has ended with a release.
+    SlowMove,
+    /// The lease has run out during a planned stop.
+    LapseDuringMove,
+    /// A stop has killed a process.
+    KillByExecutor,
+    /// The guard has killed a process.
+    KillByGuard,
+    /// The guard's command has confirmed a stop.
+    StopByGuard,
+    /// Empty cgroups have spared the machine its last resort.
+    ProofByCgroups,
+    /// A new guard has taken over the ticket of a dead one.
+    GuardInherits,
+    /// The guard has reset the machine.
+    ResetByGuard,
+    /// The watchdog has reset the machine.
+    ResetByWatchdog,
+    /// Only the egress rule has held a process back.
+    Muted,
+    /// A probe has called a running service stopped.
+    ProbeLies,
+    /// A successful stop action has left a process.
+    Leftover,
+    /// A unit has started by itself under the lease.
+    SelfStart,
+    /// A unit has tried that with a permit whose lease was over.
+    ExpiredPermit,
+    /// An agent has woken in the middle of a start, after the takeover.
+    ThawDuringStart,
+    /// The services have run again after all faults.
+    Recovery,
+}
+
+/// How often each case has occurred.
+pub type Coverage = BTreeMap<Case, u64>;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Cut,
+    Move,
+    KillAgent,
+    FreezeAgent,
+    KillGuard,
+    FreezeGuard,
+    KillBoth,
+    FreezeBoth,
+    CrashService,
+    HangDisk,
+    DeleteLease,
+}
+
+/// The ticket, as the voters see it.
+#[derive(Debug, Default)]
+struct Ledger {
+    term: u64,
+    /// Otherwise the other site runs.
+    is_ours: bool,
+    is_moving: bool,
+    deadline: Duration,
+}
+
+struct Site {
+    random: Random,
+    host: Host,
+    ledger: Ledger,
+    agent: Option<Agent>,
+    guard: Option<GuardProcess>,
+    /// A new guard needs the lease file, so a run loses either that file or its guard.
+    loses_lease_file: bool,
+    cut_until: Duration,
+    /// The process is frozen until then, or dead if it is `None`.
+    agent_resumes_at: Duration,
+    guard_resumes_at: Duration,
+}
+
+/// Runs one seed, and prints each event if `is_verbose`. It panics if an invariant breaks.
+pub fn run(seed: u64, is_verbose: bool) -> Coverage {
+    let mut site = Site::new(seed, is_verbose);
+    for _ in 0..EPISODES {
+        site.grant();
+        for _ in 0..site.random.between(1, 4) {
+            let longest = site.random.pick(&[ms(300), ms(2_000), ms(6_000)]);
+            let pause = site.random.up_to(longest);
+            site.advance(pause);
+            site.inject();
+        }
+        let rest = site.random.pick(&[ms(4_000), ms(14_000), ms(25_000)]);
+        site.advance(rest);
+    }
+    site.recover();
+    site.host.coverage
+}
+
+impl Site {
+    fn new(seed: u64, is_verbose: bool) -> Self {
+        use StopBehavior::{Fails, Hangs, LeavesProcess, Takes};
+        let mut random = Random::new(seed);
+        let resort = random.pick(&[LastResort::Kill, LastResort::Sysrq, LastResort::Watchdog]);
+        let kinds = [Kind::Unit, Kind::Script, Kind::EscapingDaemon, Kind::Mount];
+        // C5 demands a reset for the last two.
+        let kinds = if resort == LastResort::Kill { &kinds[..2] } else { &kinds };
+        let services = (0..random.between(1, 3)).map(|_| {
+            let slow = Takes(random.pick(&[ms(700), ms(1_500), ms(9_000), ms(60_000)]));
+            Service {
+                kind: random.pick(kinds),
+                start_time: random.pick(&[ms(20), ms(400), ms(3_000)]),
+                stop: random.pick(&[Takes(ms(50)), slow, slow, slow, Hangs, Fails, LeavesProcess]),
+                lies_in_probes: random.one_in(2),
+                starts_itself: random.one_in(2),
+            }
+        });
+        Self {
+            host: Host::new(Profile::Lan.timing(), resort, services.collect(), is_verbose),
+            loses_lease_file: random.one_in(5),
+            random,
+            ledger: Ledger::default(),
+            agent: None,
+            guard: None,
+            cut_until: Duration::ZERO,
+            agent_resumes_at: Duration::ZERO,
+            guard_resumes_at: Duration::ZERO,
+        }
+    }
+
+    /// Brings the ticket back, if the site can be reached.
+    fn grant(&mut self) {
+        let now = self.host.now;
+        if !self.ledger.is_ours && now >= self.cut_until.max(self.agent_resumes_at) {
+            let (term, deadline) = (self.ledger.term + 2, now + self.host.timing.holder_time());
+            self.ledger = Ledger { term, is_ours: true, is_moving: false, deadline };
+            self.host.log(format_args!("granted under term {term}"));
+        }
+    }
+
+    fn inject(&mut self) {
+        let fault = self.random.weighted(&[
+            (4, Fault::Cut),
+            (4, Fault::Move),
+            (3, Fault::KillAgent),
+            (3, Fault::FreezeAgent),
+            (2, Fault::KillGuard),
+            (1, Fault::FreezeGuard),
+            (1, Fault::KillBoth),
+            (2, Fault::FreezeBoth),
+            (2, Fault::CrashService),
+            (1, Fault::HangDisk),
+            (if self.loses_lease_file { 6 } else { 0 }, Fault::DeleteLease),
+        ]);
+        let longest = self.random.pick(&[ms(2_000), ms(7_000), ms(20_000)]);
+        let until = self.host.now + self.random.up_to(longest);
+        self.host.log(format_args!("{fault:?} until {until:.2?}"));
+        self.apply(fault, until);
+    }
+
+    fn apply(&mut self, fault: Fault, until: Duration) {
+        let host = &mut self.host;
+        let index = self.random.index(host.resources.len());
+        let tolerates_absent_guard = host.resort == LastResort::Watchdog || host.is_all_contained();
+        match fault {
+            Fault::Cut => self.cut_until = until,
+            Fault::Move => self.ledger.is_moving = true,
+            Fault::KillAgent => (self.agent, self.agent_resumes_at) = (None, until),
+            Fault::FreezeAgent => self.agent_resumes_at = until,
+            Fault::KillGuard if !self.loses_lease_file && self.guard.take().is_some() => {
+                let is_late = tolerates_absent_guard && self.random.one_in(3);
+                self.guard_resumes_at = if is_late { until } else { host.now + ms(300) };
+            }
+            Fault::FreezeGuard if tolerates_absent_guard => self.guard_resumes_at = until,
+            Fault::KillBoth => {
+                self.apply(Fault::KillAgent, until);
+                self.apply(Fault::KillGuard, until);
+            }
+            Fault::FreezeBoth => {
+                self.apply(Fault::FreezeAgent, until);
+                self.apply(Fault::FreezeGuard, until);
+            }
+            Fault::CrashService => host.resources[index].end_processes(),
+            Fault::HangDisk if host.resort != LastResort::Kill => host.disk_hangs_until = until,
+            Fault::DeleteLease => host.lease_file = None,
+            Fault::KillGuard | Fault::FreezeGuard | Fault::HangDisk => {}
+        }
+    }
+
+    fn advance(&mut self, span: Duration) {
+        let until = self.host.now + span;
+        while self.host.now < until {
+            self.tick();
+        }
+    }
+
+    fn tick(&mut self) {
+        self.host.tick(&mut self.random);
+        if self.random.one_in(2) {
+            self.run_agent();
+            self.run_guard();
+        } else {
+            self.run_guard();
+            self.run_agent();
+        }
+        let host = &mut self.host;
+        if std::mem::take(&mut host.was_reset) {
+            (self.agent, self.guard) = (None, None);
+            let booted_at = host.now + ms(3_000);
+            (self.agent_resumes_at, self.guard_resumes_at) = (booted_at, booted_at);
+        }
+        if self.ledger.is_ours && host.now >= self.ledger.deadline {
+            self.ledger.is_ours = false;
+            host.cover(Case::Takeover);
+        }
+        if !self.ledger.is_ours {
+            host.assert_no_effect();
+        }
+    }
+
+    fn run_agent(&mut self) {
+        let host = &mut self.host;
+        if host.now >= self.agent_resumes_at {
+            let agent = self.agent.get_or_insert_with(|| Agent::new(host));
+            let ledger = (host.now >= self.cut_until).then_some(&mut self.ledger);
+            agent.turn(host, ledger, self.guard.as_mut().map(|guard| &mut guard.socket));
+        }
+    }
+
+    fn run_guard(&mut self) {
+        let host = &mut self.host;
+        if host.now >= self.guard_resumes_at {
+            let is_locked = self.agent.as_ref().is_some_and(Agent::is_acting);
+            self.guard.get_or_insert_with(|| GuardProcess::new(host)).turn(host, is_locked);
+        } else {
+            host.guard_absent_at = host.now;
+        }
+        if let Some(guard) = &mut self.guard {
+            guard.run_command(host);
+        }
+    }
+
+    fn recover(&mut self) {
+        if !self.host.resources.iter().all(|resource| resource.service.can_stop()) {
+            return;
+        }
+        for _ in 0..600 {
+            self.grant();
+            self.advance(ms(1_000));
+            let has_started = self.agent.as_ref().is_some_and(Agent::has_started);
+            if has_started
+                && self.host.is_serving()
+                && self.ledger.is_ours
+                && !self.ledger.is_moving
+            {
+                return self.host.cover(Case::Recovery);
+            }
+        }
+        panic!("RECOVERY: the services stay down");
+    }
+}

@@ -22,11 +22,11 @@ impl Guard {
             stop_at: BootTime(0).after(lease.stop_at),
             deadline: BootTime(0).after(lease.cut_at).after(self.margin),
         });
+        let may_run = !have_members_ended || published.is_some_and(|lease| lease.has_non_members);
         let lease = match lease {
             _ if is_active(Bug::GuardForgets) => return false,
-            Some(lease) if now < lease.stop_at => lease,
+            Some(lease) if now < lease.stop_at || (may_run && now < lease.deadline) => lease,
             _ if have_members_ended => return false,
-            Some(lease) if now < lease.deadline => lease,
             // No reset can keep the deadline any more, so an orderly stop gets its chance.
             _ => Lease { stop_at: now, deadline: now.after(budget).after(self.margin) },
         };

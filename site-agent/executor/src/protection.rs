@@ -133,7 +133,7 @@ impl Assessment {
 
     /// The worst weakness that needs no choice.
     pub fn warning(&self) -> Option<Finding> {
-        self.slow_stops().or_else(|| self.missing_monitor()).or_else(|| self.missing_rule())
+        self.slow_stops().or_else(|| self.missing_rule()).or_else(|| self.missing_monitor())
     }
 
     fn lacks_rule(&self, resource: &Resource) -> bool {

@@ -321,6 +321,9 @@ impl Diagnose for Refused {
             Self::NeededForQuorum(node) => {
                 Diagnosis::unchanged(format!("without {node} the site would have no quorum"))
             }
+            Self::StillActive(resources) if resources.is_empty() => {
+                Diagnosis::new("a stop or the fencing of its node has failed")
+            }
             Self::StillActive(resources) => {
                 Diagnosis::new(format!("not all has ended: {}", list_resources(resources)))
             }

@@ -16,6 +16,7 @@ const LONG: &[&str] = &[
     "kinds-clusters",
     "unit-lifecycle",
     "unit-nodes",
+    "unit-sessions",
     "guests-kinds",
     "guests-limits",
 ];
@@ -60,6 +61,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
         &["tests/machines/pages/unit-failures.md", "tests/machines/pages/unit-lifecycle.md"],
     ),
     ("unit-nodes", &["tests/machines/pages/unit-nodes.md"]),
+    ("unit-sessions", &["tests/machines/pages/unit-sessions.md"]),
     ("units", &["tests/machines/pages/units.md"]),
     ("kinds", &[SERVICES, "tests/machines/pages/kinds.md", "tests/machines/pages/kinds-starts.md"]),
     ("guests-kinds", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-faults.md"]),

@@ -53,6 +53,7 @@ pub(crate) const PIECES: &[Part] = &[
         },
     )
     .after(&[&APT, &DEB]),
+    guest_page("unit-sessions", "tests units that leave a login session"),
     guest_page("guests-kinds", "tests uncontained resources under each fault"),
     guest_page("guests-limits", "tests a lack of memory, and stops that hang"),
     test_piece("guests-resets", "tests watchdogs, SBD and crash dumps", |cx| {

@@ -19,7 +19,7 @@ use crate::limits::{DEFAULT_TIMEOUT, SYSTEMD_ANSWER};
 use crate::membership::Membership;
 use crate::outcome::{Outcome, Status};
 use crate::spec::{Action, Context, ResourceSpec};
-use crate::systemd::permitted_tickets;
+use crate::systemd::{permitted_tickets, slice_leaf};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CgroupError {
@@ -290,10 +290,16 @@ impl Executor {
             }
             // An operator's start names no tickets, but the guard must know of it.
             (Action::Start, _) if context.tickets.is_empty() && membership.member().is_none() => {
-                let unit = self.settings().unit(&spec.agent);
-                membership.set_tickets(
-                    &unit.and_then(|unit| permitted_tickets(&unit)).unwrap_or_default(),
-                )?;
+                let Some(unit) = self.settings().unit(&spec.agent) else { return Ok(()) };
+                let Some(tickets) = permitted_tickets(&unit) else { return Ok(()) };
+                // Its slice still has the rule, which must follow a change of its tickets.
+                let own = self.observe_unit(spec, SYSTEMD_ANSWER).await.and_then(|(own, _)| own);
+                let slice = own.as_ref().and_then(|own| own.path().parent());
+                let slice =
+                    slice.filter(|path| path.to_string_lossy().ends_with(&slice_leaf(&unit)));
+                let observation = membership.observation();
+                let member = membership.describe(&tickets, slice.map(Cgroup::at), observation);
+                membership.enroll(&member, observation)?;
             }
             (Action::Monitor, Status::NotRunning) if context.probe => {
                 // Only the resource's manager passes tickets. It has no start under way.

@@ -99,7 +99,7 @@ fn owned_template(group: &Group, Member { unit, role }: &Member) -> Option<Strin
 }
 
 /// The last part of the name of a resource's slice.
-pub(super) fn slice_leaf(root: &str) -> String {
+pub(crate) fn slice_leaf(root: &str) -> String {
     format!("tierce_{}.slice", encode_name(root))
 }
 

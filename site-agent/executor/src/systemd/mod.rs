@@ -36,6 +36,7 @@ use tokio::time::{sleep, timeout};
 
 pub use claims::{ManagedUnit, UnitRepair, UnitReport};
 pub use drop_in::release_units;
+pub(crate) use drop_in::slice_leaf;
 pub use permit::revoke_expired_permits;
 pub(crate) use permit::{grant as grant_permit, permitted_tickets, revoke_permit};
 pub use unit::unit_name;
@@ -427,7 +428,7 @@ impl Systemd {
                 scopes::record(&manager, root, sessions, Ownership::Likely).await?;
             }
         }
-        let leaf = drop_in::slice_leaf(root);
+        let leaf = slice_leaf(root);
         let cgroup = cgroups.into_iter().min_by_key(|cgroup| cgroup.contains(&leaf));
         Ok(UnitObservation { cgroup: cgroup.map(PathBuf::from), escape })
     }

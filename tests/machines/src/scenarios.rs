@@ -13,6 +13,7 @@ const LSB: &str = "tutorial-lsb";
 /// The scenarios that run only if they are named.
 const LONG: &[&str] = &[
     "kinds-faults",
+    "store",
     "kinds-clusters",
     "unit-lifecycle",
     "unit-nodes",
@@ -53,6 +54,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("slow-stops", &["tests/machines/pages/slow-stops.md"]),
     ("node-stops", &["tests/machines/pages/node-stops.md"]),
     ("no-bpf", &["tests/machines/pages/no-bpf.md"]),
+    ("store", &["tests/machines/pages/store.md"]),
     ("frozen", &["tests/machines/pages/frozen.md"]),
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
     ("unit-failures", &["tests/machines/pages/unit-failures.md"]),

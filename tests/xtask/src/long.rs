@@ -54,6 +54,10 @@ pub(crate) const PIECES: &[Part] = &[
     )
     .after(&[&APT, &DEB]),
     guest_page("unit-sessions", "tests units that leave a login session"),
+    root_piece("store", "freezes Tierce beside a database under systemd", |cx| {
+        parts::machines(cx, &["pages", "store"])
+    })
+    .after(FOR_MACHINES),
     guest_page("guests-kinds", "tests uncontained resources under each fault"),
     guest_page("guests-limits", "tests a lack of memory, and stops that hang"),
     test_piece("guests-resets", "tests watchdogs, SBD and crash dumps", |cx| {

@@ -1,11 +1,15 @@
 //! The kernel ends a primary's answers with its lease, whoever has started the server.
 
-use tierce_api::control::CopyState::{Diverged, Primary, Standby};
+use tierce_api::control::CopyState::{self, Diverged, Primary, Standby};
 use tierce_rig::data::{PARIS, ROME};
 
 use super::Scenario;
 
 impl Scenario {
+    fn state(&self, observer: usize, copy: usize) -> Option<CopyState> {
+        Some(self.cluster.status(observer)?.tickets.first()?.copies.get(copy)?.state)
+    }
+
     /// Sends a signal to the guard of a site's machine, which has its own process numbers.
     fn signal_guard(&self, site: usize, signal: &str) {
         self.sh(site, &format!("pkill -{signal} -x tierce-guard")).unwrap();
@@ -28,10 +32,10 @@ fn a_muted_redis_is_demoted_over_loopback_and_keeps_its_memory() {
     let pid = || s.sh(PARIS, "cat $DATA.pid").unwrap();
     let before = pid();
     s.assert_muted_when_frozen("redis-cli -h $ADDRESS -a sesame ping");
-    s.signal_guard(PARIS, "KILL");
+    // The guard stays frozen, because it would take its last resort at once.
     s.cluster.freeze_daemon(PARIS, false).unwrap();
     s.wait(ROME, "paris is demoted", || {
-        let state = s.cluster.status(ROME)?.tickets.first()?.copies.get(PARIS)?.state;
+        let state = s.state(ROME, PARIS)?;
         [Standby, Diverged].contains(&state).then_some(())
     });
     assert!(s.run(PARIS, "set late 1").contains("READONLY"));
@@ -52,13 +56,13 @@ const PG_CLIENT: &str = "pg_isready -h $ADDRESS";
 
 #[test]
 fn postgresql_is_muted_and_follows_again() {
-    is_muted_and_follows_again("postgresql", "max-loss = \"16MiB\"", PG_CLIENT);
+    is_muted_and_follows_again("postgresql", "max-loss = \"1GiB\"", PG_CLIENT);
 }
 
 #[test]
 #[ignore = "half a minute"]
 fn patroni_is_muted_in_its_own_service() {
-    is_muted_and_follows_again("patroni", "max-loss = \"16MiB\"", PG_CLIENT);
+    is_muted_and_follows_again("patroni", "max-loss = \"1GiB\"", PG_CLIENT);
 }
 
 #[test]
@@ -79,9 +83,12 @@ fn a_planned_demotion_has_its_time_and_an_empty_cgroup_proves_nothing() {
     assert_eq!(s.sh(PARIS, "cat $DATA.pid").unwrap(), pid);
     assert_eq!(s.count_lost(ROME), 0);
 
+    let file = s.cluster.file(ROME);
+    s.sh(ROME, &format!("sed -i /^accept-uncontained/d {}", file.display())).unwrap();
+    s.must(ROME, "config reload");
     s.wait_for_status(PARIS, "outside its cgroup");
     s.wait(PARIS, "paris follows", || {
-        let state = s.cluster.status(PARIS)?.tickets.first()?.copies.get(PARIS)?.state;
+        let state = s.state(PARIS, PARIS)?;
         (state == Standby && s.run(PARIS, "role").contains("connected")).then_some(())
     });
     s.cluster.freeze_daemon(ROME, true).unwrap();
@@ -91,13 +98,16 @@ fn a_planned_demotion_has_its_time_and_an_empty_cgroup_proves_nothing() {
 
 #[test]
 fn a_primary_that_its_driver_cannot_demote_is_killed() {
-    let Some(s) = Scenario::start("demo", "max-loss = \"16KiB\"") else { return };
+    let Some(s) = Scenario::start("demo", "max-loss = \"16KiB\"\nrejoin = \"rewind\"") else {
+        return;
+    };
     s.wait_for(PARIS, [Primary, Standby]);
     let pid = s.sh(PARIS, "pgrep -f '^demo-store serve'").unwrap();
     s.signal_guard(PARIS, "STOP");
     s.sh(PARIS, &format!("kill -STOP {pid}")).unwrap();
     s.cluster.net().isolate(PARIS);
     s.wait(ROME, "the server has ended", || s.sh(PARIS, &format!("kill -0 {pid}")).err());
+    s.wait(ROME, "rome takes over", || (s.state(ROME, ROME)? == Primary).then_some(()));
     s.signal_guard(PARIS, "CONT");
     s.cluster.net().rejoin(PARIS);
     s.wait_for(ROME, [Standby, Primary]);

@@ -43,8 +43,8 @@ impl DerefMut for Scenario {
 impl Scenario {
     /// Paris has a database and gets the ticket. Rome has no data yet. `None`: the test is skipped.
     fn start(store: &str, settings: &str) -> Option<Self> {
-        // The demo's store takes an empty file for a copy.
-        let rome = if store == "demo" { Standby } else { CopyState::Empty };
+        // The demo's store takes an empty file for a copy. Patroni copies its database itself.
+        let rome = if ["demo", "patroni"].contains(&store) { Standby } else { CopyState::Empty };
         let store = Store::of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), store);
         let needs = store.needs().unwrap();
         may_run(&needs.iter().map(String::as_str).collect::<Vec<_>>()).then_some(())?;

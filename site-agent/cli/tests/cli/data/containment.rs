@@ -68,7 +68,7 @@ fn patroni_is_muted_in_its_own_service() {
 #[test]
 #[ignore = "half a minute"]
 fn mariadb_is_muted_and_follows_again() {
-    let client = "mariadb-admin --no-defaults -h $ADDRESS ping";
+    let client = "mariadb-admin --no-defaults --connect-timeout 3 -h $ADDRESS ping";
     is_muted_and_follows_again("mariadb", "max-loss = \"10000tx\"", client);
 }
 

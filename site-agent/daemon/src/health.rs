@@ -74,6 +74,12 @@ pub(crate) fn fault_of(run: &TicketRun, missing: Option<&Missing>) -> Option<Fau
     Some(Fault::new(run.term, cause, reason))
 }
 
+/// Whether a site that has had no grant has yet to show that the service does not run there.
+pub(crate) fn may_run_without_ticket(fault: &Fault) -> bool {
+    fault.term().is_none()
+        && matches!(fault.cause, Cause::Starting | Cause::NoTicket | Cause::StopFailed)
+}
+
 /// The text has no running time, because the ledger records each change.
 fn stop_progress(run: &TicketRun) -> String {
     let resource = run.resources.iter().find(|r| r.state == ResourceState::Stopping);

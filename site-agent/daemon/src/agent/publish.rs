@@ -144,7 +144,16 @@ fn changes(
         }
     }
     // It comes last, because a grant takes the first report as a sign that the faults are known.
-    if registry.site_report(me) != Some(&wanted.site) {
+    // A new ledger may still lack the ticket of such a fault.
+    let awaits_ticket = |(name, fault): (&String, &Fault)| {
+        health::may_run_without_ticket(fault)
+            && !registry.tickets().any(|t| t.name.as_str() == name.as_str())
+    };
+    let is_due = match registry.site_report(me) {
+        Some(report) => *report != wanted.site,
+        None => !wanted.faults.iter().any(awaits_ticket),
+    };
+    if is_due {
         let update = Box::new(SiteUpdate::Report(wanted.site.clone()));
         changes.push(Command::RecordSite { site: me.clone(), update });
     }

@@ -1,16 +1,15 @@
 //! What commands must know about uncontained resources (C5).
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tierce_api::control::Reply;
-use tierce_api::finding::Cause;
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::entry::Policy;
 use tierce_ticket::ids::{MemberName, TicketName};
-use tierce_ticket::report::Fault;
 
 use super::Client;
 use crate::control::answer::{Failure, code, error};
+use crate::health::may_run_without_ticket;
 use crate::limits::{LOOK_AROUND, PUBLISH_PAUSE};
 use crate::view::plan::lapsed_holder;
 
@@ -37,21 +36,18 @@ impl Client<'_> {
         to: &MemberName,
         wait_ms: u64,
     ) -> Result<(), Failure> {
-        let may_run = |fault: Fault| {
-            fault.term().is_none()
-                && matches!(fault.cause, Cause::Starting | Cause::NoTicket | Cause::StopFailed)
-        };
+        let reports_due = Instant::now() + 3 * LOOK_AROUND;
         let mut is_announced = false;
         loop {
             let (ticket, to) = (name.clone(), to.clone());
-            let is_early = self.begun.elapsed() < 2 * LOOK_AROUND;
+            let is_early = Instant::now() < reports_due;
             let read = self.shared.member.read(move |member, _| {
                 let registry = member.registry()?;
                 let ticket = registry.ticket_named(&ticket).filter(|t| t.holder().is_none())?;
                 registry.site_names().into_iter().find(|site| {
                     *site != to
                         && registry.session_of(site).is_some()
-                        && (ticket.fault_at(site).is_some_and(may_run)
+                        && (ticket.fault_at(site).as_ref().is_some_and(may_run_without_ticket)
                             || is_early && registry.site_report(site).is_none())
                 })
             });

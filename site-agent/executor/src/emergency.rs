@@ -14,7 +14,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::limits::EMERGENCY_RETRY;
 use crate::record::{ResourceRecord, UnreadableRecord};
@@ -89,24 +91,47 @@ impl<'a> EmergencyStop<'a> {
 
     /// Tries once to stop a resource. Each of its actions has the record's `stop_timeout`.
     pub async fn stop(&mut self, record: ResourceRecord) {
-        match record.spec() {
-            Ok(spec) => {
-                let target = Target { record, spec };
-                // Another manager lists all that it could start. A unit's stop ends its permit.
-                let may_be_idle = self.executor.settings().is_foreign
-                    && !target.record.active
-                    && !self.executor.is_unit(&target.record);
-                let progress = if may_be_idle && self.probe(&target).await.is_ok() {
-                    Progress::Proven
-                } else {
-                    self.attempt(&target).await
-                };
-                self.targets.push((target, progress));
-            }
-            Err(error) => {
-                self.bad_records.push(StopFailure::InvalidRecord(record.id, error.into()))
+        self.stop_all(vec![record], self.deadline).await;
+    }
+
+    /// The same for several resources, in their order. Units wait for their turn only until
+    /// `ordered_until`, and idle ones not at all, so one slow stop does not starve the others.
+    pub async fn stop_all(&mut self, records: Vec<ResourceRecord>, ordered_until: Instant) {
+        let mut targets = Vec::new();
+        for record in records {
+            match record.spec() {
+                Ok(spec) => targets.push(Target { record, spec }),
+                Err(e) => self.bad_records.push(StopFailure::InvalidRecord(record.id, e.into())),
             }
         }
+        let (this, finished) = (&*self, &watch::Sender::new(vec![false; targets.len()]));
+        let mut stops = Vec::new();
+        for (index, target) in targets.into_iter().enumerate() {
+            stops.push(async move {
+                let mut receiver = finished.subscribe();
+                let turn = async {
+                    drop(receiver.wait_for(|all| !all[..index].contains(&false)).await);
+                };
+                let (is_unit, is_active) =
+                    (this.executor.is_unit(&target.record), target.record.active);
+                if !is_unit {
+                    turn.await;
+                } else if is_active {
+                    let _ = timeout_at(ordered_until, turn).await;
+                }
+                // Pacemaker lists all that it could start. A unit's stop also ends its permit.
+                let may_be_idle = this.executor.settings().is_foreign && !is_active && !is_unit;
+                let progress = if may_be_idle && this.probe(&target).await.is_ok() {
+                    Progress::Proven
+                } else {
+                    this.attempt(&target).await
+                };
+                finished.send_modify(|all| all[index] = true);
+                (target, progress)
+            });
+        }
+        let results = join_all(stops).await;
+        self.targets.extend(results);
     }
 
     /// Repeats the failed stops, and probes the resources. `Ok` proves that none of them runs, or
@@ -151,6 +176,10 @@ impl<'a> EmergencyStop<'a> {
         let outcome = self.run(spec, Action::Stop).await;
         match outcome.status {
             Status::Ok if outcome.killed => Progress::Proven,
+            // This stop has read the units' states, and has ended their permit.
+            Status::Ok if self.executor.settings().is_foreign && self.executor.is_unit(record) => {
+                Progress::Proven
+            }
             Status::Ok | Status::NotRunning => Progress::AwaitsProbe,
             _ if !record.active && self.executor.is_unusable(spec, &outcome) => {
                 Progress::AwaitsProbe
@@ -165,7 +194,9 @@ impl<'a> EmergencyStop<'a> {
     }
 
     async fn verify(&mut self, target: &Target) -> Progress {
-        let Err(failure) = self.probe(target).await else { return Progress::Proven };
+        let (began, result) = (Instant::now(), self.probe(target).await);
+        self.probe_budget = self.probe_budget.map(|left| left.saturating_sub(began.elapsed()));
+        let Err(failure) = result else { return Progress::Proven };
         // The stop has removed the record, and the next attempt needs it.
         if let Err(error) = self.executor.records().assign(&target.record) {
             tracing::error!(%error, "cannot record that a resource still runs");
@@ -173,18 +204,17 @@ impl<'a> EmergencyStop<'a> {
         Progress::Failed(failure)
     }
 
-    async fn probe(&mut self, target: &Target) -> Result<(), StopFailure> {
+    async fn probe(&self, target: &Target) -> Result<(), StopFailure> {
         let mut spec = target.spec.clone();
         // These describe the recorded action, and would hide from the agent that this is a probe.
         spec.params.retain(|name, _| !matches!(&**name, "CRM_meta_interval" | "CRM_meta_name"));
-        let (began, limit) = (Instant::now(), self.probe_budget.unwrap_or(spec.timeouts.stop));
+        let limit = self.probe_budget.unwrap_or(spec.timeouts.stop);
         if self.probe_budget == Some(Duration::ZERO) {
             return Ok(());
         }
         // Killing a probe can take seconds. The executor does that in the background.
         let outcome = timeout(limit, self.run(&spec, Action::Monitor)).await;
         let outcome = outcome.unwrap_or_else(|_| Outcome::timed_out(limit));
-        self.probe_budget = self.probe_budget.map(|left| left.saturating_sub(began.elapsed()));
         let is_stopped = match outcome.status {
             Status::NotRunning => true,
             Status::Ok => self.demotes(target),

@@ -193,13 +193,12 @@ async fn stop(
             let _ = killpg(Pid::from_raw(group), Signal::SIGKILL); // gone already is as good
         }
     }
+    let left = until.saturating_duration_since(Instant::now());
     // The last attempt must end in time to give its reason.
-    let deadline = until - until.saturating_duration_since(Instant::now()) / 8;
+    let deadline = until - left / 8;
     let mut stop =
         EmergencyStop::new(dependents.executor()?, deadline, BTreeMap::new(), unreadable);
-    for record in records {
-        stop.stop(record).await;
-    }
+    stop.stop_all(records, until - left / 2).await;
     withdrawal.await;
     Ok(stop.confirm().await?)
 }

@@ -566,6 +566,7 @@ proptest! {
         }
         let stopped = matches!(n.told.last(), Some(Telling::Stopped { term: Term(9), .. }));
         prop_assert!(stopped, "{:?}", n.told);
+        n.renew();
         n.run(10);
         finish(&mut n);
         n.wait(100);

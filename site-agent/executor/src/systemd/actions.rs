@@ -82,11 +82,11 @@ pub(super) async fn stop(
     if let Err(error) = cleanup.prepare(group).await {
         return Ok(Outcome::told(Status::Error, format!("cannot keep the stop commands: {error}")));
     }
-    let (root, mut job) = (&group.root().name, String::new());
+    let (root, mut job) = (&group.root().name, "done".to_owned());
     for batch in group.stop_order() {
         let jobs: Vec<_> = batch.iter().map(|unit| manager.stop(&unit.name)).collect();
         for (result, unit) in join_all(jobs).await.into_iter().zip(batch) {
-            if unit.name == *root {
+            if unit.name == *root && (result.is_ok() || !unit.is_down() || unit.has_job()) {
                 job = result?;
             } else {
                 tolerate_refusal(&unit.name, result)?;
@@ -146,6 +146,13 @@ async fn await_end(manager: &Manager, unit: &Unit) -> zbus::Result<String> {
             // Another unit's start has replaced the stop job.
             tolerate_refusal(name, manager.stop(name).await)?;
         } else if state == "failed" {
+            if terminate_at.is_some() && manager.has_processes(name).await? {
+                tolerate_refusal(name, manager.terminate(name).await)?;
+                let deadline = Instant::now() + LEFTOVER_GRACE;
+                while manager.has_processes(name).await? && Instant::now() < deadline {
+                    sleep(UNIT_POLL).await;
+                }
+            }
             return Ok(state);
         } else if let Some((_, pid, _)) = manager.processes(name).await?.first() {
             if terminate_at.take_if(|at| *at <= Instant::now()).is_some() {

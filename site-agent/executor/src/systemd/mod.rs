@@ -422,11 +422,20 @@ impl Systemd {
         }
         if let Some(baseline) = self.recent_baseline(root) {
             let snapshot = blocking(Snapshot::take).await;
-            escape = escape.or(snapshot.escape_since(&baseline, &running_resources(settings)));
+            let mut new = snapshot.escape_since(&baseline, &running_resources(settings));
             let sessions = snapshot.sessions_since(&baseline);
-            if !sessions.is_empty() && blocking(move || scopes::may_abandon_session(&group)).await {
-                scopes::record(&manager, root, sessions, Ownership::Likely).await?;
+            if !sessions.is_empty() {
+                let callers: Vec<_> = blocking(move || {
+                    group.units().filter(|unit| scopes::opens_session(unit)).cloned().collect()
+                })
+                .await;
+                if callers.iter().any(|unit| unit.exec.exec_stop.is_empty()) {
+                    scopes::record(&manager, root, sessions, Ownership::Likely).await?;
+                } else if callers.is_empty() && Box::pin(self.explains_sessions(&manager)).await? {
+                    new = new.filter(|escape| *escape != Escape::NewSession);
+                }
             }
+            escape = escape.or(new);
         }
         let leaf = slice_leaf(root);
         let cgroup = cgroups.into_iter().min_by_key(|cgroup| cgroup.contains(&leaf));
@@ -453,6 +462,24 @@ impl Systemd {
             *since = Instant::now(); // its start is slow
         }
         outcome.status
+    }
+
+    /// Whether a managed unit that calls `su` has just started, so that new sessions are its own.
+    async fn explains_sessions(&self, manager: &Manager) -> zbus::Result<bool> {
+        let roots: Vec<_> = self.claims().loaded.keys().cloned().collect();
+        for root in roots {
+            if permit::path(&root).exists() {
+                let unit = manager.load(&root).await?;
+                let began =
+                    Duration::from_micros(unit.properties.inactive_exit_timestamp_monotonic);
+                if tierce_sys::clock::monotonic() < began + UNIT_STARTUP.end
+                    && blocking(move || scopes::opens_session(&unit)).await
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Whether this process can still compare the machine with its state before the unit's start.

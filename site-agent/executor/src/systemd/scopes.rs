@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use tierce_sys::fs::AtomicWrite;
 
 use super::UnitError;
-use super::group::Group;
 use super::manager::Manager;
 use super::unit::{Unit, encode_name};
 
@@ -91,8 +90,8 @@ pub(super) async fn stop(manager: &Manager, root: &str) -> zbus::Result<()> {
     Ok(())
 }
 
-/// Whether a unit's command or its script calls `su`, and it has no stop command. It blocks.
-pub(super) fn may_abandon_session(group: &Group) -> bool {
+/// Whether one of the unit's commands or their scripts calls `su`. It blocks.
+pub(super) fn opens_session(unit: &Unit) -> bool {
     let calls_su = |text: &str| {
         let mut words = text.split(|c: char| !c.is_alphanumeric() && !"_-.".contains(c));
         words.any(|word| matches!(word, "su" | "runuser"))
@@ -103,7 +102,6 @@ pub(super) fn may_abandon_session(group: &Group) -> bool {
         let file = fs::File::open(paths.iter().find(|path| path.is_file())?).ok()?;
         io::read_to_string(file.take(MAX_SCRIPT_BYTES)).ok()
     };
-    let units = group.units().filter(|unit| unit.exec.exec_stop.is_empty());
-    let mut words = units.flat_map(Unit::commands).flat_map(|command| &command.argv);
+    let mut words = unit.commands().flat_map(|command| &command.argv);
     words.any(|word| calls_su(word) || script(word).is_some_and(|text| calls_su(&text)))
 }

@@ -42,7 +42,8 @@ fn an_unreadable_note_is_rewritten_or_reported_and_never_counts_as_stopped() {
         stop.args(["stop-ticket", "--ticket", "other", "--node"]).arg(path("node.toml"));
         cluster.machines.nodes[node].machine().run(stop).is_ok()
     };
-    let directory = format!("/run/resource-agents/tierce-records/n{}", node + 1);
+    let directory =
+        format!("/run/resource-agents/tierce-records/{}", tierce_rig::cluster::Cluster::name(node));
     let await_report = |expected: bool| {
         let is_reported =
             || Some(cluster.ask(0, &["cib"])?.contains(&format!("{directory}/unknown")));

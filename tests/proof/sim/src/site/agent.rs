@@ -186,7 +186,7 @@ impl Agent {
                 ledger.is_ours = false;
             }
             (Holding::Running, false) => {
-                ledger.is_moving = self.machine.phase() == RunPhase::Failed
+                ledger.is_moving = self.machine.phase() == RunPhase::Failed;
             }
             (Holding::Stopping, _) => {}
         }

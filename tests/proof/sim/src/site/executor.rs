@@ -125,7 +125,7 @@ impl Job {
         let resource = &host.resources[self.index];
         match resource.phase {
             Phase::Stopping { .. } if resource.service.lies_in_probes => {
-                host.cover(Case::ProbeLies)
+                host.cover(Case::ProbeLies);
             }
             Phase::Up | Phase::Stopping { .. } => return Verdict::Ok,
             Phase::Down | Phase::Starting { .. } => {}

@@ -107,7 +107,7 @@ impl GuardProcess {
             }
             match effect {
                 Effect::PetWatchdog => {
-                    host.watchdog_fires_at = Some(host.now + host.timing.watchdog)
+                    host.watchdog_fires_at = Some(host.now + host.timing.watchdog);
                 }
                 Effect::Kill(_) => host.kill_contained(Case::KillByGuard),
                 Effect::RunStop { term, .. } => {

@@ -41,6 +41,8 @@ run() {
 		options+=(-netdev "tap,id=n$net,ifname=$name-$net,script=no,downscript=no")
 		options+=(-device "virtio-net-pci,netdev=n$net,romfile=,mac=$mac")
 	done
+	# The clock of a guest runs on while it waits for the processor.
+	renice -n -5 $$ >/dev/null
 	# With fixed addresses, the emulator translates each program only once.
 	qemu-system-x86_64 "${options[@]}" -accel tcg -cpu qemu64,+rdrand -m 768 -nodefaults -no-reboot \
 		-machine pc,usb=off,smm=off,vmport=off -display none -serial stdio -device i6300esb \

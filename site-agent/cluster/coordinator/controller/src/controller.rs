@@ -195,7 +195,8 @@ struct Call {
     until: Duration,
     /// When it begins to count as slow. `None` if it already does.
     slow_at: Option<Duration>,
-    interrupted: bool,
+    /// A step of a release waits for its end.
+    is_awaited: bool,
 }
 
 impl Call {
@@ -564,7 +565,7 @@ impl Controller {
             what: job.what.clone(),
             fences: None,
             until: now + SLACK,
-            interrupted: false,
+            is_awaited: false,
         };
         let effect = match &job.work {
             Work::Nothing => return true,

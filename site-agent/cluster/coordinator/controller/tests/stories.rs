@@ -351,6 +351,19 @@ fn groups_sets_tags_templates_and_capacity_join_resources() {
 }
 
 #[test]
+fn a_release_does_not_interrupt_a_stop_whose_history_was_erased() {
+    let mut site = settled("", "");
+    lose(&mut site);
+    let Order::Operation(stop) = &site.orders[&site.order_of("web")] else { panic!() };
+    let (node, rsc) = (stop.record.node.clone(), stop.record.rsc.clone());
+    site.write(&[Change::Forget { node, instance: rsc.clone(), rsc }]);
+    lose(&mut site);
+    assert!(count(&site, "interrupt") == 0 && !released(&site, "t"), "{:?}", site.log);
+    all_but(&mut site, "");
+    assert!(released(&site, "t"), "{:?}", site.log);
+}
+
+#[test]
 fn hanging_operations_of_others_do_not_use_up_the_limits_of_a_takeover() {
     let names = || (0..40).map(|n| format!("slow{n}"));
     let many: String = names().map(|id| dummy(&id, "")).collect();

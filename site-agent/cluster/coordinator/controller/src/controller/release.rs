@@ -60,7 +60,7 @@ impl Controller {
     pub(super) fn follow_releases(&mut self, now: Duration) {
         let Some(mut releases) = self.releases.take() else { return };
         while self.begin_steps(now, &mut releases) {}
-        let stuck = self.calls.values().all(|call| call.step.is_none() && !call.interrupted);
+        let stuck = self.calls.values().all(|call| call.step.is_none() && !call.is_awaited);
         let done = |lost: &Lost| lost.steps.iter().rev().all(|at| releases.graph.has_done(*at));
         for lost in releases.tickets.extract_if(.., |lost| stuck || done(lost)) {
             self.lost.remove(&lost.ticket);
@@ -106,7 +106,7 @@ impl Controller {
     }
 
     /// Whether another operation of the job's resource is running on that node. If it is the same
-    /// operation, the job adopts it. Any other is interrupted.
+    /// operation, the job adopts it. It waits for a stop, and interrupts any other.
     fn in_the_way(&mut self, at: usize, job: &Job, graph: &mut Graph) -> bool {
         let Work::Operation(operation) = &job.work else { return false };
         let record = &operation.record;
@@ -125,10 +125,13 @@ impl Controller {
                 call.step = Some(at);
                 graph.begin(at);
             }
-        } else if !call.interrupted {
-            call.interrupted = true;
-            let (call, node) = (*id, record.node.clone());
-            self.effects.push_back(Effect::Interrupt { call, node });
+        } else if !call.is_awaited {
+            call.is_awaited = true;
+            // A probe meets a stop if the guard or a cleanup has erased the resource's history.
+            if task != Some(Task::Stop) {
+                let (call, node) = (*id, record.node.clone());
+                self.effects.push_back(Effect::Interrupt { call, node });
+            }
         }
         true
     }

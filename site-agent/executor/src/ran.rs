@@ -172,6 +172,10 @@ impl Ran {
     }
 
     fn set(&self, spec: &ResourceSpec, context: &Context) {
+        // A new record would hide that the resource may run under tickets.
+        if self.unreadable.is_some() && context.tickets.is_empty() {
+            return;
+        }
         if let Err(error) = self.try_set(spec, context) {
             tracing::warn!(%error, "cannot record that a resource runs");
         }

@@ -192,7 +192,12 @@ impl Task {
             return None;
         }
         // The tickets of a resource that a probe has found are unknown until its adoption.
-        for record in self.running.all.values().filter(|record| !record.tickets.is_empty()) {
+        let needs = |id: &String| self.running.needs.as_ref()?.get(id);
+        let is_known = |record: &&ResourceRecord| {
+            !record.tickets.is_empty()
+                || !record.promoted && needs(&record.id).is_some_and(|needs| needs.start.is_empty())
+        };
+        for record in self.running.all.values().filter(is_known) {
             let path = records.path(&record.id, record.promoted);
             unreadable.retain(|error| error.path != path || records.insert(record).is_err());
         }

@@ -95,6 +95,9 @@ impl Executor {
         if !membership.is_eligible() {
             return self.run_agent(spec, action, context, interrupted).await;
         } else if action == Action::Stop {
+            if settings.is_foreign && !has_run && self.release_idle_unit(spec).await {
+                return Outcome::told(Status::Ok, "it has not started");
+            }
             return self.stop(spec, context, interrupted).await;
         }
         let admission = tokio::select! {

@@ -5,6 +5,7 @@
 
 use std::future::pending;
 use std::pin::pin;
+use std::time::Duration;
 
 use tierce_containment::{Cgroup, Member};
 
@@ -15,8 +16,8 @@ use crate::limits::{FOREIGN_MONITOR, SYSTEMD_ANSWER};
 use crate::membership::Membership;
 use crate::outcome::Status;
 use crate::record::ResourceRecord;
-use crate::spec::{Action, Context};
-use crate::systemd::grant_permit;
+use crate::spec::{Action, Context, ResourceSpec};
+use crate::systemd::{IdleMarker, grant_permit, revoke_permit};
 
 impl Executor {
     /// Whether systemd runs the resource.
@@ -32,6 +33,21 @@ impl Executor {
     pub fn permit_unit(&self, record: &ResourceRecord) -> Result<()> {
         let Some(unit) = self.unit_of(record) else { return Ok(()) };
         Ok(grant_permit(&unit, &self.settings().owner, &record.tickets)?)
+    }
+
+    /// Ends the permit of a unit, and returns whether that is its whole stop. A busy systemd must
+    /// not cost a reset on a node where the unit does not run.
+    pub(super) async fn release_idle_unit(&self, spec: &ResourceSpec) -> bool {
+        let Some(unit) = self.settings().unit(&spec.agent) else { return false };
+        revoke_permit(&unit);
+        if !IdleMarker::is_set(&unit) {
+            return false;
+        }
+        let membership = Membership::new(self.settings(), spec);
+        let Some(member) = membership.member() else { return true };
+        member.cgroup.as_ref().is_some_and(|cgroup| matches!(cgroup.is_populated(), Ok(false)))
+            && super::stop::close_connections(&member, Duration::ZERO).await.is_ok()
+            && membership.withdraw(false).is_ok()
     }
 
     /// Observes a unit, and prepares its next start if `may_start`. That function must return false
@@ -59,7 +75,9 @@ impl Executor {
         let context = Context { timeout: Some(FOREIGN_MONITOR), ..Context::default() };
         let monitor =
             async { self.run_agent(spec, Action::Monitor, &context, pin!(pending())).await };
+        let marker = IdleMarker::open(&unit);
         let status = self.0.systemd.track_baseline(&unit, Box::pin(monitor)).await;
+        marker.set(status == Status::NotRunning && cgroup.is_some());
         if status == Status::NotRunning || membership.member().is_none() {
             let observation = observe.await;
             if may_start() {

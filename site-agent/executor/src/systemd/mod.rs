@@ -38,7 +38,7 @@ pub use claims::{ManagedUnit, UnitRepair, UnitReport};
 pub use drop_in::release_units;
 pub(crate) use drop_in::slice_leaf;
 pub use permit::revoke_expired_permits;
-pub(crate) use permit::{grant as grant_permit, permitted_tickets, revoke_permit};
+pub(crate) use permit::{IdleMarker, grant as grant_permit, permitted_tickets, revoke_permit};
 pub use unit::unit_name;
 
 use crate::containment::{Containment, Escape};

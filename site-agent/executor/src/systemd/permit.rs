@@ -81,6 +81,29 @@ pub fn revoke_expired_permits() -> Result<(), UnitError> {
     Ok(())
 }
 
+/// Proves that no managed unit has started since a monitor found a resource stopped. It is an
+/// invalid permit, so the check before each start removes it.
+pub(crate) struct IdleMarker(io::Result<fs::File>);
+
+impl IdleMarker {
+    fn path(root: &str) -> PathBuf {
+        Path::new(DIRECTORY).join(format!("{}+idle", encode_name(root)))
+    }
+
+    pub(crate) fn is_set(root: &str) -> bool {
+        fs::metadata(Self::path(root)).is_ok_and(|file| file.len() > 0)
+    }
+
+    /// Must precede the monitor, so that a start during the monitor unlinks the file.
+    pub(crate) fn open(root: &str) -> Self {
+        Self(fs::File::options().append(true).create(true).open(Self::path(root)))
+    }
+
+    pub(crate) fn set(self, is_idle: bool) {
+        let _ = self.0.and_then(|file| file.set_len(is_idle.into())); // else the stop asks systemd
+    }
+}
+
 /// Also succeeds if the file does not exist.
 pub(super) fn remove_file(path: &Path) -> Result<(), UnitError> {
     match fs::remove_file(path) {

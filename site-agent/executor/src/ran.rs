@@ -48,7 +48,7 @@ impl Ran {
             match record.spec() {
                 Ok(spec) => started.push(Started { spec, ticket: record.tickets.drain(..).next() }),
                 Err(e) => {
-                    unreadable.push(UnreadableRecord::new(&records.path(&record.id, false), e))
+                    unreadable.push(UnreadableRecord::new(&records.path(&record.id, false), e));
                 }
             }
         }
@@ -132,7 +132,7 @@ impl Ran {
             }
             (Action::Reload, Status::Ok) => self.set(spec, context),
             (Action::Stop, Status::NotRunning | Status::Ok) if self.is_foreign => {
-                self.deactivate(spec)
+                self.deactivate(spec);
             }
             (Action::Stop, Status::NotRunning | Status::Ok) => {
                 self.records.remove(&spec.id, true);

@@ -9,7 +9,6 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::os::unix::fs::{fchown, symlink};
 use std::path::Path;
-use std::time::SystemTime;
 
 use tempfile::NamedTempFile;
 
@@ -20,7 +19,6 @@ pub struct AtomicWrite {
     durable: bool,
     create_new: bool,
     keep_permissions: bool,
-    modified: Option<SystemTime>,
 }
 
 impl AtomicWrite {
@@ -31,7 +29,7 @@ impl AtomicWrite {
 
     /// Syncs nothing. The write survives the process, but a power cut may leave an empty file.
     pub fn volatile() -> Self {
-        Self { durable: false, create_new: false, keep_permissions: false, modified: None }
+        Self { durable: false, create_new: false, keep_permissions: false }
     }
 
     /// Fails with [`io::ErrorKind::AlreadyExists`] if the target exists.
@@ -43,11 +41,6 @@ impl AtomicWrite {
     /// umask decides.
     pub fn keep_permissions(self) -> Self {
         Self { keep_permissions: true, ..self }
-    }
-
-    /// Sets the file's modification time.
-    pub fn modified(self, time: SystemTime) -> Self {
-        Self { modified: Some(time), ..self }
     }
 
     /// Writes `content` to `path`, whose directory must exist. After an error, the target is
@@ -67,9 +60,6 @@ impl AtomicWrite {
             }
         }
         file.write_all(content.as_ref())?;
-        if let Some(time) = self.modified {
-            file.set_modified(time)?;
-        }
         if self.durable {
             file.sync_all()?;
         }
@@ -122,9 +112,8 @@ mod tests {
         fs::set_permissions(&path, Permissions::from_mode(0o664)).unwrap();
         AtomicWrite::durable().keep_permissions().write(&path, "two").unwrap();
         assert_eq!(content_and_mode(&path), ("two".into(), 0o664));
-        AtomicWrite::volatile().modified(SystemTime::UNIX_EPOCH).write(&path, "three").unwrap();
+        AtomicWrite::volatile().write(&path, "three").unwrap();
         assert_eq!(content_and_mode(&path), ("three".into(), 0o600));
-        assert_eq!(fs::metadata(&path).unwrap().mtime(), 0);
     }
 
     #[test]

@@ -28,6 +28,7 @@ use crate::processes::{HANDLER_MARK, Owner, executor_settings};
 
 /// A ticket's driver, ready to be called.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[expect(clippy::unsafe_derive_deserialize, reason = "only `select!` expands to unsafe code")]
 pub(crate) struct Driver {
     words: Vec<String>,
     env: BTreeMap<String, String>,

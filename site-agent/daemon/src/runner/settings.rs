@@ -270,3 +270,8 @@ fn part(resource: &ResourceConfig) -> PartPlan {
 pub(crate) fn lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
     settings.rsctmp.join(format!("tierce-{}.lock", ticket.replace('/', "%")))
 }
+
+/// The guard's stop command holds this lock while it runs, with or without [`lock_path`].
+pub(crate) fn takeover_lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
+    lock_path(settings, ticket).with_added_extension("takeover")
+}

@@ -129,7 +129,12 @@ impl Cleanup<'_> {
             Containment::Declared => false,
             Containment::Uncontained(Reason::Declared | Reason::Unit(_)) => true,
             _ if escape::from_unit(unit).is_some() => true,
-            Containment::Assumed if unit.has_completed_start() => false,
+            // An adopted unit's baseline is younger than its start, so it shows only others' work.
+            Containment::Assumed | Containment::Uncontained(Reason::Adopted)
+                if unit.has_completed_start() =>
+            {
+                false
+            }
             _ => self.has_visible_effects(unit).await,
         }
     }
@@ -192,6 +197,7 @@ fn copy_text(unit: &Unit, files: &str) -> String {
             is_service = line == "[Service]";
         } else if let Some((key, value)) = line.split_once('=').filter(|_| is_service) {
             let key = match key.trim() {
+                "ExecStop" if only_signals_main_process(value) => continue,
                 "ExecStop" => "ExecStartPre",
                 "ExecStopPost" => "ExecStartPost",
                 key if OMITTED_SETTINGS.iter().any(|prefix| key.starts_with(prefix)) => continue,
@@ -210,6 +216,13 @@ fn copy_text(unit: &Unit, files: &str) -> String {
          ExecStart=-/bin/true\nSlice=system.slice\nTimeoutStartSec={timeout}\n",
         settings.concat()
     )
+}
+
+/// Such a command fails once the main process is gone, and has nothing left to do.
+fn only_signals_main_process(command: &str) -> bool {
+    let words: Vec<_> = command.split_whitespace().collect();
+    matches!(words[..], [program, .., "$MAINPID" | "${MAINPID}"]
+        if Path::new(program).ends_with("kill") && !words.contains(&";"))
 }
 
 /// Expands the specifiers that would have other values in the copy.

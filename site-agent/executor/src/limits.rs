@@ -39,6 +39,8 @@ pub const UNIT_STARTUP: Range<Duration> = Duration::from_secs(5)..Duration::from
 pub const MIN_UPTIME: Duration = Duration::from_secs(2);
 /// systemd may be unreachable for this many discoveries, as during an upgrade.
 pub const MAX_FAILED_DISCOVERIES: u32 = 5;
+/// A unit that is still down this long after a regular exit has failed: systemd skips its start.
+pub const RESTART_WINDOW: Duration = Duration::from_secs(10);
 /// How long the processes that a unit's stop has left may end by themselves, before SIGTERM.
 pub const LEFTOVER_GRACE: Duration = Duration::from_secs(1);
 /// The default timeout of an action on a unit exceeds systemd's by this, so systemd acts first.

@@ -114,11 +114,11 @@ impl Systemd {
         let mut report = self.install(&mut state).await;
         report.faults.extend(state.discovery_faults.clone());
         for (root, claim) in &state.claims {
-            if claim.drop_ins.recycled.as_deref().is_some_and(has_exited)
+            if claim.drop_ins.exit_watch.as_deref().is_some_and(has_exited)
                 && permit::path(root).exists()
             {
                 let restart = self.with_manager(|manager| async move {
-                    self.recycle(&manager, root, &manager.load(root).await?).await
+                    self.restart_on_success(&manager, root, &manager.load(root).await?).await
                 });
                 let _ = restart.await; // the next monitor does the same, and reports a failure
             }
@@ -283,7 +283,7 @@ impl Systemd {
             drop_ins.texts.remove(&format!("{prefix}@.{}", split_name(instance).1));
         }
         // Pacemaker's stop leaves the permit, and it restarts the root itself.
-        drop_ins.recycled.take_if(|_| settings.is_foreign);
+        drop_ins.exit_watch.take_if(|_| settings.is_foreign);
         state.claims.insert(root.to_owned(), Claim { tickets: tickets.to_vec(), drop_ins });
         Ok(())
     }

@@ -34,7 +34,7 @@ pub(super) struct DropIns {
     /// The values of `Restart=` that the texts override, by unit.
     pub(super) restart_policies: BTreeMap<String, String>,
     /// The root's main name, if it wants a restart after an exit without an error.
-    pub(super) recycled: Option<String>,
+    pub(super) exit_watch: Option<String>,
 }
 
 impl DropIns {
@@ -58,11 +58,11 @@ impl DropIns {
         );
         let shares = workers.first().map(|unit| shares(unit)).unwrap_or_default();
         let restart = configured_value(group.root(), "Restart");
-        let recycled = matches!(restart.as_deref(), Some("always" | "on-success"))
+        let exit_watch = matches!(restart.as_deref(), Some("always" | "on-success"))
             .then(|| group.root().name.clone());
         // Without a reference, systemd would unload the inactive unit, and forget its exit.
         let reference =
-            recycled.as_ref().map(|name| format!("Before={name}\n")).unwrap_or_default();
+            exit_watch.as_ref().map(|name| format!("Before={name}\n")).unwrap_or_default();
         let mut texts =
             BTreeMap::from([(slice.clone(), format!("{header}{reference}[Slice]\n{shares}"))]);
         for member in &group.members {
@@ -83,7 +83,7 @@ impl DropIns {
         Self {
             slice,
             texts,
-            recycled,
+            exit_watch,
             restart_policies: group.units().filter_map(policy).collect(),
         }
     }

@@ -257,7 +257,7 @@ impl Systemd {
         }
         if action == Action::Monitor
             && !context.probe
-            && self.recycle(&manager, unit, &root).await?
+            && self.restart_on_success(&manager, unit, &root).await?
         {
             return Ok(Outcome::told(Status::Ok, format!("{unit} has exited, and starts again")));
         }
@@ -319,10 +319,17 @@ impl Systemd {
     }
 
     /// Applies a root's `Restart=` after an exit without an error. Returns whether it was due.
-    async fn recycle(&self, manager: &Manager, root: &str, unit: &Unit) -> zbus::Result<bool> {
+    async fn restart_on_success(
+        &self,
+        manager: &Manager,
+        root: &str,
+        unit: &Unit,
+    ) -> zbus::Result<bool> {
         let is_wanted =
-            self.claims().loaded.get(root).is_some_and(|c| c.drop_ins.recycled.is_some());
-        let is_due = is_wanted && unit.has_finished_its_work() && permit::path(root).exists();
+            self.claims().loaded.get(root).is_some_and(|c| c.drop_ins.exit_watch.is_some());
+        let is_due = is_wanted
+            && unit.has_finished_its_work(tierce_sys::clock::monotonic())
+            && permit::path(root).exists();
         if is_due {
             manager.queue_start(root).await?;
         }

@@ -1,10 +1,11 @@
 //! The names and the properties of units. It does no I/O.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use zbus::{OwnedObjectPath, OwnedVariant, Signature, Type};
 
-use crate::limits::MIN_UPTIME;
+use crate::limits::{MIN_UPTIME, RESTART_WINDOW};
 
 const UNIT_TYPES: [&str; 11] = [
     "automount",
@@ -190,12 +191,15 @@ impl Unit {
         (1..=self.properties.active_enter_timestamp_monotonic).contains(&began)
     }
 
-    /// Whether its main process has run for a while, and has exited by itself without an error.
-    pub(super) fn has_finished_its_work(&self) -> bool {
+    /// Whether its main process has run for a while, and has just exited by itself without an error.
+    /// `now` is the monotonic clock.
+    pub(super) fn has_finished_its_work(&self, now: Duration) -> bool {
         let earliest =
             self.properties.active_enter_timestamp_monotonic + MIN_UPTIME.as_micros() as u64;
         let while_active = earliest..=self.properties.active_exit_timestamp_monotonic;
+        let exit = Duration::from_micros(self.exec.exec_main_exit_timestamp_monotonic);
         self.state() == "inactive"
+            && now < exit + RESTART_WINDOW
             && self.exec.exec_main_code == nix::libc::CLD_EXITED
             && while_active.contains(&self.exec.exec_main_exit_timestamp_monotonic)
     }

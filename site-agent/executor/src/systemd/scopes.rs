@@ -31,10 +31,20 @@ fn path(root: &str) -> PathBuf {
 }
 
 fn read(root: &str) -> io::Result<BTreeMap<String, Ownership>> {
-    match fs::read(path(root)) {
+    read_file(&path(root))
+}
+
+fn read_file(path: &Path) -> io::Result<BTreeMap<String, Ownership>> {
+    match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
         content => Ok(serde_json::from_slice(&content?)?),
     }
+}
+
+fn has_certain_owner(scope: &str) -> bool {
+    let files = fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
+    let mut records = files.filter_map(|file| read_file(&file.path()).ok());
+    records.any(|scopes| scopes.get(scope) == Some(&Ownership::Certain))
 }
 
 /// Adds scopes to the record of a resource, and drops those that have ended.
@@ -68,8 +78,9 @@ pub(super) async fn remains(manager: &Manager, root: &str) -> zbus::Result<Optio
     let Ok(scopes) = read(root) else {
         return Ok(Some(format!("stop the scopes of {root} by hand, then: rm {}", path.display())));
     };
-    for name in scopes.keys() {
-        if manager.has_processes(name).await? {
+    for (name, ownership) in &scopes {
+        let is_foreign = *ownership == Ownership::Likely && has_certain_owner(name);
+        if !is_foreign && manager.has_processes(name).await? {
             return Ok(Some(format!(
                 "{root} has left processes: systemctl stop {name}; if they are not its own: rm {}",
                 path.display()

@@ -197,6 +197,8 @@ pub(super) async fn monitor(
     }
     if root.is_active() {
         let hidden = recorded_failures(manager, group).await?.pop();
+        // Only Tierce's own start clears a marker.
+        let hidden = hidden.filter(|_| !cleanup.settings.is_foreign);
         let hidden =
             hidden.map(|(unit, _)| format!("{unit} has failed; see: journalctl -u {unit}"));
         return Ok(match group.failure().or(hidden) {

@@ -122,7 +122,7 @@ impl<'a> EmergencyStop<'a> {
                 // Pacemaker lists all that it could start. A unit's stop also ends its permit.
                 let may_be_idle = this.executor.settings().is_foreign && !is_active && !is_unit;
                 let progress = if may_be_idle && this.probe(&target).await.is_ok() {
-                    Progress::Proven
+                    Progress::AwaitsProbe // Pacemaker may not have lost its permission yet
                 } else {
                     this.attempt(&target).await
                 };

@@ -47,9 +47,9 @@ async fn alone(folder: &Path, rsc: &str, patience: Duration) -> Option<impl Size
     turn(&turns.join(rsc), patience).await
 }
 
-/// The guard's stop command holds this lock while it deals with the resource.
-async fn lock_takeover(folder: &Path, rsc: &str, patience: Duration) -> Option<impl Sized> {
-    let locks = folder.join("takeovers");
+/// The guard's stop command holds this lock until it has probed the resource.
+async fn lock_emergency_stop(folder: &Path, rsc: &str, patience: Duration) -> Option<impl Sized> {
+    let locks = folder.join("emergency-stops");
     fs::create_dir_all(&locks).ok()?;
     turn(&locks.join(rsc), patience).await
 }
@@ -79,7 +79,7 @@ pub(crate) async fn run(
     // that attempt counts, because a failed stop gets the node fenced.
     if record.task == Task::Stop && !operation.succeeded(&ending) {
         let took = Duration::from_millis(ending.took);
-        drop(lock_takeover(folder, &record.rsc, patience.saturating_sub(took)).await);
+        drop(lock_emergency_stop(folder, &record.rsc, patience.saturating_sub(took)).await);
         if !agents.executor.records().is_under_ticket(&record.rsc) {
             return Some(actions::ending(0, None, String::new(), took));
         }
@@ -115,10 +115,10 @@ pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Resul
     let (until, env) = (tokio::time::Instant::now() + patience, (*agents.env).clone());
     let mut stop = EmergencyStop::new(&agents.executor, until, env, unreadable)
         .with_probe_budget(patience / 4);
-    let mut stopped = Vec::new();
-    for record in all.into_iter().filter(|record| record.has_ticket(ticket)) {
+    let (mut stopped, mut locks) = (Vec::new(), Vec::new());
+    for record in all.iter().filter(|record| record.has_ticket(ticket)) {
         let patience = until.saturating_duration_since(tokio::time::Instant::now());
-        let _takeover = lock_takeover(&folder, &record.id, Duration::ZERO).await;
+        locks.push(lock_emergency_stop(&folder, &record.id, Duration::ZERO).await);
         let _turn = alone(&folder, &record.id, patience).await;
         // The node's process may have stopped it meanwhile.
         if records.get(&record.id, record.promoted) != Ok(None) {
@@ -127,6 +127,7 @@ pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Resul
         }
     }
     let result = stop.confirm().await;
+    drop(locks);
     stopped.retain(|id| !records.is_under_ticket(id));
     if !stopped.is_empty() {
         // A frozen node reads it when it wakes. A dead one probes everything at its start.

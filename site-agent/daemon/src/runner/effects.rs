@@ -19,7 +19,7 @@ use super::limits::{
     DNS_FOLLOW, DNS_RETRY, DNS_TIMEOUT, LOCK_WAIT, MAX_EVENTS, MAX_NOTES, ROUTE53_TIMEOUT, SETTLED,
 };
 use super::service::{Done, Full, Service};
-use super::settings::{Work, lock_path, takeover_lock_path};
+use super::settings::{Work, emergency_lock_path, lock_path};
 use super::{RunPhase, RunnerEvent, clock, guard};
 use crate::backend::{Activity, BackendError, Drained, SiteBackend};
 use crate::data::CopyError;
@@ -122,7 +122,7 @@ impl Service {
         let executor = self.executor.clone();
         let stops = self.stops.clone();
         let lock_path = lock_path(executor.settings(), &name);
-        let takeover_lock = takeover_lock_path(executor.settings(), &name);
+        let emergency_lock = emergency_lock_path(executor.settings(), &name);
         let (backend, lease) = (self.backend.clone(), self.cluster_lease(index, term));
         let budget = self.full[index].setting.plan.stop_budget;
         let is_restart = self.full[index].machine.wanted_up();
@@ -176,7 +176,7 @@ impl Service {
                 // The guard's command may have run the same stop. Of two unmounts, one fails.
                 if action == Action::Stop
                     && outcome.status == Status::Error
-                    && turn(&takeover_lock, Duration::ZERO).await.is_none()
+                    && turn(&emergency_lock, Duration::ZERO).await.is_none()
                 {
                     outcome = executor.run(&spec, asked, &context).await;
                 }

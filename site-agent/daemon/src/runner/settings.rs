@@ -272,6 +272,6 @@ pub(crate) fn lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
 }
 
 /// The guard's stop command holds this lock while it runs, with or without [`lock_path`].
-pub(crate) fn takeover_lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
-    lock_path(settings, ticket).with_added_extension("takeover")
+pub(crate) fn emergency_lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
+    lock_path(settings, ticket).with_added_extension("emergency")
 }

@@ -24,7 +24,7 @@ use tierce_ticket::data::CopyStep;
 
 use super::endpoints::Endpoints;
 use super::limits::LOCK_WAIT;
-use super::settings::{Setting, Work, lock_path, takeover_lock_path};
+use super::settings::{Setting, Work, emergency_lock_path, lock_path};
 use crate::backend;
 use crate::data::driver::Driver;
 use crate::processes::{self, Owner, executor_settings};
@@ -84,7 +84,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     endpoints.prepare(&local);
     let shut = endpoints.shut(&local);
     super::trial::end(config);
-    let _takeover = turn(&takeover_lock_path(executor.settings(), name), Duration::ZERO).await;
+    let _emergency = turn(&emergency_lock_path(executor.settings(), name), Duration::ZERO).await;
     let _turn = turn(&lock_path(executor.settings(), name), LOCK_WAIT).await;
 
     let has_tagged_resources = tag::is_needed(executor.settings(), name);

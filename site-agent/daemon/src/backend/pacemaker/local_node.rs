@@ -185,6 +185,20 @@ async fn stop(
         withdrawal.await;
         return Ok(());
     }
+    kill_starts(&records);
+    let left = until.saturating_duration_since(Instant::now());
+    // The last attempt must end in time to give its reason.
+    let deadline = until - left / 8;
+    let mut stop =
+        EmergencyStop::new(dependents.executor()?, deadline, BTreeMap::new(), unreadable);
+    stop.stop_all(records.clone(), until - left / 2).await;
+    withdrawal.await;
+    // Pacemaker could begin another start until the withdrawal.
+    kill_starts(&records);
+    Ok(stop.confirm().await?)
+}
+
+fn kill_starts(records: &[ResourceRecord]) {
     let scripts = records.iter().filter(|record| !is_foreign_unit(&record.agent));
     let names: BTreeSet<&str> = scripts.map(|record| &*record.id).collect();
     if !names.is_empty() {
@@ -193,14 +207,6 @@ async fn stop(
             let _ = killpg(Pid::from_raw(group), Signal::SIGKILL); // gone already is as good
         }
     }
-    let left = until.saturating_duration_since(Instant::now());
-    // The last attempt must end in time to give its reason.
-    let deadline = until - left / 8;
-    let mut stop =
-        EmergencyStop::new(dependents.executor()?, deadline, BTreeMap::new(), unreadable);
-    stop.stop_all(records, until - left / 2).await;
-    withdrawal.await;
-    Ok(stop.confirm().await?)
 }
 
 /// Clears the failures that Pacemaker records when a resource stops behind its back. They are the

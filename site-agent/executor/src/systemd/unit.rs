@@ -191,7 +191,7 @@ impl Unit {
         (1..=self.properties.active_enter_timestamp_monotonic).contains(&began)
     }
 
-    /// Whether its main process has run for a while, and has just exited by itself without an error.
+    /// Whether its main process has run for a while and has just exited by itself without an error.
     /// `now` is the monotonic clock.
     pub(super) fn has_finished_its_work(&self, now: Duration) -> bool {
         let earliest =

@@ -165,7 +165,7 @@ async fn pacemakers_promotions_are_demoted_and_its_inactive_resources_are_probed
     for (promoted, active, cases, expected) in [
         (true, true, runs_until_stopped, "demote-a monitor-a"),
         (true, true, "demote) exit 1;;", "demote-a stop-a monitor-a"),
-        (false, false, "", "monitor-a"),
+        (false, false, "", "monitor-a monitor-a"),
         (false, false, runs_until_stopped, "monitor-a stop-a monitor-a"),
     ] {
         let node = node();

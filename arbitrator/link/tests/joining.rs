@@ -49,6 +49,32 @@ async fn a_join_string_makes_a_member_once() {
 }
 
 #[tokio::test]
+async fn a_join_survives_a_connection_that_dies_after_its_handshake() {
+    const LONG_HEADER: u8 = 0x80; // RFC 9000, section 17.2
+    let world = World::new("acme");
+    let arb = serving(&world);
+    let (relay, server) = (tokio::net::UdpSocket::bind(loopback()).await.unwrap(), arb.addr());
+    let invitation = invite(&world, "north", &[relay.local_addr().unwrap().to_string()], TTL);
+    tokio::spawn(async move {
+        let (mut buffer, mut clients, mut handshake_sent) = (vec![0; 65_536], Vec::new(), false);
+        while let Ok((len, source)) = relay.recv_from(&mut buffer).await {
+            let destination = if source == server {
+                // A Retry or a bare acknowledgement is much shorter than the server's handshake.
+                handshake_sent |= buffer[0] & LONG_HEADER != 0 && len >= 1_200;
+                *clients.last().unwrap()
+            } else {
+                clients.push(source);
+                server
+            };
+            if !(handshake_sent && source == clients[0]) {
+                relay.send_to(&buffer[..len], destination).await.unwrap();
+            }
+        }
+    });
+    join(&invitation, &world.path("north")).await.unwrap();
+}
+
+#[tokio::test]
 async fn of_many_who_use_one_string_at_once_one_becomes_a_member() {
     let world = World::new("acme");
     let arb = serving(&world);

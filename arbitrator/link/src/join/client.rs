@@ -309,10 +309,9 @@ async fn ask_any(
         for target in targets {
             let (config, verdict) =
                 tls::client_config(trust(), show.map(AsRef::as_ref), vec![JOIN_ALPN.to_vec()])?;
-            let (request, largest) = (|| bytes.clone(), MAX_JOIN_MESSAGE_BYTES);
-            let asked = exchange(target, tenant, config, JOIN_TIMEOUT, request, largest);
-            let asked = timeout(JOIN_TIMEOUT, asked).await;
-            let failure = match asked.map(|answer| answer.map(|b| JoinResponse::decode(&b))) {
+            let result = timeout(JOIN_TIMEOUT, send_with_retry(target, tenant, config, &bytes));
+            let failure = match result.await.map(|answer| answer.map(|b| JoinResponse::decode(&b)))
+            {
                 Ok(Ok(Some(response))) => return Ok((response, address.clone())),
                 Ok(Ok(None)) => AskError::Answer("it cannot be read"),
                 Ok(Err(failure)) => failure,
@@ -332,4 +331,22 @@ async fn ask_any(
         }
     }
     Err(refused.unwrap_or(JoinError::Unreachable { tried: tried.join("; ") }))
+}
+
+/// Sends the request a second time if its connection dies. A node's agent replaces its listener
+/// when it begins to act for the site, which often happens just as the other machines join.
+async fn send_with_retry(
+    target: SocketAddr,
+    tenant: &Tenant,
+    config: rustls::ClientConfig,
+    request: &[u8],
+) -> Result<Vec<u8>, AskError> {
+    let send = || {
+        let request = || request.to_vec();
+        exchange(target, tenant, config.clone(), JOIN_TIMEOUT, request, MAX_JOIN_MESSAGE_BYTES)
+    };
+    match send().await {
+        Err(AskError::Unreachable(_) | AskError::Refused(Refusal::Shutdown)) => send().await,
+        result => result,
+    }
 }

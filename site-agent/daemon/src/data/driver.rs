@@ -20,7 +20,7 @@ use tierce_ticket::limits::SYSTEM_BYTES;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::role::Registration;
+use super::role::RegistryKey;
 use super::{CopyError, DriverError};
 use crate::handler;
 use crate::limits::{COPY_REQUESTS, COPY_TASK_LOOK};
@@ -41,7 +41,7 @@ pub(crate) struct Driver {
     /// For starting the server in its cgroup. A resource agent never starts it.
     #[serde(skip)]
     executor: Option<Box<Settings>>,
-    pub(super) registration: Option<Registration>,
+    pub(super) registry_key: Option<RegistryKey>,
 }
 
 impl Driver {
@@ -62,8 +62,8 @@ impl Driver {
         let node = config.node_settings().map(|node| node.folder.display().to_string());
         let tag = node.as_ref().map(|owner| Tag::new(owner, ticket));
         settings.owner = node.unwrap_or(settings.owner);
-        let registration = Registry::is_available()
-            .then(|| Registration { owner: settings.owner.clone(), ticket: ticket.to_owned() });
+        let registry_key = Registry::is_available()
+            .then(|| RegistryKey { owner: settings.owner.clone(), ticket: ticket.to_owned() });
         let words = words.into_iter().map(str::to_owned).collect();
         Self {
             words,
@@ -71,13 +71,13 @@ impl Driver {
             addresses: data.sites.clone(),
             tag,
             executor: Some(settings),
-            registration,
+            registry_key,
         }
     }
 
     /// The same for a trial, whose server must stay out of the store's cgroup.
     pub(crate) fn unregistered(self) -> Self {
-        Self { registration: None, ..self }
+        Self { registry_key: None, ..self }
     }
 
     /// The server's processes. The list is empty if the driver lacks this optional action.

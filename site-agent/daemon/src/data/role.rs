@@ -18,12 +18,12 @@ use super::driver::Driver;
 
 /// A store's place in the registry of the agent or node that holds its lease.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Registration {
+pub(super) struct RegistryKey {
     pub(super) owner: String,
     pub(super) ticket: String,
 }
 
-impl Registration {
+impl RegistryKey {
     pub(super) fn replica(&self) -> Replica {
         Replica::of_ticket(Registry::new(&self.owner), &self.ticket)
     }
@@ -47,7 +47,7 @@ impl Registration {
 impl Driver {
     /// `None` for a trial, and without root.
     pub(crate) fn replica(&self) -> Option<Replica> {
-        self.registration.as_ref().map(Registration::replica)
+        self.registry_key.as_ref().map(RegistryKey::replica)
     }
 
     /// Arms the egress rule, and promotes the store.
@@ -67,8 +67,8 @@ impl Driver {
     }
 
     async fn arm(&self, time: Duration) -> Result<(), DriverError> {
-        let Some(registration) = &self.registration else { return Ok(()) };
-        let (replica, ticket) = (registration.replica(), &registration.ticket);
+        let Some(key) = &self.registry_key else { return Ok(()) };
+        let (replica, ticket) = (key.replica(), &key.ticket);
         let cgroup = replica.locate(&self.processes(time).await);
         if let Some(error) = replica.arm(std::slice::from_ref(ticket), cgroup)?.unconfined {
             tracing::warn!(ticket, %error, "the primary's packets may outlast the lease");
@@ -79,11 +79,11 @@ impl Driver {
     /// Demotes the store, and lifts the rule. The driver has `time` while the lease is renewed, and
     /// otherwise what is left of the stop `budget`. `Ok` proves that the store accepts no writes.
     pub(crate) async fn demote(&self, time: Duration, budget: Duration) -> Result<(), DriverError> {
-        let Some(registration) = &self.registration else { return self.run_demote(time).await };
-        let replica = registration.replica();
+        let Some(key) = &self.registry_key else { return self.run_demote(time).await };
+        let replica = key.replica();
         kill_promotions(&replica);
-        let until_stop = || registration.time_until(|lease| lease.stop_at);
-        let rest = || registration.time_until(|lease| lease.cut_at).max(budget / 4).min(time);
+        let until_stop = || key.time_until(|lease| lease.stop_at);
+        let rest = || key.time_until(|lease| lease.cut_at).max(budget / 4).min(time);
         if replica.member().is_none() {
             self.run_demote(time).await?;
         } else if replica.is_muted() {
@@ -93,7 +93,7 @@ impl Driver {
         } else {
             tokio::select! {
                 result = self.run_demote(time) => result?,
-                () = registration.stop_is_due() => self.demote_or_kill(&replica, rest()).await?,
+                () = key.stop_is_due() => self.demote_or_kill(&replica, rest()).await?,
             }
             let (replica, patience) = (replica.clone(), until_stop().min(DRAIN));
             let _ = spawn_blocking(move || replica.drain(patience)).await;

@@ -24,7 +24,7 @@ use crate::bpf::{self, Instruction, Program, Variables};
 use crate::{Cgroup, Error, if_present, sockets};
 
 const PROGRAM_NAME: &str = "tierce_lease";
-const GENERATION_NAME: &str = "tierce_cgroup";
+const VARIABLES_NAME: &str = "tierce_cgroup";
 
 /// A ticket's deadline and generation in the kernel.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ pub(crate) struct Rule {
     program: Program,
     lease_id: u32,
     /// The generation, and the id of the exempt cgroup or zero.
-    generation: Variables<2>,
+    variables: Variables<2>,
     stamps: OwnedFd,
 }
 
@@ -102,9 +102,9 @@ impl Rule {
             }
             Some(programs) => programs?,
         };
-        let open = |(program, [lease_id, generation, stamps]): (Program, [u32; 3])| {
-            let generation = Variables::new(bpf::open_map(generation)?, GENERATION_NAME)?;
-            Ok(Self { program, lease_id, generation, stamps: bpf::open_map(stamps)? })
+        let open = |(program, [lease_id, variables, stamps]): (Program, [u32; 3])| {
+            let variables = Variables::new(bpf::open_map(variables)?, VARIABLES_NAME)?;
+            Ok(Self { program, lease_id, variables, stamps: bpf::open_map(stamps)? })
         };
         programs.into_iter().map(open).collect()
     }
@@ -115,14 +115,14 @@ impl Rule {
 
     /// The connections that have sent so far never send again.
     pub(crate) fn mute_connections(&self) -> Result<(), Error> {
-        let [generation, exempt] = self.generation.get()?;
-        Ok(self.generation.set([generation + 1, exempt])?)
+        let [generation, exempt] = self.variables.get()?;
+        Ok(self.variables.set([generation + 1, exempt])?)
     }
 
     /// Lets packets reach the local TCP sockets of the cgroup with this id, also after the lease.
     pub(crate) fn exempt_peers_in(&self, cgroup_id: u64) -> Result<(), Error> {
-        let [generation, _] = self.generation.get()?;
-        Ok(self.generation.set([generation, cgroup_id])?)
+        let [generation, _] = self.variables.get()?;
+        Ok(self.variables.set([generation, cgroup_id])?)
     }
 }
 
@@ -145,12 +145,12 @@ pub(crate) fn apply(cgroup: &Cgroup, leases: &[LeaseMap]) -> Result<bool, Error>
 }
 
 pub(crate) fn load(lease: &LeaseMap) -> Result<Program, Error> {
-    let generation = Variables::<2>::create(GENERATION_NAME)?;
+    let variables = Variables::<2>::create(VARIABLES_NAME)?;
     let stamps = bpf::create_socket_storage("tierce_stamps")?;
-    Ok(Program::load(PROGRAM_NAME, &assemble(&lease.variables.fd, &generation.fd, &stamps))?)
+    Ok(Program::load(PROGRAM_NAME, &assemble(&lease.variables.fd, &variables.fd, &stamps))?)
 }
 
-fn assemble(lease: &OwnedFd, generation: &OwnedFd, stamps: &OwnedFd) -> Vec<Instruction> {
+fn assemble(lease: &OwnedFd, variables: &OwnedFd, stamps: &OwnedFd) -> Vec<Instruction> {
     // The kernel's helper functions.
     const SKB_LOAD_BYTES: i32 = 26;
     const SK_LOOKUP_TCP: i32 = 84;
@@ -227,7 +227,7 @@ fn assemble(lease: &OwnedFd, generation: &OwnedFd, stamps: &OwnedFd) -> Vec<Inst
     [
         &value_of(2, lease)[..],
         &[load64(DEADLINE, 2, 0), load64(GENERATION, 2, 8)],
-        &value_of(2, generation),
+        &value_of(2, variables),
         &[load64(EXEMPT, 2, 8), load64(2, 2, 0), add(GENERATION, 2), copy(PACKET, 1)],
         &if_is_not(EXEMPT, 0, &[&pass_if_exempt(0x0800, 12, 12), &pass_if_exempt(0x86dd, 8, 36)]),
         &[load64(1, PACKET, PACKET_SOCKET)],

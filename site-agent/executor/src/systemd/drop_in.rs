@@ -23,6 +23,7 @@ pub(super) const RUNTIME: &str = "/run/systemd/system";
 pub(super) const FILE_NAME: &str = "zz-tierce.conf";
 /// A unit without a ticket gets only this file.
 const ORDER_FILE_NAME: &str = "50-tierce.conf";
+const STAMP_UNIT: &str = "tierce-stamp@%n.service";
 const DEFAULT_SLICE: &str = "system.slice";
 
 /// The drop-ins of one resource.
@@ -110,7 +111,11 @@ fn settings(root: &str, group: &Group, member: &Member, slice: Option<&str>) -> 
     let section = match unit.kind() {
         "service" => format!("[Service]\n{slice}Restart=no\nRestartForceExitStatus=\n"),
         "socket" => format!("[Socket]\n{slice}"),
-        // Each site has its own stamp of the last run, so a new holder would repeat that job.
+        // Without a fresh stamp, systemd catches up on all that was due since this machine last ran
+        // or started the timer, so a new holder would repeat a job.
+        "timer" if needs_stamp(unit) => {
+            format!("Requires={STAMP_UNIT}\nAfter={STAMP_UNIT}\n[Timer]\nPersistent=yes\n")
+        }
         "timer" => "[Timer]\nPersistent=no\n".to_owned(),
         _ => String::new(),
     };
@@ -125,6 +130,12 @@ fn settings(root: &str, group: &Group, member: &Member, slice: Option<&str>) -> 
          RefuseManualStop=no\n{section}",
         permit::path(root).display()
     )
+}
+
+/// A stamp would cancel a run that counts from the boot, and the intervals that follow that run.
+fn needs_stamp(timer: &Unit) -> bool {
+    let has = |key| configured_value(timer, key).is_some_and(|value| !value.is_empty());
+    has("OnCalendar") && !has("OnBootSec") && !has("OnStartupSec")
 }
 
 /// These settings count only among siblings, so the slice must repeat them.

@@ -19,7 +19,7 @@ use crate::limits::{DEFAULT_TIMEOUT, SYSTEMD_ANSWER};
 use crate::membership::Membership;
 use crate::outcome::{Outcome, Status};
 use crate::spec::{Action, Context, ResourceSpec};
-use crate::systemd::{permitted_tickets, slice_leaf};
+use crate::systemd::{UnitObservation, permitted_tickets, slice_leaf};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CgroupError {
@@ -325,9 +325,37 @@ impl Executor {
                 }
             }
             (Action::Start | Action::MigrateFrom | Action::Monitor, status) => {
+                if action == Action::Monitor && !context.probe && status.is_running() {
+                    Box::pin(self.confine_idle_trigger(spec)).await?;
+                }
                 self.reclassify(spec, status.is_running(), SYSTEMD_ANSWER).await?;
             }
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Gives an adopted timer or path its cgroup between two jobs. The next job starts in there.
+    async fn confine_idle_trigger(
+        &self,
+        spec: &ResourceSpec,
+    ) -> Result<(), tierce_containment::Error> {
+        let settings = self.settings();
+        let membership = Membership::new(settings, spec);
+        let is_trigger = |unit: &String| matches!(unit.rsplit('.').next(), Some("timer" | "path"));
+        // The drop-ins must be in force before the observation.
+        if let Some(unit) = settings.unit(&spec.agent).filter(is_trigger)
+            && settings.drop_in_dir().is_some()
+            && let Some(old) = membership.member().filter(|member| member.cgroup.is_none())
+            && let Ok(cgroup) = self.parent_cgroup(spec, &old.tickets).await
+            && let Ok(Ok(UnitObservation { is_idle: true, escape, .. })) =
+                timeout(SYSTEMD_ANSWER, self.0.systemd.observe(settings, &unit)).await
+            // Another process may have stopped the resource meanwhile.
+            && membership.member().as_ref() == Some(&old)
+        {
+            let observation = Observation { escape, ..membership.blank_observation() };
+            let member = membership.describe(&old.tickets, Some(cgroup), observation);
+            membership.enroll(&member, observation)?;
         }
         Ok(())
     }

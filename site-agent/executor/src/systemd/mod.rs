@@ -123,6 +123,8 @@ pub(crate) struct UnitObservation {
     /// precedence. `None` if none has a cgroup.
     pub(crate) cgroup: Option<PathBuf>,
     pub(crate) escape: Option<Escape>,
+    /// Only timers and paths are active, so the units have neither a process nor a socket.
+    pub(crate) is_idle: bool,
 }
 
 /// The way to systemd: one connection, made when first needed and again after it broke.
@@ -427,6 +429,8 @@ impl Systemd {
                 scopes::record(&manager, root, scopes, Ownership::Certain).await?;
             }
         }
+        let is_idle = cgroups.is_empty()
+            && group.units().all(|unit| unit.is_down() || matches!(unit.kind(), "timer" | "path"));
         if let Some(baseline) = self.recent_baseline(root) {
             let snapshot = blocking(Snapshot::take).await;
             let mut new = snapshot.escape_since(&baseline, &running_resources(settings));
@@ -446,7 +450,7 @@ impl Systemd {
         }
         let leaf = slice_leaf(root);
         let cgroup = cgroups.into_iter().min_by_key(|cgroup| cgroup.contains(&leaf));
-        Ok(UnitObservation { cgroup: cgroup.map(PathBuf::from), escape })
+        Ok(UnitObservation { cgroup: cgroup.map(PathBuf::from), escape, is_idle })
     }
 
     /// Runs the `monitor` of a unit that another manager starts. The last state of the machine

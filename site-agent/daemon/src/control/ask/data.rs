@@ -66,9 +66,10 @@ impl Client<'_> {
     /// Gives the copies a moment to be reported, as after a reload that has added the data.
     pub(super) async fn await_copies(&self, n: &TicketName, to: &MemberName) {
         let has_data = self.shared.config().ticket(n.as_str()).is_some_and(|t| t.data.is_some());
-        let (mut told, mut timeout) = (false, COPY_ACTION);
+        let (mut progress_due, mut timeout) = (PROGRESS_EVERY, COPY_ACTION);
         while has_data && self.begun.elapsed() < timeout {
-            if self.begun.elapsed() >= PROGRESS_EVERY && !std::mem::replace(&mut told, true) {
+            if self.begun.elapsed() >= progress_due {
+                progress_due += PROGRESS_EVERY;
                 let text = format!("waiting until the copies of {n} show that {to} has the newest");
                 let _ = self.progress.send(Reply::Progress { text }).await;
             }

@@ -10,7 +10,7 @@ use tierce_ticket::ids::{MemberName, TicketName};
 use super::Client;
 use crate::control::answer::{Failure, code, error};
 use crate::health::may_run_without_ticket;
-use crate::limits::{LOOK_AROUND, PUBLISH_PAUSE};
+use crate::limits::{LOOK_AROUND, PROGRESS_EVERY, PUBLISH_PAUSE};
 use crate::view::plan::lapsed_holder;
 
 impl Client<'_> {
@@ -37,15 +37,17 @@ impl Client<'_> {
         wait_ms: u64,
     ) -> Result<(), Failure> {
         let reports_due = Instant::now() + 3 * LOOK_AROUND;
-        let mut is_announced = false;
+        let mut announced_at: Option<Instant> = None;
         loop {
             let (ticket, to) = (name.clone(), to.clone());
             let is_early = Instant::now() < reports_due;
+            // It is then too late for `to` to adopt its own copy, and it is unfit during that stop.
+            let has_waited = announced_at.is_some();
             let read = self.shared.member.read(move |member, _| {
                 let registry = member.registry()?;
                 let ticket = registry.ticket_named(&ticket).filter(|t| t.holder().is_none())?;
                 registry.site_names().into_iter().find(|site| {
-                    *site != to
+                    (*site != to || has_waited)
                         && registry.session_of(site).is_some()
                         && (ticket.fault_at(site).as_ref().is_some_and(may_run_without_ticket)
                             || is_early && registry.site_report(site).is_none())
@@ -65,7 +67,9 @@ impl Client<'_> {
                 )
                 .into());
             }
-            if !is_early && !std::mem::replace(&mut is_announced, true) {
+            // A client gives up on a silent daemon.
+            if !is_early && announced_at.is_none_or(|at| at.elapsed() >= PROGRESS_EVERY) {
+                announced_at = Some(Instant::now());
                 let text = format!("{what}; waiting for its stop");
                 let _ = self.progress.send(Reply::Progress { text }).await;
             }

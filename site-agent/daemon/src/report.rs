@@ -74,6 +74,23 @@ pub(crate) fn redactor(config: &Config) -> Redactor {
     redactor
 }
 
+/// Redacts a fault for other sites. It keeps the units that the text's own advice names, which
+/// would look like secrets if they have a digit.
+pub(crate) fn redact_fault(redactor: &mut Redactor, text: &str) -> String {
+    let words: Vec<_> = text.split([' ', ';']).collect();
+    for window in words.windows(3) {
+        let unit = match window {
+            ["systemctl", _, unit] | ["journalctl", "-u", unit] => unit,
+            [_, "rm", record] if record.starts_with("/run/tierce/") => record,
+            _ => continue,
+        };
+        if tierce_executor::unit_name(unit) == *unit {
+            redactor.word(unit);
+        }
+    }
+    redactor.text(text)
+}
+
 /// The parcel with the configurations, and with no secret.
 fn without_secrets(
     mut parcel: Parcel,
@@ -180,6 +197,20 @@ mod tests {
 
     use super::*;
     use crate::SOUND;
+
+    #[test]
+    fn other_members_read_the_units_in_advice() {
+        let redact = |text| redact_fault(&mut Redactor::default(), text);
+        for advice in [
+            "systemctl stop session-c1.scope; or: rm /run/tierce/scopes/my_2dapp.service",
+            "pg@17-main.service has failed; see: journalctl -u pg@17-main.service",
+        ] {
+            assert_eq!(redact(advice), advice);
+        }
+        for secret in ["systemctl stop hunter2", "hunter2@db.service", "password=hunter2.scope"] {
+            assert!(!redact(secret).contains("hunter2"), "{secret}");
+        }
+    }
 
     #[test]
     fn other_members_read_why_a_start_failed_and_no_password() {

@@ -223,7 +223,7 @@ impl Agent {
         for name in &self.shared.state().cluster_names {
             redactor.name(name);
         }
-        redactor.text(why)
+        crate::report::redact_fault(&mut redactor, why)
     }
 
     fn forget_failed_stop(&mut self, ticket: TicketId) {

@@ -23,7 +23,7 @@ use crate::abilities;
 use crate::facts::Facts;
 use crate::health::{self};
 use crate::limits::{LOOK_AROUND, OWN_COMMANDS, PUBLISH_PAUSE};
-use crate::report::redactor;
+use crate::report::{redact_fault, redactor};
 use crate::samba;
 use crate::shared::Shared;
 use crate::view::Scene;
@@ -101,7 +101,7 @@ fn wanted(
         scene.local.runner.names.iter().for_each(|name| secrets.name(name));
         secrets
     });
-    let mut redact = |text: &str| secrets.text(text);
+    let mut redact = |text: &str| redact_fault(&mut secrets, text);
     let faults = scene.local.faults.iter();
     let faults = faults.map(|(name, f)| (name.clone(), f.for_ledger(&mut redact))).collect();
     let findings = scene.own_findings().iter().map(|f| f.for_ledger(&mut redact)).collect();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use tierce_api::finding::{Cause, Finding};
 use tierce_config::TicketConfig;
+use tierce_executor::containment::{Containment, Reason};
 use tierce_executor::inventory::{Resource, expected_containment};
 use tierce_executor::protection::Assessment;
 use tierce_ticket::entry::{Mode, Regrant};
@@ -66,7 +67,13 @@ impl Service {
 
     /// Adds the missing choices to the site's findings. They replace those of single nodes.
     pub(super) fn add_missing_choices(&self, findings: &mut Vec<Finding>) {
-        for assessment in self.full.iter().map(|full| self.assess(full)) {
+        for full in &self.full {
+            let mut assessment = self.assess(full);
+            // This site stops what it has found. A revoke would only stop the holder's service.
+            if !full.machine.wanted_up() {
+                let adopted = Containment::Uncontained(Reason::Adopted);
+                assessment.inventory.resources.retain(|resource| resource.containment != adopted);
+            }
             let Some(mut finding) = assessment.missing_choice() else { continue };
             if assessment.grant_refusal().is_some() {
                 finding.text.insert_str(0, "it takes no new grant, because ");

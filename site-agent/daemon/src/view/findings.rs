@@ -241,10 +241,10 @@ impl Scene {
             Cause::StopFailed => {
                 let next = match t.holder() {
                     Some((_, holder, _)) if holder == site => remedy!(
-                        "stop it by hand; or, if the guard's last resort can end it: {}",
+                        "stop it by hand at {site}; or, if the guard's last resort can end it: {}",
                         Tierce::TicketsRevokeExpire(&name)
                     ),
-                    _ => remedy!("stop it by hand; {look}"),
+                    _ => remedy!("Tierce keeps trying; if this lasts, repair it; {look}"),
                 };
                 (Critical, format!("{name} does not stop at {site}: {why}"), next)
             }
@@ -352,6 +352,11 @@ impl Scene {
             NotEligible::Declared(SiteState::Outage, _) => {
                 remedy!("when {first} is ready: {}", Tierce::SitesFailback(&first))
             }
+            // A plan would only repeat the site's own reason.
+            NotEligible::NotReady(_) => remedy!(
+                "wait if {first} is restarting, or repair it; at {first}: {}",
+                Tierce::TicketsShow(&name)
+            ),
             _ => Remedy::from(Tierce::TicketsMovePlan(&name, &first)),
         };
         let reasons: Vec<_> = reasons.iter().map(|(site, why)| format!("{site}: {why}")).collect();

@@ -399,7 +399,7 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
             },
             "degraded",
             "no other site can take web over (rome: its disk is full)",
-            "tierce tickets move --plan web --to rome",
+            "wait if rome is restarting, or repair it; at rome: tierce tickets show web",
         ),
         (
             |w| {

@@ -102,6 +102,14 @@ impl HandoverRecord {
         Self { term: Some(term), at: now, backoff: backoff.min(MAX_HANDOVER_BACKOFF) }
     }
 
+    /// Restarts the wait when the ticket comes back. Otherwise the waits of two sites would run
+    /// side by side, and every second move would follow at once.
+    pub(crate) fn restart_backoff(&mut self, now: Instant) {
+        if now < self.at + HANDOVER_MEMORY {
+            self.at = now;
+        }
+    }
+
     /// Whether it is too early to try a site where the service has failed before.
     pub(crate) fn is_backing_off(&self, now: Instant) -> bool {
         now < self.at + self.backoff
@@ -165,6 +173,16 @@ mod tests {
             Situation { ends_with_lease: false, ..base() },
         ] {
             assert_eq!(decide(&situation), Stay, "{situation:?}");
+        }
+    }
+
+    #[test]
+    fn the_backoff_counts_from_an_early_return_of_the_ticket() {
+        for (absence, waits) in [(HANDOVER_BACKOFF, true), (HANDOVER_MEMORY, false)] {
+            let now = Instant::now();
+            let mut record = HandoverRecord::new(None, Term(1), now);
+            record.restart_backoff(now + absence);
+            assert_eq!(record.is_backing_off(now + absence), waits);
         }
     }
 

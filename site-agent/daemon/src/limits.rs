@@ -92,7 +92,7 @@ pub const LOOK_AROUND: Duration = Duration::from_secs(1);
 pub(crate) const FILES_AGAIN: Duration = Duration::from_secs(5);
 /// The pause between two decisions on a hand-over, and the least time for a failed stop to recover.
 pub const HAND_OVER_AGAIN: Duration = Duration::from_secs(5);
-/// After a hand-over, a site waits this long before it tries a site that has failed too.
+/// A site keeps a ticket that has come back this long before it tries a site that has failed too.
 pub const HANDOVER_BACKOFF: Duration = Duration::from_secs(20);
 /// Each further hand-over doubles that wait, up to this.
 pub const MAX_HANDOVER_BACKOFF: Duration = Duration::from_mins(10);

@@ -114,6 +114,9 @@ impl Agent {
         match event {
             Event::HandoverBegun { ticket, from, to: Some(to), .. } if to == here => {
                 self.moved_from.insert(*ticket, from.clone());
+                if let Some(last) = self.shared.state().handovers.get_mut(ticket) {
+                    last.restart_backoff(std::time::Instant::now());
+                }
             }
             Event::HandoverCancelled { ticket, .. } => {
                 self.moved_from.remove(ticket);

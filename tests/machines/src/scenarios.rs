@@ -18,6 +18,7 @@ const LONG: &[&str] = &[
     "unit-lifecycle",
     "unit-nodes",
     "unit-sessions",
+    "unit-standby",
     "guests-kinds",
     "guests-limits",
 ];
@@ -64,6 +65,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ),
     ("unit-nodes", &["tests/machines/pages/unit-nodes.md"]),
     ("unit-sessions", &["tests/machines/pages/unit-sessions.md"]),
+    ("unit-standby", &["tests/machines/pages/unit-standby.md"]),
     ("units", &["tests/machines/pages/units.md"]),
     ("kinds", &[SERVICES, "tests/machines/pages/kinds.md", "tests/machines/pages/kinds-starts.md"]),
     ("guests-kinds", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-faults.md"]),

@@ -38,7 +38,7 @@ pub(crate) const PIECES: &[Part] = &[
     })
     .after(FOR_MACHINES),
     root_piece("unit-lifecycle", "tests units during upgrades, slow jobs and shutdowns", |cx| {
-        parts::machines(cx, &["pages", "unit-lifecycle", "unit-nodes"])
+        parts::machines(cx, &["pages", "unit-lifecycle", "unit-nodes", "unit-standby"])
     })
     .after(FOR_MACHINES),
     root_piece(

@@ -98,8 +98,7 @@ impl Driver {
             let (replica, patience) = (replica.clone(), until_stop().min(DRAIN));
             let _ = spawn_blocking(move || replica.drain(patience)).await;
         }
-        // A kernel that cannot destroy sockets drops them some time after their process has ended.
-        Ok(replica.disarm().inspect_err(|_| _ = replica.is_muted() && kill_primary(&replica))?)
+        Ok(replica.disarm()?)
     }
 
     /// The driver must also confirm a kill, because another server may run outside the cgroup.

@@ -16,6 +16,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod bpf;
+mod bytecode;
 mod cgroup;
 mod descendants;
 mod lease;

@@ -130,14 +130,12 @@ impl Replica {
     }
 
     /// Lifts the rule after a confirmed demotion or stop. Within the lease, open connections stay,
-    /// because they carry the rest of the log. After it they are reset first, because they may hold
+    /// because they carry the rest of the log. After it they are ended first, because they may hold
     /// acknowledgements of late writes. After an error, the server is still armed.
     pub fn disarm(&self) -> Result<(), Error> {
         let Some(member) = self.registry.member(&self.member_id())? else { return Ok(()) };
-        if let Some(cgroup) = member.cgroup.as_ref().filter(|_| self.is_muted()) {
-            for rule in self.rules()? {
-                sockets::close(rule.stamps(), Duration::ZERO).map_err(Error::at(cgroup.path()))?;
-            }
+        if self.is_muted() {
+            self.rules()?.iter().try_for_each(Rule::end_connections)?;
         }
         self.registry.release(&member)
     }

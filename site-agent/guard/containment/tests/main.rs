@@ -301,3 +301,36 @@ fn a_muted_replica_reaches_only_its_control_cgroup() {
     }
     replica.remove_cgroups();
 }
+
+/// Makes this thread's `SOCK_DESTROY` requests fail. No other write of a replica has their size.
+fn forbid_socket_destruction() {
+    use seccompiler::{
+        BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
+        SeccompRule,
+    };
+    let has_size = SeccompCondition::new(2, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, 72).unwrap();
+    let rules = [(libc::SYS_write, vec![SeccompRule::new(vec![has_size]).unwrap()])].into();
+    let refusal = SeccompAction::Errno(libc::EOPNOTSUPP.cast_unsigned());
+    let arch = std::env::consts::ARCH.try_into().unwrap();
+    let filter = SeccompFilter::new(rules, SeccompAction::Allow, refusal, arch).unwrap();
+    seccompiler::apply_filter(&BpfProgram::try_from(filter).unwrap()).unwrap();
+}
+
+#[test]
+fn a_late_demotion_needs_no_kernel_that_destroys_sockets() {
+    let Some(mut service) = Service::enroll() else { return };
+    let replica = service.arm_as_replica();
+    let peer = service.leave_queued_write();
+    let disarm = || {
+        forbid_socket_destruction();
+        replica.disarm()
+    };
+    std::thread::scope(|scope| scope.spawn(disarm).join().unwrap()).unwrap();
+    assert!(service.can_send() && is_silent(&peer));
+    service.publisher.publish(lease(2, LONG)).unwrap();
+    service.arm_as_replica();
+    let (mut child, new_peer) = service.connect();
+    child.wait().unwrap();
+    assert!(!is_silent(&new_peer) && other_end_exists(&peer));
+    assert!(is_silent(&peer) && is_silent(&peer), "the pauses between retries have grown");
+}

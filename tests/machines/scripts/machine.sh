@@ -101,7 +101,8 @@ boot() {
 		SYSTEMD_NSPAWN_API_VFS_WRITABLE=network \
 		unshare --time --monotonic=$((1 - uptime)) --boottime=$((1 - uptime)) \
 		systemd-nspawn --quiet --directory="$dir/root" --machine="$name" --register=no --keep-unit \
-		--console=read-only --link-journal=no --resolv-conf=off --timezone=off --system-call-filter=bpf \
+		--console=read-only --link-journal=no --resolv-conf=off --timezone=off \
+		--system-call-filter='bpf pidfd_getfd' \
 		--network-namespace-path="/run/netns/$name" --capability=CAP_NET_ADMIN,CAP_IPC_LOCK \
 		--bind="$dir/state/tierce:/var/lib/tierce" --bind=/run/testbed/shared:/srv/shared \
 		"${program[@]}" || status=$?

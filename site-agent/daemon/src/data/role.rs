@@ -6,7 +6,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, getpgid};
 use serde::{Deserialize, Serialize};
-use tierce_containment::{Lease, Registry, Replica};
+use tierce_containment::{Lease, Registry, Replica, hierarchy, lacks_bpf};
 use tierce_executor::limits::{DRAIN, LEASE_POLL};
 use tierce_sys::clock::boottime;
 use tierce_ticket::data::CopyStep;
@@ -59,7 +59,11 @@ impl Driver {
     /// Arms the rule for a primary that somebody else has restarted or promoted.
     pub(crate) async fn rearm(&self, time: Duration) {
         let is_armed = self.replica().and_then(|replica| replica.member()).is_some_and(|member| {
-            member.cgroup.is_none_or(|cgroup| cgroup.is_populated().unwrap_or(true))
+            match member.cgroup {
+                Some(cgroup) => cgroup.is_populated().unwrap_or(true),
+                // Nothing shows whether the server has new listeners.
+                None => !supports_rules(),
+            }
         });
         if !is_armed && let Err(error) = self.arm(time).await {
             tracing::warn!(%error, "the primary's packets may outlast the lease");
@@ -69,9 +73,16 @@ impl Driver {
     async fn arm(&self, time: Duration) -> Result<(), DriverError> {
         let Some(key) = &self.registry_key else { return Ok(()) };
         let (replica, ticket) = (key.replica(), &key.ticket);
-        let cgroup = replica.locate(&self.processes(time).await);
+        let pids = self.processes(time).await;
+        let cgroup = replica.locate(&pids);
+        let needs_socket_rule = cgroup.is_none() && !pids.is_empty() && supports_rules();
         if let Some(error) = replica.arm(std::slice::from_ref(ticket), cgroup)?.unconfined {
             tracing::warn!(ticket, %error, "the primary's packets may outlast the lease");
+        }
+        if needs_socket_rule {
+            arm_sockets(replica.clone(), pids).await;
+            // A connection from just before that can belong to a new process.
+            arm_sockets(replica, self.processes(time).await).await;
         }
         Ok(())
     }
@@ -123,6 +134,17 @@ impl Driver {
 
     async fn run_demote(&self, time: Duration) -> Result<(), DriverError> {
         self.run(&CopyStep::Demote, time).await.map(drop)
+    }
+}
+
+fn supports_rules() -> bool {
+    hierarchy().is_ok() && !lacks_bpf()
+}
+
+/// The copy's task reports a missing rule.
+async fn arm_sockets(replica: Replica, pids: Vec<i32>) {
+    if let Ok(Err(error)) = spawn_blocking(move || replica.arm_sockets(&pids)).await {
+        tracing::debug!(%error, "the primary's sockets get no rule");
     }
 }
 

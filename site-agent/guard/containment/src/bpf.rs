@@ -24,6 +24,8 @@ enum Command {
 const MAP_TYPE_ARRAY: u32 = 2;
 const MAP_TYPE_SK_STORAGE: u32 = 24;
 const F_NO_PREALLOC: u32 = 1;
+/// A connection inherits the entry of its listener.
+pub(crate) const F_CLONE: u32 = 1 << 9;
 const PROG_TYPE_CGROUP_SKB: u32 = 8;
 const CGROUP_INET_EGRESS: u32 = 1;
 /// A packet must pass all programs of its cgroup and of the ancestors. None can override ours.
@@ -111,7 +113,7 @@ pub(crate) fn open_map(id: u32) -> Result<OwnedFd> {
 }
 
 /// Creates a map that gives each socket 64 bits.
-pub(crate) fn create_socket_storage(name: &str) -> Result<OwnedFd> {
+pub(crate) fn create_socket_storage(name: &str, flags: u32) -> Result<OwnedFd> {
     // Such a map needs type information: the unnamed integers 1 (32 bits) and 2 (64 bits).
     const INTEGER: u32 = 1 << 24;
     let header = Fields::new().bytes(&0xeb9f_u16.to_ne_bytes()).bytes(&[1, 0]);
@@ -120,9 +122,23 @@ pub(crate) fn create_socket_storage(name: &str) -> Result<OwnedFd> {
     let load = Fields::new().pointer(btf.bytes.as_ptr()).skip(8).u32s(&[btf.filled as u32]);
     // SAFETY: the kernel reads `filled` bytes of `btf`.
     let types = unsafe { load.open(Command::BtfLoad) }?;
-    let map = Fields::new().u32s(&[MAP_TYPE_SK_STORAGE, 4, 8, 0, F_NO_PREALLOC]).skip(8).name(name);
+    let map = Fields::new()
+        .u32s(&[MAP_TYPE_SK_STORAGE, 4, 8, 0, F_NO_PREALLOC | flags])
+        .skip(8)
+        .name(name);
     // SAFETY: there is no pointer.
     unsafe { map.skip(4).fd(&types).u32s(&[1, 2]).open(Command::MapCreate) }
+}
+
+/// Gives `socket` an entry in `storage`.
+///
+/// # Safety
+/// The map must come from [`create_socket_storage`].
+pub(crate) unsafe fn insert_socket(storage: &OwnedFd, socket: &OwnedFd) -> Result<()> {
+    let (key, value) = (socket.as_raw_fd(), 0u64);
+    let mut fields = Fields::new().fd(storage).pointer(&raw const key).pointer(&raw const value);
+    // SAFETY: key and value have the sizes of such a map.
+    unsafe { fields.call(Command::MapUpdate) }.map(drop)
 }
 
 /// `N` numbers that programs and processes share: an array map with one element.

@@ -84,7 +84,13 @@ pub(crate) fn assemble_blocklist(stamps: &OwnedFd) -> Vec<Instruction> {
     [&[copy(PACKET, 1)][..], &pass_unless_in(stamps), &verdict(0)].concat()
 }
 
-pub(crate) fn assemble(lease: &OwnedFd, variables: &OwnedFd, stamps: &OwnedFd) -> Vec<Instruction> {
+/// The egress rule. It first uses the maps in this order, because the kernel lists them so.
+pub(crate) fn assemble(
+    lease: &OwnedFd,
+    variables: &OwnedFd,
+    stamps: &OwnedFd,
+    selection: Option<&OwnedFd>,
+) -> Vec<Instruction> {
     let op = Instruction::new;
     let add = |target, source| op(0x0f, target, source, 0, 0);
     let subtract = |target, source| op(0x1f, target, source, 0, 0);
@@ -129,6 +135,8 @@ pub(crate) fn assemble(lease: &OwnedFd, variables: &OwnedFd, stamps: &OwnedFd) -
         &[load64(DEADLINE, 2, 0), load64(GENERATION, 2, 8)],
         &value_of(2, variables),
         &[load64(EXEMPT, 2, 8), load64(2, 2, 0), add(GENERATION, 2), copy(PACKET, 1)],
+        &map(1, stamps),
+        &selection.map(pass_unless_in).unwrap_or_default(),
         &if_is_not(EXEMPT, 0, &[&pass_if_exempt(0x0800, 12, 12), &pass_if_exempt(0x86dd, 8, 36)]),
         &[load64(1, PACKET, PACKET_SOCKET)],
         &check_connection,

@@ -19,6 +19,7 @@ mod bpf;
 mod bytecode;
 mod cgroup;
 mod descendants;
+mod descriptors;
 mod lease;
 mod no_alloc;
 mod registration;
@@ -76,7 +77,7 @@ impl Error {
 /// Checks that this process has root, cgroup v2 and BPF. It leaves nothing behind.
 pub fn probe() -> Result<(), Error> {
     hierarchy()?;
-    rule::load(&rule::LeaseMap::create(0)?)?;
+    rule::load(&rule::LeaseMap::create(0)?, None)?;
     Ok(())
 }
 

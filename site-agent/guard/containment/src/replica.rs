@@ -19,17 +19,19 @@ use crate::{Cgroup, Enrollment, Error, Member, Registry, hierarchy, sockets};
 pub struct Replica {
     registry: Registry,
     id: String,
+    /// The ticket of a store.
+    ticket: Option<String>,
 }
 
 impl Replica {
     /// The resource with this id. It touches no file.
     pub fn new(registry: Registry, id: &str) -> Self {
-        Self { registry, id: id.to_owned() }
+        Self { registry, id: id.to_owned(), ticket: None }
     }
 
     /// The store of a ticket's data driver.
     pub fn of_ticket(registry: Registry, ticket: &str) -> Self {
-        Self::new(registry, &format!("data/{ticket}"))
+        Self { registry, id: format!("data/{ticket}"), ticket: Some(ticket.to_owned()) }
     }
 
     /// The id after which its cgroup is named.
@@ -115,6 +117,21 @@ impl Replica {
         })
     }
 
+    /// Puts the sockets of these processes under the lease, with all connections that they accept
+    /// later. This is for an armed store without a cgroup. It needs `bpf` and `pidfd_getfd`.
+    pub fn arm_sockets(&self, pids: &[i32]) -> Result<(), Error> {
+        let Some(ticket) = self.ticket.as_ref().filter(|_| !pids.is_empty()) else { return Ok(()) };
+        let lease = self.registry.ticket(ticket).lease_map()?;
+        rule::apply_to_sockets(pids, &lease.ok_or_else(|| Error::NoLease(ticket.clone()))?)?;
+        // Another process may have demoted it meanwhile.
+        if self.member().is_none() { self.disarm() } else { Ok(()) }
+    }
+
+    /// Whether [`Self::arm_sockets`] is in force.
+    pub fn has_socket_rule(&self) -> bool {
+        self.socket_rules().is_ok_and(|rules| !rules.is_empty())
+    }
+
     /// Whether it is armed, and one of its leases has ended.
     pub fn is_muted(&self) -> bool {
         let tickets = self.member().map(|member| member.tickets).unwrap_or_default();
@@ -133,11 +150,15 @@ impl Replica {
     /// because they carry the rest of the log. After it they are ended first, because they may hold
     /// acknowledgements of late writes. After an error, the server is still armed.
     pub fn disarm(&self) -> Result<(), Error> {
-        let Some(member) = self.registry.member(&self.member_id())? else { return Ok(()) };
+        let detach = || self.socket_rules()?.iter().try_for_each(Rule::detach);
+        let Some(member) = self.registry.member(&self.member_id())? else { return detach() };
         if self.is_muted() {
             self.rules()?.iter().try_for_each(Rule::end_connections)?;
         }
-        self.registry.release(&member)
+        detach()?;
+        self.registry.release(&member)?;
+        // A monitor in another process may have attached the rule again.
+        detach()
     }
 
     /// Removes those of its cgroups that are empty and that systemd does not manage.
@@ -149,7 +170,14 @@ impl Replica {
 
     fn rules(&self) -> Result<Vec<Rule>, Error> {
         let cgroup = self.member().and_then(|member| member.cgroup);
-        cgroup.as_ref().map_or(Ok(Vec::new()), Rule::attached_to)
+        let mut rules = cgroup.as_ref().map_or(Ok(Vec::new()), Rule::attached_to)?;
+        rules.extend(self.socket_rules()?);
+        Ok(rules)
+    }
+
+    fn socket_rules(&self) -> Result<Vec<Rule>, Error> {
+        let lease = self.ticket.as_ref().and_then(|name| self.registry.ticket(name).lease_file());
+        lease.map_or(Ok(Vec::new()), |lease| Rule::for_sockets(lease.map_id))
     }
 }
 

@@ -12,6 +12,9 @@
 //! A killed process leaves its queued writes in the kernel, which would send them under the next
 //! lease. Nobody can destroy such a socket in a network namespace without processes. The stamp
 //! mutes it all the same.
+//!
+//! A server that shares its cgroup gets a *socket rule* instead. That rule is on the root cgroup,
+//! and applies only to selected sockets and to the connections that they accept.
 
 use std::fs::{self, File};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -22,9 +25,10 @@ use tierce_sys::clock::boottime;
 
 use crate::bpf::{self, Program, Variables};
 use crate::bytecode::{assemble, assemble_blocklist};
-use crate::{Cgroup, Error, if_present, sockets};
+use crate::{Cgroup, Error, descriptors, hierarchy, if_present, sockets};
 
 const PROGRAM_NAME: &str = "tierce_lease";
+const SOCKET_RULE_NAME: &str = "tierce_sockets";
 const VARIABLES_NAME: &str = "tierce_cgroup";
 const BLOCKLIST_NAME: &str = "tierce_blocked";
 /// A cgroup takes 64 programs. TCP has given up on the data of the lapses before these.
@@ -95,22 +99,36 @@ pub(crate) struct Rule {
     /// The generation, and the id of the exempt cgroup or zero.
     variables: Variables<2>,
     stamps: OwnedFd,
+    /// The map with the sockets of a socket rule, or zero.
+    selection_id: u32,
 }
 
 impl Rule {
     pub(crate) fn attached_to(cgroup: &Cgroup) -> Result<Vec<Self>, Error> {
+        Self::list(cgroup, PROGRAM_NAME)
+    }
+
+    /// The socket rules of the [`LeaseMap`] with this id.
+    pub(crate) fn for_sockets(lease_id: u32) -> Result<Vec<Self>, Error> {
+        let Ok(root) = hierarchy() else { return Ok(Vec::new()) };
+        let mut rules = Self::list(&Cgroup::at(root), SOCKET_RULE_NAME)?;
+        rules.retain(|rule| rule.lease_id == lease_id);
+        Ok(rules)
+    }
+
+    fn list(cgroup: &Cgroup, name: &str) -> Result<Vec<Self>, Error> {
         let directory = if_present(File::open(cgroup.path())).map_err(Error::at(cgroup.path()))?;
-        let programs = match directory.map(|dir| Program::attached(&dir, PROGRAM_NAME)) {
+        let programs = match directory.map(|dir| Program::attached(&dir, name)) {
             // Where BPF is missing or forbidden, we have attached nothing.
             None | Some(Err(Errno::ENOSYS | Errno::EPERM | Errno::EINVAL | Errno::ENOENT)) => {
                 Vec::new()
             }
             Some(programs) => programs?,
         };
-        let open = |(program, [lease_id, variables, stamps]): (Program, [u32; 3])| {
+        let open = |(program, [lease_id, variables, stamps, selection_id]): (Program, [u32; 4])| {
             let variables = Variables::new(bpf::open_map(variables)?, VARIABLES_NAME)?;
             let stamps = bpf::open_map(stamps)?;
-            Ok(Self { cgroup: cgroup.clone(), program, lease_id, variables, stamps })
+            Ok(Self { cgroup: cgroup.clone(), program, lease_id, variables, stamps, selection_id })
         };
         programs.into_iter().map(open).collect()
     }
@@ -123,6 +141,15 @@ impl Rule {
     pub(crate) fn mute_connections(&self) -> Result<(), Error> {
         let [generation, exempt] = self.variables.get()?;
         Ok(self.variables.set([generation + 1, exempt])?)
+    }
+
+    pub(crate) fn detach(&self) -> Result<(), Error> {
+        // The stamps go with the rule. A service that runs on keeps its live connections.
+        let _ = sockets::destroy_orphans(self.stamps());
+        match self.program.detach(&open_directory(&self.cgroup)?) {
+            Err(Errno::ENOENT) => Ok(()), // another process was faster
+            result => Ok(result?),
+        }
     }
 
     /// Resets the stamped connections. If the kernel cannot, they stay muted without this rule.
@@ -156,20 +183,35 @@ pub(crate) fn apply(cgroup: &Cgroup, leases: &[LeaseMap]) -> Result<bool, Error>
     let rules = Rule::attached_to(cgroup)?;
     let mut has_changed = false;
     for lease in leases.iter().filter(|lease| rules.iter().all(|r| r.lease_id != lease.id())) {
-        load(lease)?.attach(&directory)?;
+        load(lease, None)?.attach(&directory)?;
         has_changed = true;
     }
     for rule in rules.iter().filter(|rule| leases.iter().all(|l| l.id() != rule.lease_id)) {
-        // The stamps go with the rule. A service that runs on keeps its live connections.
-        let _ = sockets::destroy_orphans(rule.stamps());
-        rule.program.detach(&directory)?;
+        rule.detach()?;
         has_changed = true;
     }
     Ok(has_changed)
 }
 
-pub(crate) fn load(lease: &LeaseMap) -> Result<Program, Error> {
+/// Puts the sockets of these processes under the socket rule of `lease`. An error adds no rule.
+pub(crate) fn apply_to_sockets(pids: &[i32], lease: &LeaseMap) -> Result<(), Error> {
+    let rule = Rule::for_sockets(lease.id())?.pop();
+    let selection = match &rule {
+        Some(rule) => bpf::open_map(rule.selection_id)?,
+        None => bpf::create_socket_storage("tierce_selected", bpf::F_CLONE)?,
+    };
+    // SAFETY: this function has created the map, now or for the existing rule.
+    let select = |socket: &OwnedFd| unsafe { bpf::insert_socket(&selection, socket) };
+    pids.iter().try_for_each(|pid| descriptors::for_each_socket(*pid, select))?;
+    if rule.is_none() {
+        load(lease, Some(&selection))?.attach(&open_directory(&Cgroup::at(hierarchy()?))?)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn load(lease: &LeaseMap, selection: Option<&OwnedFd>) -> Result<Program, Error> {
     let variables = Variables::<2>::create(VARIABLES_NAME)?;
-    let stamps = bpf::create_socket_storage("tierce_stamps")?;
-    Ok(Program::load(PROGRAM_NAME, &assemble(&lease.variables.fd, &variables.fd, &stamps))?)
+    let stamps = bpf::create_socket_storage("tierce_stamps", 0)?;
+    let name = if selection.is_some() { SOCKET_RULE_NAME } else { PROGRAM_NAME };
+    Ok(Program::load(name, &assemble(&lease.variables.fd, &variables.fd, &stamps, selection))?)
 }

@@ -5,6 +5,7 @@
 use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -333,4 +334,37 @@ fn a_late_demotion_needs_no_kernel_that_destroys_sockets() {
     child.wait().unwrap();
     assert!(!is_silent(&new_peer) && other_end_exists(&peer));
     assert!(is_silent(&peer) && is_silent(&peer), "the pauses between retries have grown");
+}
+
+#[test]
+fn a_store_in_a_shared_cgroup_is_muted_without_its_neighbours() {
+    let Some(mut service) = Service::enroll() else { return };
+    let listen = || TcpListener::bind("127.0.0.1:0").unwrap();
+    let connect = |listener: &TcpListener| {
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.set_read_timeout(Some(SILENCE)).unwrap();
+        (listener.accept().unwrap().0, client)
+    };
+    let answers = |(server, client): &(TcpStream, TcpStream)| {
+        (&*server).write_all(b"x").unwrap();
+        !is_silent(client)
+    };
+    let (listener, neighbour) = (listen(), listen());
+    let earlier = connect(&listener);
+    let mut command = Command::new("sleep");
+    command.arg("60").stdin(OwnedFd::from(listener.try_clone().unwrap()));
+    let mut server = command.stdout(OwnedFd::from(earlier.0.try_clone().unwrap())).spawn().unwrap();
+    let replica = Replica::of_ticket(service.registry, "web");
+    replica.arm(&service.member.tickets, None).unwrap();
+    let result = replica.arm_sockets(&[server.id().cast_signed()]);
+    server.kill().and_then(|()| server.wait()).unwrap();
+    result.unwrap();
+    let connections = [earlier, connect(&listener), connect(&neighbour)];
+    let within_lease = connections.each_ref().map(answers);
+    service.publisher.publish(lease(1, Duration::ZERO)).unwrap();
+    let after_lease = connections.each_ref().map(answers);
+    replica.disarm().unwrap();
+    assert_eq!([within_lease, after_lease], [[true; 3], [false, false, true]]);
+    assert_eq!(connections.each_ref().map(|(_, client)| other_end_exists(client)), after_lease);
+    assert!(!replica.has_socket_rule() && answers(&connect(&listener)));
 }

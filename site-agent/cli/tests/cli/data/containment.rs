@@ -29,6 +29,21 @@ impl Scenario {
 #[test]
 fn a_muted_redis_is_demoted_over_loopback_and_keeps_its_memory() {
     let Some(s) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    assert_redis_is_muted_and_demoted(&s);
+}
+
+#[test]
+fn a_redis_without_a_cgroup_to_itself_is_muted_too() {
+    let Some(s) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    s.wait_for(PARIS, [Primary, Standby]);
+    s.must(PARIS, "tickets move db --to rome");
+    s.wait_for(PARIS, [Standby, Primary]);
+    s.sh(PARIS, "cat $DATA.pid >$(findmnt -fn -t cgroup2 -o TARGET)/cgroup.procs").unwrap();
+    s.must(PARIS, "tickets move db --to paris");
+    assert_redis_is_muted_and_demoted(&s);
+}
+
+fn assert_redis_is_muted_and_demoted(s: &Scenario) {
     let pid = || s.sh(PARIS, "cat $DATA.pid").unwrap();
     let before = pid();
     s.assert_muted_when_frozen("redis-cli -h $ADDRESS -a sesame ping");
@@ -86,7 +101,7 @@ fn a_planned_demotion_has_its_time_and_an_empty_cgroup_proves_nothing() {
     let file = s.cluster.file(ROME);
     s.sh(ROME, &format!("sed -i /^accept-uncontained/d {}", file.display())).unwrap();
     s.must(ROME, "config reload");
-    s.wait_for_status(PARIS, "outside its cgroup");
+    s.wait_for(PARIS, [Standby, Primary]);
     s.wait(PARIS, "paris follows", || {
         let state = s.state(PARIS, PARIS)?;
         (state == Standby && s.run(PARIS, "role").contains("connected")).then_some(())

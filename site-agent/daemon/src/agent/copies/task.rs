@@ -225,8 +225,8 @@ impl Task {
             return replica.disarm().err().map(|error| format!("it cannot send: {error}"));
         }
         // Doctor reports a machine without cgroups.
-        (role == CopyRole::Primary && member.cgroup.is_none() && replica.cgroup().is_ok())
-            .then_some(())?;
+        let is_outside = member.cgroup.is_none() && replica.cgroup().is_ok();
+        (role == CopyRole::Primary && is_outside && !replica.has_socket_rule()).then_some(())?;
         let config = self.link.config();
         let policy = config.protection_policy(config.ticket(self.name.as_str())?);
         let resources = vec![Resource::new("primary", Containment::Uncontained(Reason::Adopted))];

@@ -2,13 +2,14 @@
 
 use std::process::Command;
 
+use tierce_api::control::Regrant;
 use tierce_api::finding::Finding;
 use tierce_cib::xml::Document;
 use tierce_cluster::concerns::Manager;
 use tierce_cluster::inventory::assess;
 use tierce_config::{Config, Diagnostic, Level, SiteKind};
 use tierce_containment::Error as KernelError;
-use tierce_executor::protection::Assessment;
+use tierce_executor::protection::{Assessment, missing_bpf_remedy};
 use tierce_remedy::remedy;
 use tierce_sys::process::Runner;
 
@@ -27,23 +28,35 @@ pub(crate) fn check_protection(config: &Config) -> Vec<Diagnostic> {
     let missing = assessments.iter().filter_map(Assessment::missing_choice);
     found.extend(missing.map(|finding| diagnostic(Level::Error, finding)));
     let mut resources = assessments.iter().flat_map(|assessment| &assessment.inventory.resources);
-    if resources.any(|resource| resource.containment.is_contained())
+    if tierce_containment::lacks_bpf() {
+        found.extend(missing_bpf(config));
+    } else if resources.any(|resource| resource.containment.is_contained())
         && let Err(error) = tierce_containment::probe()
     {
         found.push(Diagnostic {
             // The agent may have more rights than this command.
             level: if matches!(error, KernelError::NotRoot) { Level::Info } else { Level::Warning },
-            what: if tierce_containment::lacks_bpf() {
-                format!("a resource outlasts its lease if agent and guard both hang: {error}")
-            } else {
-                format!("no cgroup contains the resources here: {error}")
-            },
+            what: format!("no cgroup contains the resources here: {error}"),
             place: "[[ticket]]".to_owned(),
             line: None,
             next: "see docs/containment.md".to_owned(),
         });
     }
     found
+}
+
+/// Warns if this machine forbids `bpf`, and a takeover waits for no proof.
+pub(crate) fn missing_bpf(config: &Config) -> Option<Diagnostic> {
+    let may_lapse = |ticket| config.protection_policy(ticket).regrant == Regrant::Lapse;
+    (config.tickets.iter().any(may_lapse) && tierce_containment::lacks_bpf()).then(|| Diagnostic {
+        level: Level::Warning,
+        what: "Tierce may not call bpf here, so a service can run at two sites if agent and guard \
+               both hang"
+            .to_owned(),
+        place: "[[ticket]]".to_owned(),
+        line: None,
+        next: missing_bpf_remedy().into(),
+    })
 }
 
 /// Turns the first error of [`check_protection`] into the failure of a command.

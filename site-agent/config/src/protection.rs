@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tierce_executor::containment::{Containment, Reason};
-use tierce_executor::inventory::{Inventory, Resource, expected_containment, is_unit};
+use tierce_executor::inventory::{Inventory, PRIMARY, Resource, expected_containment, is_unit};
 use tierce_executor::protection::{ACCEPT_ALL, Assessment, ProtectionPolicy, needs_stop_action};
 
 use crate::check::Checker;
@@ -43,7 +43,7 @@ impl TicketConfig {
             DataDriver::Shipped(..) => Containment::SelfProtected,
             DataDriver::Custom(_) => Containment::Uncontained(Reason::Promotion),
         });
-        let primary = primary.map(|containment| Resource::new("primary", containment));
+        let primary = primary.map(|containment| Resource::new(PRIMARY, containment));
         let mut resources: Vec<_> = primary.chain(resources).collect();
         if self.freezes() {
             for resource in &mut resources {

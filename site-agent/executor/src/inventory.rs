@@ -10,6 +10,9 @@ use crate::{AgentName, Settings};
 /// The suffixes of the units whose effect is no process.
 const PASSIVE_UNITS: [&str; 3] = [".mount", ".automount", ".swap"];
 
+/// The id under which an [`Inventory`] lists the store of a data driver.
+pub const PRIMARY: &str = "primary";
+
 /// All that ends with one ticket at one site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {

@@ -11,7 +11,7 @@ use tierce_cib::views::ties::CONTAINED;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
 use crate::containment::{Containment, Escape, Reason};
-use crate::inventory::{Inventory, Resource};
+use crate::inventory::{Inventory, PRIMARY, Resource};
 
 /// The entry of `accept-uncontained` that stands for all resources.
 pub const ACCEPT_ALL: &str = "*";
@@ -131,13 +131,20 @@ impl Assessment {
         )
     }
 
-    /// The worst weakness that needs no choice.
+    /// The worst weakness that needs no choice. No other one hides a missing egress rule.
     pub fn warning(&self) -> Option<Finding> {
-        self.slow_stops().or_else(|| self.missing_rule()).or_else(|| self.missing_monitor())
+        match (self.slow_stops(), self.missing_rule()) {
+            (Some(slow), Some(rule)) => Some(self.finding(
+                format!("{}; {}", slow.text, rule.text),
+                remedy!("{}; {}", slow.next, rule.next),
+            )),
+            (slow, rule) => slow.or(rule).or_else(|| self.missing_monitor()),
+        }
     }
 
     fn lacks_rule(&self, resource: &Resource) -> bool {
-        self.inventory.lacks_bpf && resource.containment.is_contained()
+        let is_store = resource.id == PRIMARY && resource.containment == Containment::SelfProtected;
+        self.inventory.lacks_bpf && (resource.containment.is_contained() || is_store)
     }
 
     fn missing_rule(&self) -> Option<Finding> {
@@ -147,9 +154,7 @@ impl Assessment {
                 "Tierce may not call bpf here, so {names} can still send after the lease if agent \
                  and guard both hang"
             );
-            let next =
-                remedy!("allow that system call, or write regrant = \"fenced\" into the ticket");
-            self.finding(text, next)
+            self.finding(text, missing_bpf_remedy())
         })
     }
 
@@ -194,6 +199,14 @@ impl Assessment {
         let finding = Finding::new(Severity::Degraded, Cause::Config, text, next);
         Finding { ticket: Some(self.policy.ticket.clone()), ..finding }
     }
+}
+
+/// What excludes an overlap on a machine that forbids `bpf`.
+pub fn missing_bpf_remedy() -> Remedy {
+    remedy!(
+        "allow bpf (--system-call-filter=bpf for systemd-nspawn), or write regrant = \"fenced\" \
+         into the ticket"
+    )
 }
 
 /// Whether the resource counts in [`Inventory::stop_chain`].
@@ -254,6 +267,19 @@ mod tests {
                 assert_eq!(assessment.regression_from(&assessment), None);
             }
         }
+    }
+
+    #[test]
+    fn a_store_without_bpf_gets_a_warning_that_a_slow_stop_does_not_hide() {
+        let mut assessment = automatic(Containment::SelfProtected);
+        assessment.inventory.lacks_bpf = true;
+        assert_eq!(assessment.warning(), None);
+        assessment.inventory.resources.push(Resource::new(PRIMARY, Containment::SelfProtected));
+        assessment.inventory.stop_chain = std::time::Duration::from_secs(9);
+        let Finding { text, next, .. } = assessment.warning().unwrap();
+        assert!(text.contains("primary can still send") && text.contains("stop budget"), "{text}");
+        assert!(next.contains(r#"regrant = "fenced""#));
+        assert_eq!(assessment.grant_refusal(), None);
     }
 
     #[test]

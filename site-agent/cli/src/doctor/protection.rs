@@ -7,6 +7,7 @@ use tierce_api::check::Check;
 use tierce_api::control::{StatusView, TicketView};
 use tierce_config::{Config, GuardMode, SiteKind};
 use tierce_containment::Error as KernelError;
+use tierce_executor::protection::missing_bpf_remedy;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
 pub(super) fn guard(status: &StatusView, config: &Config) -> Check {
@@ -57,7 +58,7 @@ pub(super) fn cgroups(config: &Config) -> Option<Check> {
         Err(error) if tierce_containment::lacks_bpf() => Check::weak(
             "cgroups",
             format!("only a kill ends a contained resource: {error}"),
-            remedy!("see docs/containment.md"),
+            missing_bpf_remedy(),
         ),
         Err(error) => Check::weak(
             "cgroups",

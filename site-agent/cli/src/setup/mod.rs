@@ -30,7 +30,7 @@ use crate::failure::Failure;
 use crate::limits::INVITE_TTL;
 use crate::local::{foreign_gates, usual_config};
 use crate::pki;
-use crate::protection::{check_protection, require_choice};
+use crate::protection::{check_protection, missing_bpf, require_choice};
 
 /// What an invitation brings, as JSON.
 #[derive(Serialize, Deserialize)]
@@ -99,7 +99,11 @@ fn finish<'a>(
 ) -> Result<Exit, Failure> {
     let invitations = names.map(|name| invite::by_name(path, name, INVITE_TTL));
     let invitations = invitations.collect::<Result<Vec<_>, _>>()?;
-    if let Some((what, next)) = foreign_gates(&load(path)?) {
+    let config = load(path)?;
+    if let Some(warning) = missing_bpf(&config) {
+        eprintln!("warning: {}; {}", warning.what, warning.next);
+    }
+    if let Some((what, next)) = foreign_gates(&config) {
         eprintln!("warning: {what}; {next}");
     }
     let started = if no_start { Ok(false) } else { service::start_agent(path) };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use tierce_executor::containment::{Containment, Reason};
-use tierce_executor::inventory::{Inventory, Resource};
+use tierce_executor::inventory::{Inventory, PRIMARY, Resource};
 use tierce_executor::protection::Assessment;
 use tierce_ticket::data::{
     CopyManager, CopyRole, CopyScene, CopyStep, Duty, Lineage, MaxLoss, Observation, Rank, Rejoin,
@@ -229,7 +229,7 @@ impl Task {
         (role == CopyRole::Primary && is_outside && !replica.has_socket_rule()).then_some(())?;
         let config = self.link.config();
         let policy = config.protection_policy(config.ticket(self.name.as_str())?);
-        let resources = vec![Resource::new("primary", Containment::Uncontained(Reason::Adopted))];
+        let resources = vec![Resource::new(PRIMARY, Containment::Uncontained(Reason::Adopted))];
         let inventory = Inventory { resources, ..Inventory::default() };
         Assessment { policy, inventory }.missing_choice().map(|_| OUTSIDE_CGROUP.to_owned())
     }

@@ -181,7 +181,6 @@ impl Registry {
     pub fn withdraw(self, resource: &str) -> Result<(), Error> {
         let _lock = CHANGES.lock();
         let Some(member) = self.member(resource)? else { return Ok(()) };
-        let is_ours = |cgroup: &Cgroup| cgroup.path().extension().is_none();
         if let Some(cgroup) = member.cgroup.clone().filter(is_ours) {
             cgroup.remove().map_err(Error::at(cgroup.path()))?;
         }
@@ -270,6 +269,12 @@ impl Registry {
                     detach_rules(&member).err().map(|error| (member.resource, Err(error)))
                 }
                 Ok(now) if now.repairs.is_empty() && (!has_rule || now.unconfined.is_none()) => {
+                    None
+                }
+                // systemd removes its empty cgroups at a shutdown. Nothing has run unprotected.
+                Ok(Enrollment { repairs, unconfined: None })
+                    if repairs.contains(&Repair::Cgroup) && !member.cgroup.iter().any(is_ours) =>
+                {
                     None
                 }
                 result => Some((member.resource, result)),
@@ -369,6 +374,11 @@ impl Registry {
     fn link_path(self, ticket: &str, resource: &str) -> PathBuf {
         self.ticket(ticket).path().join("members").join(self.file_name(resource))
     }
+}
+
+/// The cgroups of systemd have the suffix of their unit.
+fn is_ours(cgroup: &Cgroup) -> bool {
+    cgroup.path().extension().is_none()
 }
 
 fn detach_rules(member: &Member) -> Result<(), Error> {

@@ -251,6 +251,20 @@ fn a_repair_restores_what_was_removed() {
     assert!(!service.can_send() && registry.repair().is_empty());
 }
 
+#[test]
+fn an_empty_slice_is_restored_without_a_report() {
+    let Some(mut service) = Service::enroll() else { return };
+    service.registry.withdraw("db").unwrap();
+    service.cgroup = Cgroup::at(service.cgroup.path().with_extension("slice"));
+    service.member.cgroup = Some(service.cgroup.clone());
+    service.registry.enroll(&service.member).unwrap();
+    service.publisher.publish(lease(1, Duration::ZERO)).unwrap();
+    service.cgroup.remove().unwrap();
+    let (reports, can_send) = (service.registry.repair(), service.can_send());
+    service.cgroup.wait_empty(LONG).and_then(|_| service.cgroup.remove()).unwrap();
+    assert!(reports.is_empty() && !can_send, "{reports:?}");
+}
+
 impl Service {
     /// Turns the resource into a replica that is about to be promoted.
     fn arm_as_replica(&self) -> Replica {

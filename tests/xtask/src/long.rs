@@ -55,7 +55,7 @@ pub(crate) const PIECES: &[Part] = &[
     .after(&[&APT, &DEB]),
     guest_page("unit-sessions", "tests units that leave a login session"),
     root_piece("store", "freezes Tierce beside a database under systemd", |cx| {
-        parts::machines(cx, &["pages", "store"])
+        parts::machines(cx, &["pages", "store", "node-muting"])
     })
     .after(FOR_MACHINES),
     guest_page("guests-kinds", "tests uncontained resources under each fault"),

@@ -174,6 +174,25 @@ impl Scenario {
 }
 
 #[test]
+#[ignore = "half a minute"]
+fn the_primary_of_a_frozen_node_is_muted() {
+    if !may_run(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
+        return;
+    }
+    let s = Scenario::start("postgresql", "max-loss = '0'\nrejoin = 'rewind'");
+    s.serve(Empty, [Synchronous; 3]);
+    let answers = |n| s.0.shell(0, &format!("pg_isready -t 2 -h {}", Cluster::name(n))).is_some();
+    assert!(answers(0));
+    // A node that still works would fence the primary's.
+    for n in 0..NODES {
+        s.signal(n, &["tierce-"], Signal::SIGSTOP);
+    }
+    s.wait_for_writes(&[ROME, ROME + 1]);
+    assert_eq!([0, 1].map(answers), [false, true], "only the primary is muted");
+    assert!(s.store(0, &["run", "select 1"]).is_some(), "it answers on its Unix socket");
+}
+
+#[test]
 fn the_primary_fails_over_inside_its_site_first_and_loses_nothing() {
     if !may_run(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
         return;

@@ -203,3 +203,12 @@ async fn only_a_stop_that_no_probe_refutes_ends_a_record_under_a_ticket() {
     assert!(stop_all(&node, NODE, &records.list().0).await.is_empty());
     assert_eq!(records.list().0, []);
 }
+
+#[tokio::test]
+async fn an_idle_script_that_pacemaker_starts_after_its_first_probe_is_found() {
+    let node = node();
+    let record = resource(&node, "a", "monitor) test -e up || { touch up; exit 7; };;");
+    let failures =
+        stop_all(&node, Site::Pacemaker, &[ResourceRecord { active: false, ..record }]).await;
+    assert!(matches!(failures[..], [StopFailure::Probe(..)]), "{failures:?}");
+}

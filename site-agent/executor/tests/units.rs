@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::common::{self, Node, node_with, within};
-use tierce_executor::{Action, Bus, Context, ResourceSpec, Status};
+use tierce_executor::{Action, Bus, Context, Executor, ResourceSpec, Settings, Status};
 use tierce_tests::skip::has_programs;
 use tierce_tests::wait::wait_for_async;
 use zbus::object_server::SignalEmitter;
@@ -65,6 +65,8 @@ type ExecStatus = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, i32)
 struct UnitState {
     before: Vec<String>,
     parts: Vec<String>,
+    triggered_by: Vec<String>,
+    on_failure: Vec<String>,
     processes: Vec<u32>,
     /// The state that a stop leads to, if it is not "inactive".
     stops_as: Option<&'static str>,
@@ -111,6 +113,14 @@ impl Unit {
     #[zbus(property)]
     fn consists_of(&self) -> Vec<String> {
         self.units.lock().unwrap()[&self.name].parts.clone()
+    }
+    #[zbus(property)]
+    fn triggered_by(&self) -> Vec<String> {
+        self.units.lock().unwrap()[&self.name].triggered_by.clone()
+    }
+    #[zbus(property)]
+    fn on_failure(&self) -> Vec<String> {
+        self.units.lock().unwrap()[&self.name].on_failure.clone()
     }
     #[zbus(property)]
     fn before(&self) -> Vec<String> {
@@ -330,6 +340,20 @@ async fn a_unit_lives_and_dies() {
         assert_eq!(rig.run(agent, Action::Monitor).await, Status::NotRunning);
     }
     rig.units.lock().unwrap().get_mut("web.service").unwrap().active = "reloading";
+    assert_eq!(rig.run("systemd:web", Action::Monitor).await, Status::Ok);
+}
+
+#[tokio::test]
+async fn a_failure_marker_counts_only_where_tierce_starts_the_unit() {
+    let Some(mut rig) = rig().await else { return };
+    let [socket, marker] = ["web.socket", "tierce-failed@web.service.target"].map(str::to_owned);
+    let active = UnitState { load: "loaded", active: "active", ..UnitState::default() };
+    let (triggered_by, on_failure) = (vec![socket.clone()], vec![marker.clone()]);
+    rig.web(|web| *web = UnitState { triggered_by, on_failure, ..active.clone() });
+    rig.units.lock().unwrap().extend([(socket, active.clone()), (marker, active)]);
+    assert_eq!(rig.run("systemd:web", Action::Monitor).await, Status::Error);
+    let settings = Settings { is_foreign: true, ..rig.node.executor.settings().clone() };
+    rig.node.executor = Executor::new(settings).unwrap();
     assert_eq!(rig.run("systemd:web", Action::Monitor).await, Status::Ok);
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tierce_agent::runner::{RunnerEvent, executor_settings, stop_ticket};
 use tierce_executor::record::{Records, ResourceRecord};
-use tierce_executor::{ResourceSpec, Settings};
+use tierce_executor::{ResourceSpec, Settings, turn};
 use tierce_tests::skip::has_root;
 use tierce_tests::wait::wait_for_async;
 use tierce_ticket::holder::StopReason;
@@ -46,6 +46,25 @@ fn a_stop_that_needs_more_than_its_timeout_is_repeated_until_it_succeeds() {
         site.started(8).await;
         assert!(place.path("serving").exists());
     });
+}
+
+#[test]
+fn a_stop_that_fails_once_is_an_alarm_unless_the_guard_stops_too() {
+    for guard_stops in [true, false] {
+        let place = draining_service("! mkdir failed");
+        runtime().block_on(async {
+            let mut site = place.start();
+            site.keep_lease();
+            site.run(7);
+            site.started(7).await;
+            let path = executor_settings(&place.config()).rsctmp.join("tierce-web.lock.emergency");
+            let _lock = turn(&path, Duration::ZERO).await.filter(|_| guard_stops);
+            site.stop(7, StopReason::Handover);
+            site.stopped(7).await;
+            let has_alarm = site.seen.iter().any(|e| matches!(e, RunnerEvent::StopFailed { .. }));
+            assert_eq!(has_alarm, !guard_stops);
+        });
+    }
 }
 
 #[test]

@@ -12,13 +12,19 @@ use nix::libc;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{setsid, write};
-use tierce_containment::Entrance;
+use tierce_containment::{Entrance, Registration, Registry};
+use tierce_enforcement::lease::permits_start;
+use tierce_sys::clock::boottime;
 
 use crate::containment::is_self_protected;
+use crate::membership::Membership;
 use crate::outcome::{Outcome, Status};
 use crate::settings::Settings;
 use crate::spec::{Action, Class, Context, ResourceSpec};
 use crate::tag::Tag;
+
+/// The `errno` of a launch after the lease. No `exec` fails with it.
+pub(crate) const LEASE_EXPIRED: i32 = libc::ETIME;
 
 /// How an exit code is read.
 pub(crate) type ReadCode = fn(i32) -> Status;
@@ -42,7 +48,28 @@ pub(crate) fn build(
     if !is_self_protected(&spec.agent) {
         reset_attributes(&mut command, action);
     }
+    let membership = Membership::new(settings, spec);
+    if matches!(action, Action::Start | Action::Promote | Action::MigrateFrom)
+        && membership.is_eligible()
+        && !context.by_hand
+    {
+        require_leases(&mut command, membership.registry, &context.tickets);
+    }
     Ok((command, read))
+}
+
+/// The child checks the leases (C6), because this process can freeze at any time before the fork.
+/// By then the child has its cgroup or its tag, so a later stop finds it.
+fn require_leases(command: &mut Command, registry: Registry, tickets: &[String]) {
+    let mut tickets: Vec<_> = tickets.iter().map(|name| registry.ticket(name)).collect();
+    tickets.retain(|ticket| ticket.lease().is_some() || Registration::exists(*ticket));
+    // SAFETY: the reads of the leases and of the clock neither allocate nor take locks.
+    unsafe {
+        command.pre_exec(move || {
+            let is_valid = tickets.iter().all(|ticket| permits_start(ticket.lease(), boottime()));
+            is_valid.then_some(()).ok_or(std::io::Error::from_raw_os_error(LEASE_EXPIRED))
+        });
+    }
 }
 
 fn ocf(

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tierce_sys::process::{Completion, Interruption, Keep, Runner, Termination};
 
+use crate::command::LEASE_EXPIRED;
 use crate::limits::{MAX_OUTPUT_BYTES, TERM_GRACE};
 use crate::outcome::{Outcome, Status};
 
@@ -58,6 +59,9 @@ fn completed(completion: &Completion, timeout: Duration, read_code: fn(i32) -> S
 }
 
 fn not_launched(command: &Command, error: &io::Error) -> Outcome {
+    if error.raw_os_error() == Some(LEASE_EXPIRED) {
+        return Outcome::told(Status::Error, "the lease of its ticket is over");
+    }
     let status = match error.kind() {
         io::ErrorKind::NotFound => Status::NotInstalled,
         io::ErrorKind::PermissionDenied => Status::InsufficientPermissions,

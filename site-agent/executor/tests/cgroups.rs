@@ -297,3 +297,20 @@ async fn a_stop_undoes_a_start_that_takes_effect_after_its_action() {
     let (_, outcome) = tokio::join!(holder.run(&spec, Action::Start), stop);
     assert!(outcome.is_ok() && !holder.node.path("mounted").exists(), "{outcome}");
 }
+
+#[tokio::test]
+async fn a_script_does_not_start_if_its_lease_ends_just_before_the_fork() {
+    let Some(mut holder) = Holder::new() else { return };
+    let spec = holder.daemon("files", None, "start) touch mounted;;");
+    // The executor writes this file last, so a FIFO freezes it there.
+    let marker = holder.node.path("rsctmp/tierce-observed/node1/files:starting");
+    fs::create_dir_all(marker.parent().unwrap()).unwrap();
+    nix::unistd::mkfifo(&marker, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    holder.renew(BUDGET / 2);
+    std::thread::spawn(move || {
+        std::thread::sleep(BUDGET / 2);
+        fs::read(marker)
+    });
+    let outcome = holder.run(&spec, Action::Start).await;
+    assert!(outcome.reason.contains("lease") && !holder.node.path("mounted").exists(), "{outcome}");
+}

@@ -7,9 +7,7 @@ use std::pin::Pin;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tierce_containment::{Cgroup, Entrance, Registration, Replica, hierarchy};
-use tierce_enforcement::lease::permits_start;
-use tierce_sys::clock::boottime;
+use tierce_containment::{Cgroup, Entrance, Replica, hierarchy};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -112,18 +110,6 @@ impl Executor {
             // The guard does not rely on a registry that has no lease.
             admission => admission.unwrap_or_default(),
         };
-        // This process may have been frozen since the order (C6). systemd checks a unit's lease.
-        let is_over = |name: &String| {
-            let ticket = membership.registry.ticket(name);
-            (has_lease(name) || Registration::exists(ticket))
-                && !permits_start(ticket.lease(), boottime())
-        };
-        if matches!(action, Action::Start | Action::Promote | Action::MigrateFrom)
-            && settings.unit(&spec.agent).is_none()
-            && context.tickets.iter().any(is_over)
-        {
-            return Outcome::told(Status::Error, "the lease of its ticket is over".to_owned());
-        }
         let cgroup =
             (action == Action::Start && entrance.is_some()).then(|| membership.member()?.cgroup);
         let starting = cgroup.flatten().inspect(|_| membership.begin_start());

@@ -183,6 +183,7 @@ impl<'a> Membership<'a> {
         }
         self.registry.withdraw(&self.spec.id)?;
         self.finish_start();
+        let _ = fs::remove_file(self.daemons_path()); // only contained scripts have one
         if !self.has_kill_proof() {
             self.remember(Observation { escape, ..self.blank_observation() });
         }
@@ -215,6 +216,52 @@ impl<'a> Membership<'a> {
         self.path().with_file_name(format!("{}:starting", self.spec.id))
     }
 
+    /// Records the daemons of a contained script: the processes whose parent is outside `cgroup`.
+    pub(crate) fn record_daemons(self, cgroup: &Cgroup) {
+        let processes = cgroup.processes().unwrap_or_default();
+        let is_daemon = |pid: &&i32| parent_of(**pid).is_some_and(|p| !processes.contains(&p));
+        self.store_daemons(Some(&processes.iter().filter(is_daemon).copied().collect::<Vec<_>>()));
+    }
+
+    /// Notes a daemon that has ended while other processes remain. Somebody may have restarted it
+    /// outside the cgroup.
+    pub(crate) fn check_daemons(self, cgroup: &Cgroup) {
+        if let Some(daemons) = self.daemons()
+            && let Ok(processes) = cgroup.processes()
+            && !processes.is_empty()
+            && !daemons.iter().all(|pid| processes.contains(pid))
+        {
+            self.store_daemons(None);
+        }
+    }
+
+    pub(crate) fn has_lost_daemon(self) -> bool {
+        self.is_contained_script() && self.daemons_path().exists() && self.daemons().is_none()
+    }
+
+    /// Whether it is declared contained, and a shell can start it outside its cgroup.
+    pub(crate) fn is_contained_script(self) -> bool {
+        let Self { settings, spec: ResourceSpec { agent, contained, .. }, .. } = self;
+        *contained == Some(true)
+            && settings.unit(agent).is_none_or(|unit| settings.wraps_init_script(agent, &unit))
+    }
+
+    fn daemons(self) -> Option<Vec<i32>> {
+        serde_json::from_slice(&fs::read(self.daemons_path()).ok()?).ok()?
+    }
+
+    fn store_daemons(self, daemons: Option<&[i32]>) {
+        let write =
+            || AtomicWrite::volatile().write(&self.daemons_path(), serde_json::to_vec(&daemons)?);
+        if let Err(error) = write() {
+            tracing::warn!(%error, resource = self.spec.id, "cannot record its daemons");
+        }
+    }
+
+    fn daemons_path(self) -> PathBuf {
+        self.path().with_file_name(format!("{}:daemons", self.spec.id))
+    }
+
     pub(crate) fn remember(self, observation: Observation) {
         self.store(State::Observed(observation));
     }
@@ -245,4 +292,9 @@ impl<'a> Membership<'a> {
             self.forget();
         }
     }
+}
+
+fn parent_of(pid: i32) -> Option<i32> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
 }

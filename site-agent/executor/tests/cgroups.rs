@@ -314,3 +314,23 @@ async fn a_script_does_not_start_if_its_lease_ends_just_before_the_fork() {
     let outcome = holder.run(&spec, Action::Start).await;
     assert!(outcome.reason.contains("lease") && !holder.node.path("mounted").exists(), "{outcome}");
 }
+
+#[tokio::test]
+async fn the_kill_of_a_helper_proves_a_crash_but_no_restart_by_hand() {
+    for has_crashed in [true, false] {
+        let Some(holder) = Holder::new() else { return };
+        let cases = "start) for n in helper db; do sleep 100 >/dev/null 2>&1 & echo $! >$n; done;;
+                     stop) exit 1;;";
+        let spec = holder.daemon("db", Some(true), cases);
+        let pid = holder.start(&spec).await;
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).unwrap();
+        while alive(pid) {
+            sleep(Duration::from_millis(10)).await;
+        }
+        if !has_crashed {
+            fs::write(holder.node.path("db"), std::process::id().to_string()).unwrap();
+        }
+        let outcome = holder.run(&spec, Action::Stop).await;
+        assert_eq!([outcome.is_ok(), holder.guard_has_proof()], [has_crashed; 2], "{outcome}");
+    }
+}

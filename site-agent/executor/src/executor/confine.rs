@@ -128,6 +128,13 @@ impl Executor {
         {
             membership.finish_start();
         }
+        if action == Action::Start
+            && outcome.is_ok()
+            && membership.is_contained_script()
+            && let Some(cgroup) = membership.member().and_then(|member| member.cgroup)
+        {
+            membership.record_daemons(&cgroup);
+        }
         if context.probe
             && outcome.status == Status::NotRunning
             && let Some(cgroup) = membership.member().and_then(|member| member.cgroup)
@@ -202,10 +209,7 @@ impl Executor {
                 member.confined |= membership.tolerates_rule(observation);
                 // Tierce assumes nothing of a unit that it has not observed yet.
                 member.contained &= spec.contained.is_some();
-                let settings = self.settings();
-                let is_script = settings
-                    .unit(&spec.agent)
-                    .is_none_or(|unit| settings.wraps_init_script(&spec.agent, &unit));
+                let is_script = membership.is_contained_script();
                 membership.registry.set_verified(&spec.id, !(is_script && member.contained))?;
                 Ok(membership.enroll(&member, observation)?)
             });
@@ -357,6 +361,7 @@ impl Executor {
         let Some(cgroup) = membership.member().and_then(|member| member.cgroup) else {
             return Ok(());
         };
+        membership.check_daemons(&cgroup);
         let name = self.settings().unit(&spec.agent);
         let has_seen_start = name.is_some_and(|name| self.0.systemd.has_baseline(&name));
         let unit = self.observe_unit(spec, patience).await;

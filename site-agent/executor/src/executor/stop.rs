@@ -123,7 +123,9 @@ impl Executor {
         };
         let registry = membership.registry;
         // A kill verifies the member before it empties the cgroup, so the order matters.
-        if !cgroup.is_populated().unwrap_or(false) && !registry.is_verified(&spec.id) {
+        if !cgroup.is_populated().unwrap_or(false)
+            && (!registry.is_verified(&spec.id) || membership.has_lost_daemon())
+        {
             let share = Leases { registry, tickets: &tickets }.time_until(|lease| lease.cut_at) / 2;
             let limit = share.max(MIN_CLEANUP).min(spec.timeouts.monitor);
             let (settings, context) = bypass_unit(self.settings(), context);
@@ -136,6 +138,22 @@ impl Executor {
         }
         let _ = registry.set_verified(&spec.id, true); // otherwise the guard lacks one proof
         false
+    }
+
+    /// Whether the daemon may have survived a kill that has ended only its helpers. The resource is
+    /// then no longer contained.
+    async fn recheck_daemon(
+        &self,
+        spec: &ResourceSpec,
+        context: &Context,
+    ) -> Result<bool, NoProof> {
+        let runs_outside = self.may_run_outside(spec, context).await;
+        if runs_outside {
+            self.reclassify(spec, true, OBSERVATION_BEFORE_STOP).await?;
+        }
+        // A stop in another process may have found it first.
+        let member = Membership::new(self.settings(), spec).member();
+        Ok(runs_outside || member.is_some_and(|member| !member.contained))
     }
 
     /// Keeps killing a unit that would be contained if Tierce had started it. That proves nothing,
@@ -199,6 +217,13 @@ impl Stop<'_> {
                 self.run_action(interrupted).await
             }
             FollowUp::Kill => {
+                // The cleanup can remove the pid file that the probe needs.
+                if membership.has_lost_daemon() {
+                    kill_and_wait(cgroup).await?;
+                    if Box::pin(self.executor.recheck_daemon(self.spec, self.context)).await? {
+                        return Ok(self.run_action(interrupted).await);
+                    }
+                }
                 self.kill_and_clean_up(cgroup, interrupted).await?;
                 match attempt {
                     Attempt::Overtaken => killed("the end of its lease"),

@@ -30,7 +30,10 @@ pub(crate) fn fault_of(run: &TicketRun, missing: Option<&Missing>) -> Option<Fau
     let unreachable = link.or_else(|| run.routes.iter().find_map(no_router));
     let down = || run.resources.iter().filter(|r| r.state != ResourceState::Running);
     let reason = || run.why.clone().unwrap_or_default();
+    // A stray copy does not belong to the site's last term.
+    let term = if run.may_have_strays { Term::default() } else { run.term };
     let (cause, reason) = match run.phase {
+        RunPhase::Stopped if run.may_have_strays => (Cause::Starting, down().next()?.id.clone()),
         RunPhase::Stopped => {
             let lack = missing.and_then(|m| m.agent.clone().or_else(|| m.policy.clone()));
             let why = lack.or_else(|| run.why.clone()).or(unreachable)?;
@@ -38,8 +41,8 @@ pub(crate) fn fault_of(run: &TicketRun, missing: Option<&Missing>) -> Option<Fau
         }
         RunPhase::StopFailed => (Cause::StopFailed, reason()),
         RunPhase::Failed => (Cause::StartFailed, reason()),
-        // This site has had no grant, so somebody else has started whatever its probes find.
-        RunPhase::Looking | RunPhase::Stopping if run.term == Term::default() => {
+        // This site has no grant, so somebody else has started whatever its probes find.
+        RunPhase::Looking | RunPhase::Stopping if term == Term::default() => {
             let active = [ResourceState::Running, ResourceState::Stopping];
             match run.resources.iter().find(|r| active.contains(&r.state)) {
                 Some(resource) => (Cause::NoTicket, format!("{} has not stopped yet", resource.id)),
@@ -71,10 +74,10 @@ pub(crate) fn fault_of(run: &TicketRun, missing: Option<&Missing>) -> Option<Fau
         }
         RunPhase::Looking => return None,
     };
-    Some(Fault::new(run.term, cause, reason))
+    Some(Fault::new(term, cause, reason))
 }
 
-/// Whether a site that has had no grant has yet to show that the service does not run there.
+/// Whether a site without a grant has yet to show that the service does not run there.
 pub(crate) fn may_run_without_ticket(fault: &Fault) -> bool {
     fault.term().is_none()
         && matches!(fault.cause, Cause::Starting | Cause::NoTicket | Cause::StopFailed)

@@ -254,6 +254,8 @@ pub struct TicketRun {
     pub assessment: Assessment,
     /// Its stop has failed, but the end of the lease is certain to end all of its resources.
     pub ends_with_lease: bool,
+    /// This standby has yet to probe new resources, or to stop one that it has found running.
+    pub may_have_strays: bool,
     /// What became of its routes.
     pub routes: Vec<RouteView>,
     /// Name servers, and whether they had this site's records when they were last asked.

@@ -325,6 +325,8 @@ impl Service {
             assessment: self.assess(full),
             ends_with_lease: full.machine.phase() == RunPhase::StopFailed
                 && self.ends_with_lease(index),
+            may_have_strays: full.machine.may_have_strays()
+                || full.next.is_some() && full.machine.phase() == RunPhase::Stopped,
             routes: self.endpoints.routes(&full.setting),
             names: full.dns.seen.clone(),
             name_error: full.dns.trouble.clone(),

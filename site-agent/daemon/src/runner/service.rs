@@ -635,6 +635,8 @@ impl Service {
         full.cancels = setting.specs.iter().map(|_| None).collect();
         full.setting = setting;
         full.machine.resume(now);
+        // A new resource may run already, and a standby never probes one that has no monitor.
+        self.step(now, index, Input::Prepare);
         self.classify_resources(index);
         self.units_changed = true;
         self.note(index, None, "new settings are in force");

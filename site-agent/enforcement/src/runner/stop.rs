@@ -61,6 +61,15 @@ impl Machine {
         })
     }
 
+    /// Whether it probes new resources at a standby, or stops what runs there without an order.
+    pub fn may_have_strays(&self) -> bool {
+        let Goal::Down { ordered, .. } = self.goal else { return false };
+        if self.told {
+            return self.parts.iter().any(|p| p.state == PartState::Unknown && p.busy.is_some());
+        }
+        !ordered && !self.reconfiguring
+    }
+
     fn is_in_planned_stop(&self) -> bool {
         self.planned && !self.told && matches!(self.goal, Goal::Down { .. })
     }

@@ -37,6 +37,7 @@ impl Client<'_> {
         }
         match result.await {
             Ok(Ok(text)) => {
+                self.await_stray_reports().await;
                 let took_ms = ms(self.begun.elapsed());
                 Ok(Done { text, term: None, index: None, took_ms })
             }

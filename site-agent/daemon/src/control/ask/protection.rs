@@ -1,15 +1,17 @@
 //! What commands must know about uncontained resources (C5).
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tierce_api::control::Reply;
+use tierce_api::finding::Cause;
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::entry::Policy;
 use tierce_ticket::ids::{MemberName, TicketName};
 
 use super::Client;
 use crate::control::answer::{Failure, code, error};
-use crate::health::may_run_without_ticket;
+use crate::health::{fault_of, may_run_without_ticket};
 use crate::limits::{LOOK_AROUND, PROGRESS_EVERY, PUBLISH_PAUSE};
 use crate::view::plan::lapsed_holder;
 
@@ -26,6 +28,32 @@ impl Client<'_> {
         let Some(finding) = new.regression_from(&run.assessment) else { return Ok(()) };
         let inspect = Tierce::TicketsShow(&name);
         Err(error(code::UNSAFE, finding.text, "nothing has changed", inspect, finding.next).into())
+    }
+
+    /// Waits briefly until the ledger shows what the probes after a reload have found, so that the
+    /// next grant sees it. The ledger shows a slower probe as a fault, too.
+    pub(super) async fn await_stray_reports(&self) {
+        let deadline = Instant::now() + 3 * LOOK_AROUND;
+        while Instant::now() < deadline {
+            let (mut strays, mut is_probing) = (BTreeSet::new(), false);
+            for (name, run) in self.shared.runner.view().await.tickets {
+                if let Some(fault) = fault_of(&run, None).filter(may_run_without_ticket) {
+                    is_probing |= fault.cause == Cause::Starting;
+                    strays.insert(name);
+                }
+            }
+            let site = self.shared.name.clone();
+            let is_reported = self.shared.member.read(move |member, _| {
+                let tickets = member.registry()?.tickets();
+                let reported = tickets
+                    .filter(|t| t.fault_at(&site).as_ref().is_some_and(may_run_without_ticket));
+                Some(reported.map(|t| t.name.to_string()).collect::<BTreeSet<_>>() == strays)
+            });
+            if is_reported.await.flatten() != Some(false) && !is_probing {
+                return;
+            }
+            tokio::time::sleep(PUBLISH_PAUSE).await;
+        }
     }
 
     /// Waits while a site other than `to` may run a resource without the free ticket, as after

@@ -431,6 +431,11 @@ impl Systemd {
         }
         let is_idle = cgroups.is_empty()
             && group.units().all(|unit| unit.is_down() || matches!(unit.kind(), "timer" | "path"));
+        if group.root().is_active() || !settings.is_foreign && permit::path(root).exists() {
+            let detached = Box::pin(scopes::detached_units(&manager, &group)).await?;
+            escape = escape.or((!detached.is_empty()).then_some(Escape::ManagerClient));
+            scopes::record(&manager, root, detached, Ownership::Likely).await?;
+        }
         if let Some(baseline) = self.recent_baseline(root) {
             let snapshot = blocking(Snapshot::take).await;
             let mut new = snapshot.escape_since(&baseline, &running_resources(settings));

@@ -10,17 +10,26 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tierce_sys::fs::AtomicWrite;
+use tokio::sync::Semaphore;
 
-use super::UnitError;
+use super::group::Group;
 use super::manager::Manager;
-use super::unit::{Unit, encode_name};
+use super::unit::{Unit, encode_name, split_name};
+use super::{UnitError, blocking};
 
 const DIRECTORY: &str = "/run/tierce/scopes";
 const MAX_SCRIPT_BYTES: u64 = 64 << 10;
+const TRANSIENT_UNITS: &str = "/run/systemd/transient";
+/// The prefixes of transient units that do not come from `systemd-run`.
+const OTHER_CREATORS: [&str; 9] =
+    ["cri-", "crio-", "docker-", "init.", "libpod-", "machine-", "nerdctl-", "session-", "tierce-"];
+
+/// Without this bound, a script on a dead file server would cost a thread at each monitor.
+static SCRIPT_READERS: Semaphore = Semaphore::const_new(32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Ownership {
-    /// It has appeared during the unit's start. Tierce does not stop it, but waits for its end.
+    /// It has appeared since the unit's start. Tierce does not stop it, but waits for its end.
     Likely,
     /// It had a child of the unit.
     Certain,
@@ -103,9 +112,45 @@ pub(super) async fn stop(manager: &Manager, root: &str) -> zbus::Result<()> {
 
 /// Whether one of the unit's commands or their scripts calls `su`. It blocks.
 pub(super) fn opens_session(unit: &Unit) -> bool {
-    let calls_su = |text: &str| {
+    calls(unit, &["su", "runuser"])
+}
+
+/// The transient units that are younger than a member that calls `systemd-run`, and have processes
+/// outside Tierce's slices. systemd does not record who has asked for them.
+pub(super) async fn detached_units(manager: &Manager, group: &Group) -> zbus::Result<Vec<String>> {
+    let files = fs::read_dir(TRANSIENT_UNITS).into_iter().flatten().flatten();
+    let mut names: Vec<_> = files.filter_map(|file| file.file_name().into_string().ok()).collect();
+    names.retain(|name| {
+        matches!(split_name(name).1, "service" | "scope")
+            && !OTHER_CREATORS.iter().any(|prefix| name.starts_with(prefix))
+            && !group.contains(name)
+    });
+    let Some(reader) = SCRIPT_READERS.try_acquire().ok().filter(|_| !names.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    let start_time = |unit: &Unit| unit.properties.inactive_exit_timestamp_monotonic;
+    let units: Vec<_> = group.units().filter(|unit| start_time(unit) != 0).cloned().collect();
+    let first_call = blocking(move || {
+        let _reader = reader;
+        units.iter().filter(|unit| calls(unit, &["systemd-run"])).map(start_time).min()
+    });
+    let Some(since) = first_call.await else { return Ok(Vec::new()) };
+    let mut detached = Vec::new();
+    for name in names {
+        let processes = manager.processes(&name).await?;
+        if processes.iter().any(|(cgroup, ..)| !cgroup.contains("tierce_"))
+            && start_time(&manager.load(&name).await?) >= since
+        {
+            detached.push(name);
+        }
+    }
+    Ok(detached)
+}
+
+fn calls(unit: &Unit, programs: &[&str]) -> bool {
+    let has_call = |text: &str| {
         let mut words = text.split(|c: char| !c.is_alphanumeric() && !"_-.".contains(c));
-        words.any(|word| matches!(word, "su" | "runuser"))
+        words.any(|word| programs.contains(&word))
     };
     let script = |program: &String| {
         let directories = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"];
@@ -114,5 +159,5 @@ pub(super) fn opens_session(unit: &Unit) -> bool {
         io::read_to_string(file.take(MAX_SCRIPT_BYTES)).ok()
     };
     let mut words = unit.commands().flat_map(|command| &command.argv);
-    words.any(|word| calls_su(word) || script(word).is_some_and(|text| calls_su(&text)))
+    words.any(|word| has_call(word) || script(word).is_some_and(|text| has_call(&text)))
 }

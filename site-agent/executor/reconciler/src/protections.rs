@@ -125,10 +125,14 @@ impl Target for DropIns {
                     remedy!("systemctl start dbus"),
                 );
             }
-            Finding::site(
-                format!("{unit} is not bound to its ticket: {error}"),
-                remedy!("systemctl cat {unit}"),
-            )
+            let next = if let UnitError::UnmanagedMount(mount) = &**error {
+                remedy!(
+                    "add the resource systemd:{mount}; if all sites may have it, mount it at boot"
+                )
+            } else {
+                remedy!("systemctl cat {unit}")
+            };
+            Finding::site(format!("{unit} is not bound to its ticket: {error}"), next)
         });
         Report { repairs: repairs.collect(), faults: faults.collect() }
     }

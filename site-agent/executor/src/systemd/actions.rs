@@ -11,7 +11,7 @@ use super::cleanup::{Cleanup, is_prepared};
 use super::group::{Group, Member, Role};
 use super::manager::{Manager, is_transient};
 use super::unit::{ExecCommand, Unit, mount_point};
-use super::{escape, permit, scopes};
+use super::{escape, mounts, permit, scopes};
 use crate::containment::{Containment, Escape, Reason};
 use crate::limits::{LEFTOVER_GRACE, MAX_UNIT_TIMEOUT, UNIT_POLL};
 use crate::outcome::{Outcome, Status};
@@ -99,9 +99,8 @@ pub(super) async fn stop(
     if has_stopped && let Some(reason) = complete_stop(manager, group, cleanup).await? {
         return Ok(Outcome::told(Status::Error, reason));
     }
-    if !has_stopped && let Some(directory) = mount_point(root) {
-        let reason = format!("{root} is still mounted; see who uses it: fuser -vm {directory}");
-        return Ok(Outcome::told(Status::Error, reason));
+    if !has_stopped && mount_point(root).is_some() {
+        return Ok(Outcome::told(Status::Error, mounts::busy_reason(root)));
     }
     Ok(job_outcome(has_stopped, root, &job, &state))
 }
@@ -133,6 +132,12 @@ async fn complete_stop(
         }
     }
     Box::pin(scopes::stop(manager, cleanup.root)).await?;
+    while let Some(mount) = Box::pin(mounts::leftover(manager, group, cleanup)).await? {
+        if !visited.insert(mount.clone()) {
+            return Ok(Some(mounts::busy_reason(&mount)));
+        }
+        tolerate_refusal(&mount, manager.stop(&mount).await)?;
+    }
     scopes::remains(manager, cleanup.root).await
 }
 
@@ -227,6 +232,12 @@ pub(super) async fn monitor(
         ("failed", _) => format!("{name} has failed; see: journalctl -u {name}"),
         _ => summary,
     };
+    if let Some(mount) = Box::pin(mounts::leftover(manager, group, cleanup)).await? {
+        return Ok(Outcome::told(
+            Status::Error,
+            format!("{mount} is still mounted, but {summary}"),
+        ));
+    }
     Ok(match scopes::remains(manager, cleanup.root).await? {
         Some(reason) => Outcome::told(Status::Error, reason),
         None => Outcome::told(Status::NotRunning, summary),

@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::drop_in::{self, DropIns, Installed};
 use super::group::Discovery;
 use super::unit::split_name;
-use super::{Systemd, UnitError, blocking, has_exited, permit};
+use super::{Systemd, UnitError, blocking, has_exited, mounts, permit};
 use crate::limits::{
     MAX_FAILED_DISCOVERIES, UNIT_CLAIM_WAIT, UNIT_POLL, UNIT_REDISCOVERY, UNIT_RETRY,
 };
@@ -249,10 +249,12 @@ impl Systemd {
         let mut reserved = self.claims().reserved(root);
         reserved.extend(claimed_by_others(&state.claims, root));
         let retired = state.retired.clone();
-        let group = self
+        let (mut on_demand, group) = self
             .with_manager(|manager| async move {
                 let unit = manager.load(root).await?;
-                Discovery { manager: &manager, root, reserved, retired, hints }.run(unit).await
+                let discovery = Discovery { manager: &manager, root, reserved, retired, hints };
+                let group = discovery.run(unit).await?;
+                Ok((mounts::on_demand(&manager, &group).await?, group))
             })
             .await?;
 
@@ -261,6 +263,13 @@ impl Systemd {
             let mut paths = unit.properties.drop_in_paths.iter();
             unit.is_loaded() && !paths.any(|path| path.ends_with(drop_in::FILE_NAME))
         });
+        on_demand.retain(|mount| !self.claims().configured.contains_key(mount));
+        // The list of resources lacks their directories, so any `Filesystem` may be this mount.
+        if state.resources.iter().all(|resource| resource.agent.agent_type != "Filesystem")
+            && let Some(mount) = on_demand.pop()
+        {
+            state.discovery_faults.insert(root.to_owned(), UnitError::UnmanagedMount(mount).into());
+        }
         if let Some(unit) = group.units().find(|unit| drop_in::is_overridden(unit)) {
             let fault = UnitError::Overridden(unit.name.clone());
             state.discovery_faults.insert(root.to_owned(), fault.into());

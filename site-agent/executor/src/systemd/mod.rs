@@ -7,6 +7,7 @@
 //! | `actions` | starts, stops and monitors such a group |
 //! | `cleanup` | runs the stop commands that systemd has skipped |
 //! | `scopes` | follows the processes that leave through `su` or `systemd-run` |
+//! | `mounts` | finds the mounts that the units pull in |
 //! | `permit` | lets its units start only under the lease (C6) |
 //! | `drop_in`, `claims` | bind the units to permit and slice, repair that, and give them back |
 //! | `escape` | looks for effects outside the cgroup (C2) |
@@ -20,6 +21,7 @@ mod drop_in;
 mod escape;
 mod group;
 mod manager;
+mod mounts;
 mod permit;
 mod scopes;
 mod unit;
@@ -81,6 +83,9 @@ pub enum UnitError {
     /// Another drop-in of this unit sorts after Tierce's, and lets it start without the lease.
     #[error("a later drop-in of {0} resets its conditions or sets Restart=; rename that file")]
     Overridden(String),
+    /// The unit pulls in this mount unit, which is no resource.
+    #[error("even a skipped start mounts {0}, which can then be mounted at two sites")]
+    UnmanagedMount(String),
     /// The reload of systemd has failed.
     #[error("systemd has not loaded the drop-ins")]
     NotLoaded,

@@ -65,6 +65,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
         "unit-lifecycle",
         &["tests/machines/pages/unit-failures.md", "tests/machines/pages/unit-lifecycle.md"],
     ),
+    ("unit-escapes", &["tests/machines/pages/unit-escapes.md"]),
     ("unit-nodes", &["tests/machines/pages/unit-nodes.md"]),
     ("unit-sessions", &["tests/machines/pages/unit-sessions.md"]),
     ("unit-standby", &["tests/machines/pages/unit-standby.md"]),

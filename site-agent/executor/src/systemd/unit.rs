@@ -76,6 +76,7 @@ properties!(UnitProperties {
     sub_state: String,
     state_change_timestamp_monotonic: u64,
     inactive_exit_timestamp_monotonic: u64,
+    inactive_enter_timestamp_monotonic: u64,
     active_enter_timestamp_monotonic: u64,
     active_exit_timestamp_monotonic: u64,
     job: (u32, OwnedObjectPath),
@@ -197,9 +198,10 @@ impl Unit {
         let earliest =
             self.properties.active_enter_timestamp_monotonic + MIN_UPTIME.as_micros() as u64;
         let while_active = earliest..=self.properties.active_exit_timestamp_monotonic;
-        let exit = Duration::from_micros(self.exec.exec_main_exit_timestamp_monotonic);
+        // Its stop commands can take long after the exit.
+        let end = Duration::from_micros(self.properties.inactive_enter_timestamp_monotonic);
         self.state() == "inactive"
-            && now < exit + RESTART_WINDOW
+            && now < end + RESTART_WINDOW
             && self.exec.exec_main_code == nix::libc::CLD_EXITED
             && while_active.contains(&self.exec.exec_main_exit_timestamp_monotonic)
     }

@@ -44,6 +44,14 @@ pub(super) async fn start(manager: &Manager, group: &Group) -> zbus::Result<Outc
         if unit.state() == "failed" {
             manager.reset_failed(&unit.name).await?;
         }
+        // Otherwise a timer that is only a member would stay down unnoticed.
+        if let Some(stamp) = unit.dependencies().find(|name| name.starts_with("tierce-stamp@"))
+            && (unit.name == root.name || unit.users().next().is_some())
+            && manager.start(stamp).await? != "done"
+        {
+            let reason = format!("cannot write a timer's stamp; see: journalctl -u {stamp}");
+            return Ok(Outcome::told(Status::Error, reason));
+        }
         if unit.name != root.name && group.is_enabled(unit) {
             let list = if matches!(unit.kind(), "socket" | "automount") {
                 &mut sockets

@@ -39,6 +39,11 @@ pub(super) async fn check_loaded(
 /// Starts the root, and the enabled members whose start systemd has skipped at boot.
 pub(super) async fn start(manager: &Manager, group: &Group) -> zbus::Result<Outcome> {
     let root = group.root();
+    if permit::required_by(root).is_some()
+        && let Err(error) = mounts::record(&Box::pin(mounts::on_demand(manager, group)).await?)
+    {
+        return Ok(Outcome::told(Status::Error, format!("cannot record its mounts: {error}")));
+    }
     let (mut sockets, mut others) = (Vec::new(), Vec::new());
     for unit in group.units() {
         if unit.state() == "failed" {
@@ -140,13 +145,8 @@ async fn complete_stop(
         }
     }
     Box::pin(scopes::stop(manager, cleanup.root)).await?;
-    while let Some(mount) = Box::pin(mounts::leftover(manager, group, cleanup)).await? {
-        if !visited.insert(mount.clone()) {
-            return Ok(Some(mounts::busy_reason(&mount)));
-        }
-        tolerate_refusal(&mount, manager.stop(&mount).await)?;
-    }
-    scopes::remains(manager, cleanup.root).await
+    let mount = Box::pin(mounts::release(manager, group)).await?;
+    Ok(scopes::remains(manager, cleanup.root).await?.or(mount))
 }
 
 /// Waits until the unit has failed, or is inactive without a process. Returns that state.
@@ -240,7 +240,7 @@ pub(super) async fn monitor(
         ("failed", _) => format!("{name} has failed; see: journalctl -u {name}"),
         _ => summary,
     };
-    if let Some(mount) = Box::pin(mounts::leftover(manager, group, cleanup)).await? {
+    if let Some(mount) = Box::pin(mounts::leftover(manager, group)).await? {
         return Ok(Outcome::told(
             Status::Error,
             format!("{mount} is still mounted, but {summary}"),

@@ -263,12 +263,14 @@ impl Systemd {
             let mut paths = unit.properties.drop_in_paths.iter();
             unit.is_loaded() && !paths.any(|path| path.ends_with(drop_in::FILE_NAME))
         });
-        on_demand.retain(|mount| !self.claims().configured.contains_key(mount));
+        on_demand.retain(|mount| !self.claims().configured.contains_key(&mount.name));
         // The list of resources lacks their directories, so any `Filesystem` may be this mount.
         if state.resources.iter().all(|resource| resource.agent.agent_type != "Filesystem")
             && let Some(mount) = on_demand.pop()
         {
-            state.discovery_faults.insert(root.to_owned(), UnitError::UnmanagedMount(mount).into());
+            state
+                .discovery_faults
+                .insert(root.to_owned(), UnitError::UnmanagedMount(mount.name).into());
         }
         if let Some(unit) = group.units().find(|unit| drop_in::is_overridden(unit)) {
             let fault = UnitError::Overridden(unit.name.clone());

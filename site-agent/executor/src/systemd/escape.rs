@@ -167,15 +167,6 @@ impl Snapshot {
         ids.map(|id| format!("session-{}.scope", id.display())).collect()
     }
 
-    /// The mounts that have appeared since `baseline`, and that none of the `resources` names.
-    pub(super) fn mounts_since(&self, baseline: &Self, resources: &[ResourceSpec]) -> Vec<PathBuf> {
-        let values = || resources.iter().flat_map(|spec| spec.params.values());
-        let mount_units = || resources.iter().filter_map(|r| mount_point(&r.agent.agent_type));
-        let is_known_mount =
-            |at: &PathBuf| values().cloned().chain(mount_units()).any(|v| Path::new(&v) == at);
-        self.mounts.difference(&baseline.mounts).filter(|at| !is_known_mount(at)).cloned().collect()
-    }
-
     /// What has appeared since `baseline`, unless one of the running `resources` names it.
     pub(super) fn escape_since(
         &self,
@@ -183,8 +174,11 @@ impl Snapshot {
         resources: &[ResourceSpec],
     ) -> Option<Escape> {
         let values = || resources.iter().flat_map(|spec| spec.params.values());
+        let mount_units = || resources.iter().filter_map(|r| mount_point(&r.agent.agent_type));
+        let is_known_mount =
+            |at: &PathBuf| values().cloned().chain(mount_units()).any(|v| Path::new(&v) == at);
         let is_known_address = |ip: &IpAddr| values().any(|value| value.parse() == Ok(*ip));
-        if !self.mounts_since(baseline, resources).is_empty() {
+        if !self.mounts.difference(&baseline.mounts).all(is_known_mount) {
             Some(Escape::Mount)
         } else if !self.addresses.difference(&baseline.addresses).all(is_known_address) {
             Some(Escape::Address)

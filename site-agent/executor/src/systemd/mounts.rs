@@ -2,14 +2,21 @@
 //!
 //! systemd mounts them even for a start that it skips, and no stop unmounts them.
 
-use std::fs;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use super::cleanup::{Cleanup, baseline_path};
-use super::escape::Snapshot;
+use super::actions::tolerate_refusal;
 use super::group::Group;
 use super::manager::Manager;
-use super::unit::{Unit, mount_point, split_name};
-use super::{blocking, permit, running_resources};
+use super::permit;
+use super::unit::{Unit, encode_name, mount_point, split_name};
+
+/// It has a file for each mount that one of Tierce's starts has pulled in.
+const MARKERS: &str = "/run/tierce/mounts";
+
+fn marker(name: &str) -> PathBuf {
+    Path::new(MARKERS).join(encode_name(name))
+}
 
 /// A nested mount comes before its parent.
 fn dependencies(group: &Group) -> Vec<&String> {
@@ -29,41 +36,57 @@ fn is_on_demand(mount: &Unit) -> bool {
 }
 
 /// The mounts that only the start of a service pulls in.
-pub(super) async fn on_demand(manager: &Manager, group: &Group) -> zbus::Result<Vec<String>> {
-    let mut names = Vec::new();
+pub(super) async fn on_demand(manager: &Manager, group: &Group) -> zbus::Result<Vec<Unit>> {
+    let mut mounts = Vec::new();
     for name in dependencies(group) {
-        if is_on_demand(&manager.load(name).await?) {
-            names.push(name.clone());
-        }
+        mounts.extend(Some(manager.load(name).await?).filter(is_on_demand));
     }
-    Ok(names)
+    Ok(mounts)
 }
 
-/// One of them that Tierce's start has mounted, and that no other running unit needs.
-pub(super) async fn leftover(
-    manager: &Manager,
-    group: &Group,
-    Cleanup { settings, root, .. }: Cleanup<'_>,
-) -> zbus::Result<Option<String>> {
-    let names = dependencies(group);
-    // Pacemaker may have mounted it for a resource that Tierce does not know.
-    if names.is_empty() || settings.is_foreign {
-        return Ok(None);
+/// Records those of the `mounts` that a start is about to mount.
+pub(super) fn record(mounts: &[Unit]) -> io::Result<()> {
+    for mount in mounts.iter().filter(|mount| !mount.is_active()) {
+        fs::create_dir_all(MARKERS)?;
+        fs::write(marker(&mount.name), "")?;
     }
-    let content = fs::read(baseline_path(root)).unwrap_or_default();
-    let Ok(baseline) = serde_json::from_slice::<Snapshot>(&content) else { return Ok(None) };
-    let new = blocking(Snapshot::take).await.mounts_since(&baseline, &running_resources(settings));
-    for name in names {
-        if mount_point(name).is_some_and(|directory| new.contains(&directory.into())) {
-            let mount = manager.load(name).await?;
-            let mut is_needed = !is_on_demand(&mount);
-            for user in mount.users() {
-                let user = manager.load(user).await?;
-                is_needed |= !user.is_down() || user.has_job();
+    Ok(())
+}
+
+/// Whether Tierce has pulled the mount in, and no running unit needs it.
+async fn is_unneeded(manager: &Manager, name: &str) -> zbus::Result<bool> {
+    if !marker(name).exists() {
+        return Ok(false);
+    }
+    let mount = manager.load(name).await?;
+    for user in mount.users() {
+        let user = manager.load(user).await?;
+        if !user.is_down() || user.has_job() {
+            return Ok(false);
+        }
+    }
+    Ok(is_on_demand(&mount))
+}
+
+/// A mount that a stop of the group would unmount.
+pub(super) async fn leftover(manager: &Manager, group: &Group) -> zbus::Result<Option<String>> {
+    for name in dependencies(group) {
+        if is_unneeded(manager, name).await? && !manager.load(name).await?.is_down() {
+            return Ok(Some(name.clone()));
+        }
+    }
+    Ok(None)
+}
+
+/// Unmounts the unneeded mounts of a stopped group. Returns the reason if one stays.
+pub(super) async fn release(manager: &Manager, group: &Group) -> zbus::Result<Option<String>> {
+    for name in dependencies(group) {
+        if is_unneeded(manager, name).await? {
+            tolerate_refusal(name, manager.stop(name).await)?;
+            if manager.settled_state(name).await? == "active" {
+                return Ok(Some(busy_reason(name)));
             }
-            if !is_needed {
-                return Ok(Some(name.clone()));
-            }
+            let _ = fs::remove_file(marker(name)); // another stop may have removed it
         }
     }
     Ok(None)

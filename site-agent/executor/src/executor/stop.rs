@@ -17,6 +17,7 @@ use tierce_sys::clock::boottime;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Executor, bypass_unit, run_program};
+use crate::containment::Escape;
 use crate::limits::{
     CGROUP_POLL, DRAIN, KILL_WAIT, LEASE_POLL, MAX_CLEANUP, MIN_CLEANUP, OBSERVATION_BEFORE_STOP,
     SYSTEMD_ANSWER,
@@ -198,7 +199,7 @@ impl Stop<'_> {
             }
         };
         let Some(cgroup) = &self.member.cgroup else { return Ok(outcome) };
-        let follow_up = attempt.follow_up(self.is_contained);
+        let follow_up = attempt.follow_up(self.is_contained && !self.note_escape(membership)?);
         if matches!(follow_up, FollowUp::Terminate | FollowUp::TerminateAndRepeat) {
             let limit = self.context.timeout.unwrap_or(self.spec.timeouts.stop);
             tokio::select! {
@@ -233,6 +234,19 @@ impl Stop<'_> {
         };
         kill_and_wait(cgroup).await?;
         Ok(outcome)
+    }
+
+    /// Whether the action has found processes outside the cgroup. The guard then learns of them.
+    fn note_escape(&self, membership: Membership<'_>) -> Result<bool, NoProof> {
+        let unit = self.executor.settings().unit(&self.spec.agent);
+        let has_escaped = self.spec.contained.is_none()
+            && unit.is_some_and(|unit| crate::systemd::has_scopes(&unit));
+        if has_escaped {
+            let mut observation = membership.observation();
+            observation.escape = Some(Escape::ManagerClient);
+            membership.enroll(&Member { contained: false, ..self.member.clone() }, observation)?;
+        }
+        Ok(has_escaped)
     }
 
     /// Completes when the action must give way to the kill. That is never for a resource that only

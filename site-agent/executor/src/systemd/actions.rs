@@ -144,6 +144,14 @@ async fn complete_stop(
             }
         }
     }
+    // A repeated stop must not restore a record that the operator has removed.
+    if !group.root().is_down() && permit::required_by(group.root()).is_some() {
+        let detached = Box::pin(scopes::detached_units(manager, group)).await?;
+        let record = scopes::record(manager, cleanup.root, detached, scopes::Ownership::Likely);
+        if let Err(error) = Box::pin(record).await {
+            return Ok(Some(error.to_string()));
+        }
+    }
     Box::pin(scopes::stop(manager, cleanup.root)).await?;
     let mount = Box::pin(mounts::release(manager, group)).await?;
     Ok(scopes::remains(manager, cleanup.root).await?.or(mount))

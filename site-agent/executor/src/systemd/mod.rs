@@ -41,6 +41,7 @@ pub use drop_in::release_units;
 pub(crate) use drop_in::slice_leaf;
 pub use permit::revoke_expired_permits;
 pub(crate) use permit::{IdleMarker, grant as grant_permit, permitted_tickets, revoke_permit};
+pub(crate) use scopes::has_scopes;
 pub use unit::unit_name;
 
 use crate::containment::{Containment, Escape};

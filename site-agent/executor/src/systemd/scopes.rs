@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read as _};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -14,8 +15,9 @@ use tokio::sync::Semaphore;
 
 use super::group::Group;
 use super::manager::Manager;
-use super::unit::{Unit, encode_name, split_name};
+use super::unit::{ExecCommand, Unit, encode_name, split_name};
 use super::{UnitError, blocking};
+use crate::limits::UNIT_STARTUP;
 
 const DIRECTORY: &str = "/run/tierce/scopes";
 const MAX_SCRIPT_BYTES: u64 = 64 << 10;
@@ -37,6 +39,11 @@ pub(super) enum Ownership {
 
 fn path(root: &str) -> PathBuf {
     Path::new(DIRECTORY).join(encode_name(root))
+}
+
+/// Whether the resource may have processes in other units.
+pub(crate) fn has_scopes(root: &str) -> bool {
+    path(root).exists()
 }
 
 fn read(root: &str) -> io::Result<BTreeMap<String, Ownership>> {
@@ -112,7 +119,7 @@ pub(super) async fn stop(manager: &Manager, root: &str) -> zbus::Result<()> {
 
 /// Whether one of the unit's commands or their scripts calls `su`. It blocks.
 pub(super) fn opens_session(unit: &Unit) -> bool {
-    calls(unit, &["su", "runuser"])
+    unit.commands().map(source_text).any(|text| has_word(&text, "su") || has_word(&text, "runuser"))
 }
 
 /// The transient units that are younger than a member that calls `systemd-run`, and have processes
@@ -125,39 +132,101 @@ pub(super) async fn detached_units(manager: &Manager, group: &Group) -> zbus::Re
             && !OTHER_CREATORS.iter().any(|prefix| name.starts_with(prefix))
             && !group.contains(name)
     });
-    let Some(reader) = SCRIPT_READERS.try_acquire().ok().filter(|_| !names.is_empty()) else {
-        return Ok(Vec::new());
-    };
-    let start_time = |unit: &Unit| unit.properties.inactive_exit_timestamp_monotonic;
+    if names.is_empty() {
+        return Ok(names);
+    }
+    let reader = SCRIPT_READERS.acquire().await;
     let units: Vec<_> = group.units().filter(|unit| start_time(unit) != 0).cloned().collect();
-    let first_call = blocking(move || {
+    let launchers: Vec<_> = blocking(move || {
         let _reader = reader;
-        units.iter().filter(|unit| calls(unit, &["systemd-run"])).map(start_time).min()
-    });
-    let Some(since) = first_call.await else { return Ok(Vec::new()) };
+        units.iter().flat_map(launchers).collect()
+    })
+    .await;
     let mut detached = Vec::new();
     for name in names {
-        let processes = manager.processes(&name).await?;
-        if processes.iter().any(|(cgroup, ..)| !cgroup.contains("tierce_"))
-            && start_time(&manager.load(&name).await?) >= since
-        {
-            detached.push(name);
+        for (period, text) in &launchers {
+            if may_launch(text, &name)
+                && manager.processes(&name).await?.iter().any(|(at, ..)| !at.contains("tierce_"))
+                && period.contains(&start_time(&manager.load(&name).await?))
+            {
+                detached.push(name.clone());
+            }
         }
     }
     Ok(detached)
 }
 
-fn calls(unit: &Unit, programs: &[&str]) -> bool {
-    let has_call = |text: &str| {
-        let mut words = text.split(|c: char| !c.is_alphanumeric() && !"_-.".contains(c));
-        words.any(|word| programs.contains(&word))
-    };
+fn start_time(unit: &Unit) -> u64 {
+    unit.properties.inactive_exit_timestamp_monotonic
+}
+
+/// The text of each command, with the monotonic microseconds in which it can run. It blocks.
+fn launchers(unit: &Unit) -> Vec<(RangeInclusive<u64>, String)> {
+    let (exec, began) = (&unit.exec, start_time(unit));
+    let ready = unit.properties.active_enter_timestamp_monotonic;
+    // A command can leave `systemd-run` in the background.
+    let margin = UNIT_STARTUP.start.as_micros() as u64;
+    let ready = if unit.has_completed_start() { ready + margin } else { u64::MAX };
+    let early = exec.exec_start_pre.iter().chain(&exec.exec_start_post).map(|c| (ready, c));
+    let others = exec.exec_start.iter().chain(unit.stop_commands()).map(|c| (u64::MAX, c));
+    early.chain(others).map(|(end, command)| (began..=end, source_text(command))).collect()
+}
+
+/// Whether a call of `systemd-run` in `text` can create the unit `name` outside the caller's slice.
+fn may_launch(text: &str, name: &str) -> bool {
+    let text = text.replace("\\\n", " ");
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let mut calls = lines.filter(|l| has_word(l, "systemd-run") && !has_word(l, "--slice-inherit"));
+    calls.any(|call| {
+        let words = call.split([' ', '\t', '=', '"', '\'']).filter(|word| !word.is_empty());
+        let prefix_after = |option| {
+            let value = words.clone().skip_while(|word| *word != option).nth(1)?;
+            value.split(['$', '`']).next()
+        };
+        match prefix_after("--unit") {
+            Some(prefix) => name.starts_with(prefix),
+            // `-u` can belong to the child, and a variable can hide an option.
+            None => {
+                name.starts_with("run-")
+                    || prefix_after("-u").is_some_and(|prefix| name.starts_with(prefix))
+                    || text.contains(split_name(name).0)
+            }
+        }
+    })
+}
+
+fn has_word(text: &str, word: &str) -> bool {
+    text.split(|c: char| !c.is_alphanumeric() && !"_-.".contains(c)).any(|found| found == word)
+}
+
+/// The command line, and the scripts that it names. It blocks.
+fn source_text(command: &ExecCommand) -> String {
     let script = |program: &String| {
         let directories = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"];
         let paths = directories.map(|directory| Path::new(directory).join(program));
         let file = fs::File::open(paths.iter().find(|path| path.is_file())?).ok()?;
         io::read_to_string(file.take(MAX_SCRIPT_BYTES)).ok()
     };
-    let mut words = unit.commands().flat_map(|command| &command.argv);
-    words.any(|word| has_call(word) || script(word).is_some_and(|text| has_call(&text)))
+    let mut texts = vec![command.argv.join(" ")];
+    texts.extend(command.argv.iter().filter_map(script));
+    texts.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_claims_only_the_names_that_it_can_create() {
+        for (text, expected) in [
+            ("systemd-run work", [true, false]),
+            (" # systemd-run work", [false, false]),
+            ("systemd-run \\\n --slice-inherit work", [false, false]),
+            ("systemd-run --unit=\"job-$n\" work", [false, true]),
+            ("systemd-run --unit $name work", [true, true]),
+        ] {
+            let names = ["run-p7.scope", "job-1.service"];
+            assert_eq!(names.map(|name| may_launch(text, name)), expected, "{text}");
+        }
+    }
 }

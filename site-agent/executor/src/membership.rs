@@ -220,23 +220,25 @@ impl<'a> Membership<'a> {
     pub(crate) fn record_daemons(self, cgroup: &Cgroup) {
         let processes = cgroup.processes().unwrap_or_default();
         let is_daemon = |pid: &&i32| parent_of(**pid).is_some_and(|p| !processes.contains(&p));
-        self.store_daemons(Some(&processes.iter().filter(is_daemon).copied().collect::<Vec<_>>()));
+        let daemons: Vec<_> = processes.iter().filter(is_daemon).collect();
+        let write =
+            || AtomicWrite::volatile().write(&self.daemons_path(), serde_json::to_vec(&daemons)?);
+        if let Err(error) = write() {
+            tracing::warn!(%error, resource = self.spec.id, "cannot record its daemons");
+        }
     }
 
     /// Notes a daemon that has ended while other processes remain. Somebody may have restarted it
     /// outside the cgroup.
-    pub(crate) fn check_daemons(self, cgroup: &Cgroup) {
+    pub(crate) fn check_daemons(self, cgroup: &Cgroup) -> Result<(), Error> {
         if let Some(daemons) = self.daemons()
             && let Ok(processes) = cgroup.processes()
             && !processes.is_empty()
             && !daemons.iter().all(|pid| processes.contains(pid))
         {
-            self.store_daemons(None);
+            self.registry.require_probe(&self.spec.id)?;
         }
-    }
-
-    pub(crate) fn has_lost_daemon(self) -> bool {
-        self.is_contained_script() && self.daemons_path().exists() && self.daemons().is_none()
+        Ok(())
     }
 
     /// Whether it is declared contained, and a shell can start it outside its cgroup.
@@ -247,15 +249,7 @@ impl<'a> Membership<'a> {
     }
 
     fn daemons(self) -> Option<Vec<i32>> {
-        serde_json::from_slice(&fs::read(self.daemons_path()).ok()?).ok()?
-    }
-
-    fn store_daemons(self, daemons: Option<&[i32]>) {
-        let write =
-            || AtomicWrite::volatile().write(&self.daemons_path(), serde_json::to_vec(&daemons)?);
-        if let Err(error) = write() {
-            tracing::warn!(%error, resource = self.spec.id, "cannot record its daemons");
-        }
+        serde_json::from_slice(&fs::read(self.daemons_path()).ok()?).ok()
     }
 
     fn daemons_path(self) -> PathBuf {

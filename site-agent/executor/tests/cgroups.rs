@@ -317,7 +317,7 @@ async fn a_script_does_not_start_if_its_lease_ends_just_before_the_fork() {
 
 #[tokio::test]
 async fn the_kill_of_a_helper_proves_a_crash_but_no_restart_by_hand() {
-    for has_crashed in [true, false] {
+    for (has_crashed, guard_kills) in [(true, false), (false, false), (false, true)] {
         let Some(holder) = Holder::new() else { return };
         let cases = "start) for n in helper db; do sleep 100 >/dev/null 2>&1 & echo $! >$n; done;;
                      stop) exit 1;;";
@@ -329,6 +329,12 @@ async fn the_kill_of_a_helper_proves_a_crash_but_no_restart_by_hand() {
         }
         if !has_crashed {
             fs::write(holder.node.path("db"), std::process::id().to_string()).unwrap();
+        }
+        if guard_kills {
+            holder.run(&spec, Action::Monitor).await;
+            holder.registry.ticket("web").kill_contained();
+            assert!(holder.registry.cgroup("db").unwrap().wait_empty(TIMEOUT).unwrap());
+            assert!(!holder.guard_has_proof());
         }
         let outcome = holder.run(&spec, Action::Stop).await;
         assert_eq!([outcome.is_ok(), holder.guard_has_proof()], [has_crashed; 2], "{outcome}");

@@ -361,7 +361,7 @@ impl Executor {
         let Some(cgroup) = membership.member().and_then(|member| member.cgroup) else {
             return Ok(());
         };
-        membership.check_daemons(&cgroup);
+        membership.check_daemons(&cgroup)?;
         let name = self.settings().unit(&spec.agent);
         let has_seen_start = name.is_some_and(|name| self.0.systemd.has_baseline(&name));
         let unit = self.observe_unit(spec, patience).await;

@@ -124,9 +124,7 @@ impl Executor {
         };
         let registry = membership.registry;
         // A kill verifies the member before it empties the cgroup, so the order matters.
-        if !cgroup.is_populated().unwrap_or(false)
-            && (!registry.is_verified(&spec.id) || membership.has_lost_daemon())
-        {
+        if !cgroup.is_populated().unwrap_or(false) && !registry.is_verified(&spec.id) {
             let share = Leases { registry, tickets: &tickets }.time_until(|lease| lease.cut_at) / 2;
             let limit = share.max(MIN_CLEANUP).min(spec.timeouts.monitor);
             let (settings, context) = bypass_unit(self.settings(), context);
@@ -136,6 +134,8 @@ impl Executor {
             if probe.exit_code.is_none() || probe.timed_out || probe.status.is_running() {
                 return true;
             }
+        } else if registry.needs_probe(&spec.id) {
+            return false; // the probe follows the kill
         }
         let _ = registry.set_verified(&spec.id, true); // otherwise the guard lacks one proof
         false
@@ -219,7 +219,7 @@ impl Stop<'_> {
             }
             FollowUp::Kill => {
                 // The cleanup can remove the pid file that the probe needs.
-                if membership.has_lost_daemon() {
+                if membership.registry.needs_probe(&self.spec.id) {
                     kill_and_wait(cgroup).await?;
                     if Box::pin(self.executor.recheck_daemon(self.spec, self.context)).await? {
                         return Ok(self.run_action(interrupted).await);

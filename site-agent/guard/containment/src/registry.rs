@@ -249,6 +249,18 @@ impl Registry {
         AtomicWrite::volatile().write(&path, "").map_err(Error::at(&path))
     }
 
+    /// Makes a member unverified in a way that no kill undoes, because it would find only helpers.
+    pub fn require_probe(self, resource: &str) -> Result<(), Error> {
+        let path = self.unverified_path(resource);
+        create_private_directory(&path.with_file_name(""))?;
+        AtomicWrite::volatile().write(&path, "probe").map_err(Error::at(&path))
+    }
+
+    /// See [`Self::require_probe`].
+    pub fn needs_probe(self, resource: &str) -> bool {
+        fs::metadata(self.unverified_path(resource)).is_ok_and(|mark| mark.len() > 0)
+    }
+
     /// See [`Self::set_verified`]. A new member is verified.
     pub fn is_verified(self, resource: &str) -> bool {
         matches!(self.unverified_path(resource).try_exists(), Ok(false))

@@ -68,8 +68,12 @@ impl TicketDirectory {
         self.all_members(|name, member| {
             if let Some(path) = member.cgroup.filter(|_| is_selected(member)) {
                 let is_populated = cgroup::is_populated(path).unwrap_or(true);
-                if is_populated && let Ok(marks) = self.open("../unverified", OFlag::O_PATH) {
-                    let _ = unlinkat(marks, name, UnlinkatFlags::NoRemoveDir); // units have none
+                if is_populated
+                    && let Ok(marks) = self.open("../unverified", OFlag::O_PATH)
+                    && let Ok(mark) = open_at(&marks, name, OFlag::O_RDONLY)
+                    && matches!(mark.read_at(&mut [0], 0), Ok(0))
+                {
+                    let _ = unlinkat(marks, name, UnlinkatFlags::NoRemoveDir); // a stop may race
                 }
                 count += usize::from(is_populated && cgroup::kill(path).is_ok());
             }

@@ -144,10 +144,18 @@ impl<'a> EmergencyStop<'a> {
                     *progress = self.attempt(target).await;
                 }
             }
-            for (target, progress) in &mut targets {
-                if matches!(progress, Progress::AwaitsProbe) {
-                    *progress = self.verify(target).await;
+            // Pacemaker lists many idle scripts, whose probes in a row would exceed the budget.
+            let batch_size = if self.executor.settings().is_foreign { usize::MAX } else { 1 };
+            for batch in targets.chunks_mut(batch_size) {
+                let (began, mut probes, this) = (Instant::now(), Vec::new(), &self);
+                for (target, progress) in batch {
+                    if matches!(progress, Progress::AwaitsProbe) {
+                        probes.push(async move { *progress = this.verify(target).await });
+                    }
                 }
+                join_all(probes).await;
+                self.probe_budget =
+                    self.probe_budget.map(|left| left.saturating_sub(began.elapsed()));
             }
             if targets.iter().all(|(_, progress)| matches!(progress, Progress::Proven))
                 || Instant::now() + EMERGENCY_RETRY > self.deadline
@@ -193,10 +201,8 @@ impl<'a> EmergencyStop<'a> {
         target.record.promoted && self.executor.settings().is_foreign
     }
 
-    async fn verify(&mut self, target: &Target) -> Progress {
-        let (began, result) = (Instant::now(), self.probe(target).await);
-        self.probe_budget = self.probe_budget.map(|left| left.saturating_sub(began.elapsed()));
-        let Err(failure) = result else { return Progress::Proven };
+    async fn verify(&self, target: &Target) -> Progress {
+        let Err(failure) = self.probe(target).await else { return Progress::Proven };
         // The stop has removed the record, and the next attempt needs it.
         if let Err(error) = self.executor.records().assign(&target.record) {
             tracing::error!(%error, "cannot record that a resource still runs");

@@ -376,8 +376,8 @@ impl Checker {
         {
             self.warn(
                 place,
-                "kill does not reach Pacemaker's resources, except for contained units: a stop that \
-                 hangs goes on beyond the lease",
+                "kill does not reach Pacemaker's resources, except for contained units: a stop \
+                 that hangs goes on beyond the lease",
                 "use watchdog or sysrq",
             );
         }

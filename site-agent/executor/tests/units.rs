@@ -128,6 +128,16 @@ impl Unit {
     }
 }
 
+struct Socket(Unit);
+
+#[interface(name = "org.freedesktop.systemd1.Socket")]
+impl Socket {
+    #[zbus(property)]
+    fn file_descriptor_name(&self) -> String {
+        self.0.name.clone()
+    }
+}
+
 struct Service(Unit);
 
 #[interface(name = "org.freedesktop.systemd1.Service")]
@@ -193,6 +203,7 @@ impl Manager {
         let path = format!("/org/freedesktop/systemd1/unit/{escaped}");
         let unit = Unit { name: name.to_owned(), units: self.units.clone() };
         server.at(path.as_str(), Service(unit.clone())).await?;
+        server.at(path.as_str(), Socket(unit.clone())).await?;
         server.at(path.as_str(), unit).await?;
         OwnedObjectPath::try_from(path).map_err(|e| fdo::Error::Failed(e.to_string()))
     }

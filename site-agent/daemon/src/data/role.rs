@@ -75,12 +75,11 @@ impl Driver {
         let (replica, ticket) = (key.replica(), &key.ticket);
         let pids = self.processes(time).await;
         let cgroup = replica.locate(&pids);
-        let needs_socket_rule = cgroup.is_none() && !pids.is_empty() && supports_rules();
+        let needs_socket_rule = cgroup.is_none() && supports_rules();
         if let Some(error) = replica.arm(std::slice::from_ref(ticket), cgroup)?.unconfined {
             tracing::warn!(ticket, %error, "the primary's packets may outlast the lease");
         }
-        if needs_socket_rule {
-            arm_sockets(replica.clone(), pids).await;
+        if needs_socket_rule && arm_sockets(replica.clone(), pids).await {
             // A connection from just before that can belong to a new process.
             arm_sockets(replica, self.processes(time).await).await;
         }
@@ -141,11 +140,13 @@ fn supports_rules() -> bool {
     hierarchy().is_ok() && !lacks_bpf()
 }
 
-/// The copy's task reports a missing rule.
-async fn arm_sockets(replica: Replica, pids: Vec<i32>) {
-    if let Ok(Err(error)) = spawn_blocking(move || replica.arm_sockets(&pids)).await {
+/// Returns whether a socket was new. The copy's task reports a failure.
+async fn arm_sockets(replica: Replica, pids: Vec<i32>) -> bool {
+    let result = spawn_blocking(move || replica.arm_sockets(&pids)).await;
+    if let Ok(Err(error)) = &result {
         tracing::debug!(%error, "the primary's sockets get no rule");
     }
+    matches!(result, Ok(Ok(true)))
 }
 
 /// Returns whether it has killed anything. It spares a service, which may have a supervisor.

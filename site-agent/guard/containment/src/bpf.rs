@@ -26,6 +26,7 @@ const MAP_TYPE_SK_STORAGE: u32 = 24;
 const F_NO_PREALLOC: u32 = 1;
 /// A connection inherits the entry of its listener.
 pub(crate) const F_CLONE: u32 = 1 << 9;
+const NOEXIST: u64 = 1;
 const PROG_TYPE_CGROUP_SKB: u32 = 8;
 const CGROUP_INET_EGRESS: u32 = 1;
 /// A packet must pass all programs of its cgroup and of the ancestors. None can override ours.
@@ -130,15 +131,18 @@ pub(crate) fn create_socket_storage(name: &str, flags: u32) -> Result<OwnedFd> {
     unsafe { map.skip(4).fd(&types).u32s(&[1, 2]).open(Command::MapCreate) }
 }
 
-/// Gives `socket` an entry in `storage`.
+/// Gives `socket` an entry in `storage`. Returns `false` if it has one already.
 ///
 /// # Safety
 /// The map must come from [`create_socket_storage`].
-pub(crate) unsafe fn insert_socket(storage: &OwnedFd, socket: &OwnedFd) -> Result<()> {
+pub(crate) unsafe fn insert_socket(storage: &OwnedFd, socket: &OwnedFd) -> Result<bool> {
     let (key, value) = (socket.as_raw_fd(), 0u64);
-    let mut fields = Fields::new().fd(storage).pointer(&raw const key).pointer(&raw const value);
+    let fields = Fields::new().fd(storage).pointer(&raw const key).pointer(&raw const value);
     // SAFETY: key and value have the sizes of such a map.
-    unsafe { fields.call(Command::MapUpdate) }.map(drop)
+    match unsafe { fields.bytes(&NOEXIST.to_ne_bytes()).call(Command::MapUpdate) } {
+        Err(Errno::EEXIST) => Ok(false),
+        result => result.map(|_| true),
+    }
 }
 
 /// `N` numbers that programs and processes share: an array map with one element.

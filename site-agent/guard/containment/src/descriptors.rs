@@ -11,10 +11,10 @@ use crate::Error;
 /// Visits a duplicate of each socket. A process or a socket that ends meanwhile is no error.
 pub(crate) fn for_each_socket(
     pid: i32,
-    visit: impl Fn(&OwnedFd) -> nix::Result<()>,
+    mut visit: impl FnMut(&OwnedFd) -> nix::Result<()>,
 ) -> Result<(), Error> {
     let directory = PathBuf::from(format!("/proc/{pid}/fd"));
-    let visit_all = || -> io::Result<()> {
+    let mut visit_all = || -> io::Result<()> {
         let process = pidfd_open(pid)?;
         for entry in fs::read_dir(&directory)? {
             let Some(number) = socket_number(&entry?.path()) else { continue };

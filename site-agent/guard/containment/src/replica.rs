@@ -119,17 +119,24 @@ impl Replica {
 
     /// Puts the sockets of these processes under the lease, with all connections that they accept
     /// later. This is for an armed store without a cgroup. It needs `bpf` and `pidfd_getfd`.
-    pub fn arm_sockets(&self, pids: &[i32]) -> Result<(), Error> {
-        let Some(ticket) = self.ticket.as_ref().filter(|_| !pids.is_empty()) else { return Ok(()) };
-        let lease = self.registry.ticket(ticket).lease_map()?;
-        rule::apply_to_sockets(pids, &lease.ok_or_else(|| Error::NoLease(ticket.clone()))?)?;
+    /// Returns whether a socket was new. Empty `pids` mean that the processes are unknown.
+    pub fn arm_sockets(&self, pids: &[i32]) -> Result<bool, Error> {
+        let result = self.ticket.as_ref().filter(|_| !pids.is_empty()).map(|ticket| {
+            let lease = self.registry.ticket(ticket).lease_map()?;
+            rule::apply_to_sockets(pids, &lease.ok_or_else(|| Error::NoLease(ticket.clone()))?)
+        });
         // Another process may have demoted it meanwhile.
-        if self.member().is_none() { self.disarm() } else { Ok(()) }
+        if self.member().is_none() {
+            return self.disarm().map(|()| false);
+        }
+        self.registry.set_verified(&self.member_id(), matches!(result, Some(Ok(_))))?;
+        result.unwrap_or(Ok(false))
     }
 
-    /// Whether [`Self::arm_sockets`] is in force.
+    /// Whether the last [`Self::arm_sockets`] has reached all sockets, and is in force.
     pub fn has_socket_rule(&self) -> bool {
-        self.socket_rules().is_ok_and(|rules| !rules.is_empty())
+        self.registry.is_verified(&self.member_id())
+            && self.socket_rules().is_ok_and(|rules| !rules.is_empty())
     }
 
     /// Whether it is armed, and one of its leases has ended.

@@ -194,19 +194,24 @@ pub(crate) fn apply(cgroup: &Cgroup, leases: &[LeaseMap]) -> Result<bool, Error>
 }
 
 /// Puts the sockets of these processes under the socket rule of `lease`. An error adds no rule.
-pub(crate) fn apply_to_sockets(pids: &[i32], lease: &LeaseMap) -> Result<(), Error> {
+/// Returns whether a socket was new.
+pub(crate) fn apply_to_sockets(pids: &[i32], lease: &LeaseMap) -> Result<bool, Error> {
     let rule = Rule::for_sockets(lease.id())?.pop();
     let selection = match &rule {
         Some(rule) => bpf::open_map(rule.selection_id)?,
         None => bpf::create_socket_storage("tierce_selected", bpf::F_CLONE)?,
     };
-    // SAFETY: this function has created the map, now or for the existing rule.
-    let select = |socket: &OwnedFd| unsafe { bpf::insert_socket(&selection, socket) };
-    pids.iter().try_for_each(|pid| descriptors::for_each_socket(*pid, select))?;
+    let mut has_new = false;
+    let mut select = |socket: &OwnedFd| {
+        // SAFETY: this function has created the map, now or for the existing rule.
+        has_new |= unsafe { bpf::insert_socket(&selection, socket) }?;
+        Ok(())
+    };
+    pids.iter().try_for_each(|pid| descriptors::for_each_socket(*pid, &mut select))?;
     if rule.is_none() {
         load(lease, Some(&selection))?.attach(&open_directory(&Cgroup::at(hierarchy()?))?)?;
     }
-    Ok(())
+    Ok(has_new)
 }
 
 pub(crate) fn load(lease: &LeaseMap, selection: Option<&OwnedFd>) -> Result<Program, Error> {

@@ -370,9 +370,11 @@ fn a_store_in_a_shared_cgroup_is_muted_without_its_neighbours() {
     let mut server = command.stdout(OwnedFd::from(earlier.0.try_clone().unwrap())).spawn().unwrap();
     let replica = Replica::of_ticket(service.registry, "web");
     replica.arm(&service.member.tickets, None).unwrap();
-    let result = replica.arm_sockets(&[server.id().cast_signed()]);
+    let pids = [server.id().cast_signed()];
+    let results = [&pids[..], &[], &pids]
+        .map(|pids| (replica.arm_sockets(pids).ok(), replica.has_socket_rule()));
     server.kill().and_then(|()| server.wait()).unwrap();
-    result.unwrap();
+    assert_eq!(results, [(Some(true), true), (Some(false), false), (Some(false), true)]);
     let connections = [earlier, connect(&listener), connect(&neighbour)];
     let within_lease = connections.each_ref().map(answers);
     service.publisher.publish(lease(1, Duration::ZERO)).unwrap();

@@ -505,7 +505,13 @@ impl Machine {
                 let late = part.stop_failed && now >= late_at;
                 part.retry_at = Some(now + if late { STOP_RETRY_LATE } else { STOP_RETRY });
                 part.stop_failed = true;
-                self.stop_failed(&format!("{name} does not stop: {why}"));
+                let error = format!("{name} does not stop: {why}");
+                self.stop_failed(&error);
+                // Status follows one resource only, because the ledger records each change.
+                let is_blocking = |p: &Part| p.stop_failed && p.state != PartState::Stopped;
+                if self.parts.iter().rposition(is_blocking) == Some(index) {
+                    self.stop_error = Some(error);
+                }
             }
             (Goal::Up, Action::Stop | Action::Drain) => {
                 self.give_up(format!("{name} failed and does not stop: {why}"));

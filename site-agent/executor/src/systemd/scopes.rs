@@ -98,7 +98,8 @@ pub(super) async fn remains(manager: &Manager, root: &str) -> zbus::Result<Optio
         let is_foreign = *ownership == Ownership::Likely && has_certain_owner(name);
         if !is_foreign && manager.has_processes(name).await? {
             return Ok(Some(format!(
-                "{root} has left processes: systemctl stop {name}; if they are not its own: rm {}",
+                "{root} may have left processes; if they are its own: systemctl stop {name}; \
+                 if not: rm {}",
                 path.display()
             )));
         }

@@ -121,3 +121,13 @@ fn a_start_waits_while_the_lease_is_over() {
     node.input(Input::Tick);
     assert!(node.runs[0]);
 }
+
+#[test]
+fn a_stop_that_keeps_failing_reports_its_latest_error() {
+    let mut node = Node::rested(plan(&["a"]));
+    node.run(7);
+    node.script.extend(["busy", "denied", "denied"].map(|why| (0, Action::Stop, fails(why))));
+    node.stop(7);
+    node.wait(200);
+    assert_eq!(node.m.trouble(), Some("a does not stop: denied"));
+}

@@ -441,6 +441,8 @@ impl Systemd {
             let detached = Box::pin(scopes::detached_units(&manager, &group)).await?;
             escape = escape.or((!detached.is_empty()).then_some(Escape::ManagerClient));
             scopes::record(&manager, root, detached, Ownership::Likely).await?;
+            let has_mount = Box::pin(mounts::has_recorded(&manager, &group)).await?;
+            escape = escape.or(has_mount.then_some(Escape::Mount));
         }
         if let Some(baseline) = self.recent_baseline(root) {
             let snapshot = blocking(Snapshot::take).await;

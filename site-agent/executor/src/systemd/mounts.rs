@@ -53,6 +53,16 @@ pub(super) fn record(mounts: &[Unit]) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether the group's stop may have to unmount something, even if another start has mounted it.
+pub(super) async fn has_recorded(manager: &Manager, group: &Group) -> zbus::Result<bool> {
+    for name in dependencies(group) {
+        if marker(name).exists() && is_on_demand(&manager.load(name).await?) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Whether Tierce has pulled the mount in, and no running unit needs it.
 async fn is_unneeded(manager: &Manager, name: &str) -> zbus::Result<bool> {
     if !marker(name).exists() {
